@@ -4,7 +4,7 @@
 //! The node that runs is the witness. Nobody has to know what it writes, and its own files stay open to it whoever owns
 //! them by now.
 
-use std::cell::RefCell;
+use std::cell::{LazyCell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
@@ -45,7 +45,7 @@ pub(super) fn look(installation: &Installation, node: &Running, parts: &[Part]) 
     // It has ended meanwhile: then others say so.
     let Some(user) = User::of(pid) else { return found };
     let log = real(&log_of(installation, node));
-    let own = own_places(installation, node, parts);
+    let own = LazyCell::new(|| own_places(installation, node, parts));
     let witness = Witness { root: procfs::path_of(pid, "root"), user, folders: RefCell::default() };
     let mut files = open_files(pid);
     if log.exists() {
@@ -53,14 +53,14 @@ pub(super) fn look(installation: &Installation, node: &Running, parts: &[Part]) 
         files.entry(log.clone()).or_insert(Open { wanted: WRITE, is_output: false });
     }
     for (file, open) in files {
+        let is_needed = open.is_output || file == log;
+        let Some(fault) = witness.fault(&file, &open, is_needed) else { continue };
         let is_sure = if open.is_output {
             let Some(opener) = opener(installation, node, &file) else { continue };
             opener == Opener::Node
         } else {
             own.iter().any(|place| file.starts_with(place))
         };
-        let is_needed = open.is_output || file == log;
-        let Some(fault) = witness.fault(&file, &open, is_needed) else { continue };
         let (is_sure, alias) = (is_sure && fault.is_sure, node.alias());
         let would = if is_sure { "could" } else { "might" };
         let detail = format!("`{alias}` {would} not start again: {}", fault.why);

@@ -19,6 +19,9 @@ use crate::process::{family::describe, procfs};
 const LISTENS: &str = "0A";
 /// That of a connection which is being opened. Before Linux 4.4 they stand among the sockets that take them.
 const OPENS: &str = "03";
+/// A table is read line by line. To fill more, the kernel searches the place of every connection that it could have,
+/// which takes milliseconds on a machine with much memory.
+const LINE_BYTES: usize = 128;
 
 /// A socket that takes connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,9 +36,13 @@ pub(super) fn all_listeners(nodes: &[Running]) -> Vec<Listener> {
     let Some(first) = nodes.first() else { return Vec::new() };
     let read = |name: &str| {
         let file = File::open(procfs::path_of(first.process.pid, name)).ok()?;
-        Some(listeners(BufReader::new(file)))
+        Some(listeners(BufReader::with_capacity(LINE_BYTES, file)))
     };
-    ["net/tcp", "net/tcp6"].into_iter().filter_map(read).flatten().collect()
+    // The kernel would search its whole table for a first one.
+    let counts = fs::read_to_string(procfs::path_of(first.process.pid, "net/sockstat6"));
+    let has_none = counts.is_ok_and(|counts| counts.lines().any(|line| line == "TCP6: inuse 0"));
+    let tables = ["net/tcp"].into_iter().chain((!has_none).then_some("net/tcp6"));
+    tables.filter_map(read).flatten().collect()
 }
 
 pub(super) fn problems(node: &Running, all: &[Listener]) -> Option<Problem> {

@@ -88,12 +88,12 @@ impl User {
     }
 }
 
-/// Tells whether a process may read a file; one that is not there it may. The host agent reads as root what nodes
-/// name, and people see parts of it.
-pub fn may_read(pid: u32, file: &Path) -> bool {
+/// Returns what tells whether a process may read a file; one that is not there it may. The host agent reads as root
+/// what nodes name, and people see parts of it.
+pub fn readable_by(pid: u32) -> impl Fn(&Path) -> bool {
     // Nothing is known of one that has ended: then everybody must be allowed to.
     let user = User::of(pid).unwrap_or(User { uid: u32::MAX, groups: Vec::new() });
-    user.uid == 0 || barrier(&user, file, READ).is_none()
+    move |file| user.uid == 0 || barrier(&user, file, READ).is_none()
 }
 
 /// Finds what keeps a user from a file that is there: itself, or a folder on the way to it.
@@ -210,11 +210,11 @@ mod tests {
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
         let mut cat =
             Command::new("cat").stdin(Stdio::piped()).uid(4321).gid(4321).spawn().unwrap();
-        let may = |file: &Path| may_read(cat.id(), file);
+        let may = readable_by(cat.id());
         let found = (may(&secret), may(Path::new("/etc/passwd")), may(Path::new("/none")));
         cat.kill().unwrap();
         cat.wait().unwrap();
         assert_eq!(found, (false, true, true));
-        assert!(may_read(std::process::id(), &secret));
+        assert!(readable_by(std::process::id())(&secret));
     }
 }

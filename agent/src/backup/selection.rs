@@ -200,10 +200,10 @@ impl Part {
     /// Tells whether another part lies in it as a whole, and matters no more. Each comes with its path.
     fn holds(&self, own: &Path, other: &Self, its: &Path) -> bool {
         self.scope == Scope::Whole
-            && own != its
-            && its.starts_with(own)
             && self.class <= other.class
             && self.node == other.node
+            && its.starts_with(own)
+            && own != its
     }
 
     /// The same part at its real place, if a link leads there: links are copied as links, and what counts

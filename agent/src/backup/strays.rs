@@ -97,7 +97,7 @@ impl Search<'_> {
 
     /// Something below it is accounted for.
     fn leads_on(&self, path: &Path) -> bool {
-        let below = |it: &Path| it != path && it.starts_with(path);
+        let below = |it: &Path| it.starts_with(path) && it != path;
         self.paths.iter().chain(&self.known).any(|known| below(known))
             || self.roots.iter().any(|root| root.starts_with(path))
     }
@@ -114,8 +114,8 @@ impl Search<'_> {
             || self.known.iter().any(|known| path.starts_with(known))
             || self.leads_on(path)
             || self.found.iter().any(|stray| path.starts_with(stray.path()));
-        let empty = path.names().map_or(true, |mut entries| entries.next().is_none());
-        if accounted || empty {
+        let is_empty = || path.names().map_or(true, |mut entries| entries.next().is_none());
+        if accounted || is_empty() {
             return;
         }
         if self.found.len() >= TOLD_MAX {

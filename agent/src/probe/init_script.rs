@@ -85,8 +85,11 @@ pub(super) fn own_lines(
         let bytes = read_file(&RealDisk, &package.path, NAME, BYTES_MAX).ok()??;
         Some(text::decode(&bytes).text)
     };
-    let (old, new) = (installed.known().and_then(of), target.and_then(of));
-    let own = added(&has, old.as_deref(), new.as_deref());
+    let old = installed.known().and_then(of);
+    if old.as_ref() == Some(&has) {
+        return None;
+    }
+    let own = added(&has, old.as_deref(), target.and_then(of).as_deref());
     let shown: Vec<String> = own
         .iter()
         .take(SHOWN_MAX)

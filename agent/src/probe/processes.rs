@@ -8,7 +8,7 @@ use grayfin_types::{
 };
 
 use super::files::{FILE_MAX, Properties, Site, role};
-use crate::again::rights::may_read;
+use crate::again::rights::readable_by;
 use crate::config::Installation;
 use crate::files::chain;
 use crate::process::installation::{Member, members};
@@ -44,7 +44,8 @@ impl NodeProcess {
         let folder = PathBuf::from(&member.identity.working_directory);
         let path = |option: &str| member.argument(option).map(|text| folder.join(text));
         // Anybody may start a process that names a file of root's.
-        let its_own = |file: &PathBuf| may_read(member.identity.pid, file);
+        let may_read = readable_by(member.identity.pid);
+        let its_own = |file: &PathBuf| may_read(file);
         let file = |option: &str| path(option).filter(its_own);
         let role = member.argument("-mode").and_then(role);
         let config = path("-config").or_else(|| default_config(&folder, role)).filter(its_own);

@@ -197,11 +197,8 @@ fn dedup_search_paths(environment: &mut [(String, String)]) {
 /// How many files a process may open, and how many it may allow itself; none for no limit.
 pub(crate) fn open_files(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
     let text = fs::read_to_string(procfs::path_of(pid, "limits")).ok()?;
-    let limits = parse_limits(&text).into_iter();
-    limits
-        .filter(|(name, _, _)| name == "Max open files")
-        .map(|(_, soft, hard)| (soft, hard))
-        .next()
+    let line = text.lines().find(|line| line.starts_with("Max open files"))?;
+    parse_limits(line).pop().map(|(_, soft, hard)| (soft, hard))
 }
 
 fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
