@@ -18,6 +18,7 @@
 //! - [`serve`] puts everything together.
 //! - [`steps`] says what a step is given and must promise.
 //! - [`text`] decodes what people write for DolphinDB.
+//! - `threads` says which threads may block.
 
 pub mod again;
 pub mod backup;
@@ -41,6 +42,7 @@ pub mod serve;
 mod shell;
 pub mod steps;
 pub mod text;
+mod threads;
 
 /// Tests begin in the order of their names, and this one takes longest.
 #[test]

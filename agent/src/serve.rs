@@ -14,6 +14,7 @@ use crate::{
     link::{Canary, CanaryLoop, Link, Look},
     runner::{Fatal, Parts, Runner},
     steps::{Coordination, Executor},
+    threads::may_block,
 };
 
 /// Why the host agent ended.
@@ -66,7 +67,7 @@ async fn take_locks(settings: &Settings) -> Result<Locks, ledger::Error> {
     let until = Instant::now() + LOCK_PATIENCE;
     loop {
         let folders = settings.installations.iter().map(|i| i.server_dir.as_path());
-        match Locks::take(&settings.state_dir, folders) {
+        match may_block(|| Locks::take(&settings.state_dir, folders)) {
             Err(ledger::Error::Locked { .. }) if Instant::now() < until => {
                 tokio::time::sleep(LOCK_PAUSE).await;
             }
@@ -98,13 +99,13 @@ where
     C: Canary,
     M: FnOnce(&Arc<Ledger>, mpsc::Sender<v1::CanaryReport>) -> C,
 {
-    create_dirs_durably(&RealDisk, &settings.state_dir, 0o700)
+    may_block(|| create_dirs_durably(&RealDisk, &settings.state_dir, 0o700))
         .map_err(|e| Error::StateDir { folder: settings.state_dir.clone(), source: e.into() })?;
     let _locks = take_locks(&settings).await?;
     let boot_id = crate::boot::life().map_err(Error::Boot)?;
     let marks = settings.installations.iter().map(|i| i.backup_dir.clone());
-    let ledger = Ledger::open(&settings.state_dir, &settings.host)?.marked(marks, generation);
-    let ledger = Arc::new(ledger);
+    let ledger = may_block(|| Ledger::open(&settings.state_dir, &settings.host))?;
+    let ledger = Arc::new(may_block(|| ledger.marked(marks, generation)));
     tracing::info!(
         host = %settings.host, config = %settings.file.display(), %generation, boot_id,
         version = env!("CARGO_PKG_VERSION"), ledger = %ledger.id(), position = ledger.position(),

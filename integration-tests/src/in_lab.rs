@@ -57,6 +57,7 @@ pub async fn in_lab(options: &Options, test: impl AsyncFnOnce(&Lab) -> anyhow::R
             Err(PastDeadline { what, limit: TEST_LIMIT, missing }.into())
         }
     };
+    let outcome = no_panic(&folder.lab()).and(outcome);
     say(&format!("the test took {:.1} s", began.elapsed().as_secs_f64()));
     if let Err(error) = outcome {
         let is_late = Verdict::of(&error).is_late();
@@ -82,19 +83,35 @@ fn fail(error: &anyhow::Error, harm: Option<String>, kept: &Path) -> ! {
     panic!("{said}\n{judged}\n{}the lab's files: {}", last_words(kept), kept.display());
 }
 
+/// The logs of Grayfin's parts, each with the name of its machine.
+fn logs(lab: &Path) -> impl Iterator<Item = (String, String)> {
+    fs::read_dir(lab).into_iter().flatten().flatten().flat_map(|machine| {
+        LOGS.map(|log| {
+            let text = fs::read(machine.path().join(log)).unwrap_or_default();
+            (machine.file_name().display().to_string(), String::from_utf8_lossy(&text).into_owned())
+        })
+    })
+}
+
+/// A part outlives the panic of one of its tasks, so a test may pass in spite of it.
+fn no_panic(lab: &Path) -> anyhow::Result<()> {
+    for (machine, log) in logs(lab) {
+        if let Some((_, rest)) = log.split_once(" panicked at ") {
+            let words: Vec<&str> = rest.lines().take(2).collect();
+            anyhow::bail!("a part of Grayfin on `{machine}` panicked at {}", words.join(" "));
+        }
+    }
+    Ok(())
+}
+
 /// What Grayfin's parts wrote last: whoever reads the log of a gate elsewhere has no files.
 fn last_words(lab: &Path) -> String {
     let mut words = String::new();
-    for machine in fs::read_dir(lab).into_iter().flatten().flatten() {
-        for log in LOGS {
-            let file = machine.path().join(log);
-            let text = fs::read(&file).unwrap_or_default();
-            let text = String::from_utf8_lossy(&text);
-            let lines: Vec<&str> = text.lines().collect();
-            for line in lines.iter().skip(lines.len().saturating_sub(LOG_LINES)) {
-                let line: String = line.chars().take(LINE_LETTERS).collect();
-                words.push_str(&format!("{}: {line}\n", machine.file_name().display()));
-            }
+    for (machine, log) in logs(lab) {
+        let lines: Vec<&str> = log.lines().collect();
+        for line in lines.iter().skip(lines.len().saturating_sub(LOG_LINES)) {
+            let line: String = line.chars().take(LINE_LETTERS).collect();
+            words.push_str(&format!("{machine}: {line}\n"));
         }
     }
     words
@@ -168,5 +185,27 @@ impl Drop for Folder {
         {
             drop(place.keep());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_in_a_log_fails_a_lab_and_is_no_lateness() {
+        let lab = tempfile::tempdir().unwrap();
+        let log = lab.path().join("host43").join(LOGS[1]);
+        fs::create_dir_all(log.parent().unwrap()).unwrap();
+        fs::write(&log, "INFO host agent started\n").unwrap();
+        no_panic(lab.path()).unwrap();
+        fs::write(&log, "\nthread 'worker' (73) panicked at src/a.rs:7:5:\nwhy\nINFO more\n")
+            .unwrap();
+        let error = no_panic(lab.path()).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "a part of Grayfin on `host43` panicked at src/a.rs:7:5: why"
+        );
+        assert!(!Verdict::of(&error).is_late());
     }
 }

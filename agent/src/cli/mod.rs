@@ -233,11 +233,11 @@ fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), Failu
 
 /// Makes the runtime of a verb that ends again.
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(run::WORKERS)
-        .enable_all()
-        .build()
-        .map_err(|e| Failure::internal(format!("start the runtime: {e}")))
+    crate::threads::for_command().map_err(|e| no_runtime(&e))
+}
+
+fn no_runtime(error: &io::Error) -> Failure {
+    Failure::internal(format!("start the runtime: {error}"))
 }
 
 fn load(file: &Path) -> Result<Settings, Failure> {

@@ -16,15 +16,12 @@ use crate::{
     probe::{Looks, Options, ProbedNodes, Prober},
     serve::{self, Hands},
     steps::{host::HostSteps, nodes::Nodes},
+    threads,
 };
 
 /// What runs when the program is told to end gets this long; then it ends all the same. Whatever it
 /// was doing, the next start goes on from the ledger.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
-
-/// Threads for what does not block: looks at a hundred nodes, the link, the loops. Little stacks and
-/// arenas keep the idle host agent small.
-pub(super) const WORKERS: usize = 2;
 
 /// Runs the host agent until a signal or an error ends it.
 pub(super) fn run(config: &Path) -> Result<(), Failure> {
@@ -34,7 +31,7 @@ pub(super) fn run(config: &Path) -> Result<(), Failure> {
     let settings = load(config)?;
     settings.tls.check().map_err(|e| super::check::misfit(config, &e))?;
     let generation = settings.check_identity().map_err(usage)?;
-    let runtime = super::runtime()?;
+    let runtime = threads::for_service().map_err(|e| super::no_runtime(&e))?;
     let settings = Arc::new(settings);
     let probers = probers(&settings)?;
     let ended = runtime.block_on(async {

@@ -23,6 +23,8 @@ use rustix::{
     io::Errno,
 };
 
+use crate::threads::blocks;
+
 /// As many links as the kernel itself follows.
 const LINKS_MAX: usize = 40;
 
@@ -58,6 +60,7 @@ pub(super) fn above(path: &Path) -> io::Result<(OwnedFd, &OsStr)> {
 
 /// Opens a folder, to work in it by names.
 pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
+    blocks();
     let flags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
     let plain = ResolveFlags::NO_SYMLINKS;
     match rustix::fs::openat2(CWD, path, flags, Mode::empty(), plain) {
@@ -73,6 +76,7 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
 
 /// Opens a file to read it.
 pub(crate) fn open_file(path: &Path) -> io::Result<File> {
+    blocks();
     // Without NONBLOCK a pipe that took a file's name would hang us.
     let flags = OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     match rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {

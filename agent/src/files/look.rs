@@ -9,6 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::threads::blocks;
+
 /// What can be asked of a path. Each question blocks for as long as its volume is silent.
 pub trait LookAt {
     /// Tells whether anything has this name, be it a link that leads nowhere.
@@ -35,30 +37,35 @@ impl LookAt for Path {
     }
 
     fn is_folder(&self) -> bool {
-        self.is_dir()
+        self.look_behind().is_ok_and(|found| found.is_dir())
     }
 
     fn is_plain_file(&self) -> bool {
-        self.is_file()
+        self.look_behind().is_ok_and(|found| found.is_file())
     }
 
     fn look(&self) -> io::Result<Metadata> {
+        blocks();
         fs::symlink_metadata(self)
     }
 
     fn look_behind(&self) -> io::Result<Metadata> {
+        blocks();
         fs::metadata(self)
     }
 
     fn real(&self) -> io::Result<PathBuf> {
+        blocks();
         fs::canonicalize(self)
     }
 
     fn points_to(&self) -> io::Result<PathBuf> {
+        blocks();
         fs::read_link(self)
     }
 
     fn names(&self) -> io::Result<ReadDir> {
+        blocks();
         fs::read_dir(self)
     }
 }

@@ -10,7 +10,7 @@
 //! `tidy` refuses that, and has the few exceptions.
 //!
 //! **Everything here blocks**, a look like a write, and for hours if a volume is silent. So it is called only from
-//! threads that may block: [`Context::blocking`](crate::steps::Context::blocking), `spawn_blocking`, the command line.
+//! threads that may block: steps, `spawn_blocking`, the command line. Debug builds check that (`crate::threads`).
 
 use std::{
     io,

@@ -7,12 +7,14 @@ use std::{
 };
 
 use super::{Space, volume_root};
+use crate::threads::blocks;
 
 /// Does something on a thread of its own. None if that takes too long: it is not waited for any more.
 fn in_time<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
+    blocks();
     let (done, result) = mpsc::channel();
     std::thread::Builder::new().spawn(move || drop(done.send(work()))).ok()?;
     result.recv_timeout(limit).ok()

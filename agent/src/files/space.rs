@@ -9,7 +9,7 @@ use std::{
 
 use grayfin_types::amount::bytes;
 
-use super::{Disk, Error};
+use super::{Disk, Error, LookAt};
 
 /// The room on one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Space {
 impl Space {
     /// Asks the kernel.
     pub fn of(path: &Path) -> io::Result<Self> {
-        let device = std::fs::metadata(path)?.dev();
+        let device = path.look_behind()?.dev();
         let all = rustix::fs::statvfs(path)?;
         let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
         Ok(Self {
@@ -90,7 +90,7 @@ impl std::fmt::Display for Shortage {
 
 /// Returns the nearest existing folder at or above a path.
 pub fn volume_root(path: &Path) -> PathBuf {
-    path.ancestors().find(|p| p.is_dir()).map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
+    path.ancestors().find(|p| p.is_folder()).map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
 }
 
 /// A need, with the folder that it falls on and the room there.

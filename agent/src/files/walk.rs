@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, Error, decode_path, encode_path};
+use super::{Attributes, Error, LookAt, decode_path, encode_path};
 
 /// More entries than this in one tree are not ours to handle: 10 million names would need gigabytes
 /// of memory, and metadata trees have thousands.
@@ -144,7 +144,7 @@ fn list(
     skip: &dyn Fn(&Path) -> bool,
     passes: &dyn Fn(&io::Error) -> bool,
 ) -> Result<Vec<Found>, Error> {
-    let metadata = fs::symlink_metadata(root).map_err(Error::at("look at", root))?;
+    let metadata = root.look().map_err(Error::at("look at", root))?;
     let is_dir = metadata.is_dir();
     let mut all = vec![Found { relative: PathBuf::new(), metadata }];
     let mut folders = if is_dir { vec![PathBuf::new()] } else { Vec::new() };

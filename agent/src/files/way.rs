@@ -2,13 +2,13 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, Metadata},
+    fs::Metadata,
     io::{self, Read},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-use super::{Disk, RealDisk, folder::parent};
+use super::{Disk, LookAt, RealDisk, folder::parent};
 
 /// Others than their owner may write.
 const SHARED: u32 = 0o022;
@@ -21,8 +21,8 @@ pub fn changeable(path: &Path) -> io::Result<Option<PathBuf>> {
 
 /// The same for a folder that we make files in, whether it is there yet or not.
 pub fn changeable_folder(folder: &Path) -> io::Result<Option<PathBuf>> {
-    let there = folder.ancestors().find(|part| part.symlink_metadata().is_ok()).unwrap_or(folder);
-    let found = fs::metadata(there)?;
+    let there = folder.ancestors().find(|part| part.look().is_ok()).unwrap_or(folder);
+    let found = there.look_behind()?;
     // A sticky folder only protects what is in it already.
     if found.mode() & SHARED != 0 {
         return Ok(Some(there.to_path_buf()));
@@ -32,11 +32,11 @@ pub fn changeable_folder(folder: &Path) -> io::Result<Option<PathBuf>> {
 
 fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
     // Links that go round and round end here.
-    path.canonicalize()?;
+    path.real()?;
     let (mut ways, mut seen) = (vec![path.to_path_buf()], BTreeSet::new());
     while let Some(way) = ways.pop() {
         for part in way.ancestors() {
-            let found = fs::symlink_metadata(part)?;
+            let found = part.look()?;
             // In a sticky folder nobody replaces what is not his own.
             let shared =
                 found.mode() & SHARED != 0 && !(found.is_dir() && found.mode() & 0o1000 != 0);
@@ -45,7 +45,7 @@ fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
                 return Ok(Some(part.to_path_buf()));
             }
             if found.is_symlink() {
-                let mut next = part.with_file_name(fs::read_link(part)?);
+                let mut next = part.with_file_name(part.points_to()?);
                 next.extend(way.strip_prefix(part).unwrap_or(part));
                 ways.extend(seen.insert(next.clone()).then_some(next));
             }
@@ -57,18 +57,18 @@ fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
 /// Tells whether a folder, or the one above if it is not there, belongs to an account, and lies inside another one if that
 /// is asked for.
 pub fn belongs_to(folder: &Path, uid: u32, inside: Option<&Path>) -> bool {
-    let there = if folder.symlink_metadata().is_ok() { folder } else { parent(folder) };
-    let real = there.canonicalize();
+    let there = if folder.look().is_ok() { folder } else { parent(folder) };
+    let real = there.real();
     let is_inside = inside.is_none_or(|outer| {
-        outer.canonicalize().is_ok_and(|outer| real.as_ref().is_ok_and(|it| it.starts_with(outer)))
+        outer.real().is_ok_and(|outer| real.as_ref().is_ok_and(|it| it.starts_with(outer)))
     });
-    let found = fs::symlink_metadata(there);
+    let found = there.look();
     is_inside && found.is_ok_and(|found| found.is_dir() && found.uid() == uid)
 }
 
 /// Reads a small file that only we write. None if there is none, and if somebody else has put something in its place.
 pub fn read_own(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-    let found = match fs::symlink_metadata(path) {
+    let found = match path.look() {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => found?,
     };
@@ -110,7 +110,10 @@ fn owner_of_ours(folder: &Path, found: &Metadata) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{PermissionsExt, chown, symlink};
+    use std::{
+        fs,
+        os::unix::fs::{PermissionsExt, chown, symlink},
+    };
 
     use super::*;
 

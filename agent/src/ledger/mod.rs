@@ -31,7 +31,7 @@ pub use mark::{marks_of, set_marks_aside};
 pub use peek::{has_taken, peek};
 pub use port::{RealFile, Storage};
 
-use crate::failpoint;
+use crate::{failpoint, threads::may_block};
 
 /// File name of the ledger in the state folder.
 pub const FILE: &str = "ledger";
@@ -294,6 +294,13 @@ impl Ledger {
         &self,
         decide: impl FnOnce(&State) -> (Option<Body>, T),
     ) -> Result<(u64, T), Error> {
+        may_block(|| self.decide_and_write(decide))
+    }
+
+    fn decide_and_write<T>(
+        &self,
+        decide: impl FnOnce(&State) -> (Option<Body>, T),
+    ) -> Result<(u64, T), Error> {
         let mut inner = self.inner();
         if inner.state.position > inner.log.position() {
             // An entry was not written, and the disk could not be read either. Nobody may act on that entry.
@@ -320,7 +327,7 @@ impl Ledger {
 
     /// Makes sure that so many bytes more find room on the disk (S5).
     pub fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        self.inner().log.reserve(bytes)
+        may_block(|| self.inner().log.reserve(bytes))
     }
 
     /// Returns at most `max` reports for entries after `position`, and the position up to which

@@ -81,6 +81,8 @@ pub(super) struct Looks<L> {
     link: Arc<Link>,
     pub(super) look: Arc<L>,
     count: AtomicU64,
+    /// The number of the quick look at this host that began last.
+    last_quick: AtomicU64,
     places: Mutex<Places>,
     /// When the newest request for a look of this session was sent, by the coordinator's clock.
     asked_ms: AtomicU64,
@@ -100,6 +102,7 @@ impl<L: Look> Looks<L> {
             link,
             look,
             count: AtomicU64::new(0),
+            last_quick: AtomicU64::new(0),
             places: Mutex::default(),
             asked_ms: AtomicU64::new(0),
             full_ms: Mutex::default(),
@@ -157,26 +160,32 @@ impl<L: Look> Looks<L> {
         self.session.load(Ordering::SeqCst) == came_in
     }
 
-    async fn one(&self, cluster: &ClusterId, ask: Ask) {
+    async fn one(self: &Arc<Self>, cluster: &ClusterId, ask: Ask) {
         let look = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let standing = || standing(&self.link.ledger, self.link.generation);
         let session = self.session.load(Ordering::SeqCst);
         let asked_ms = self.asked_ms.load(Ordering::SeqCst);
-        let full_ms = self.full_ms().get(cluster).copied().unwrap_or_default();
         // What another coordinator asked says nothing to this one.
         let after = |asked_ms| Some(if self.lasts(session) { asked_ms } else { 0 });
         let found = match ask {
             Ask::Host => {
+                self.last_quick.fetch_max(look, Ordering::SeqCst);
+                let full_ms = self.full_ms().get(cluster).copied().unwrap_or_default();
                 let facts = self.look.host_facts(cluster, standing(), None);
-                let facts = tokio::time::timeout(LOOK_MAX, facts).await;
+                let facts = tokio::time::timeout(LOOK_MAX, self.with_certificate(facts)).await;
                 facts.map(|facts| self.of_host(look, after(full_ms), facts))
             }
             Ask::Package { version } => {
                 // It reads whole packages and weighs backups. Nothing cuts that off, and another look beside it
                 // would only make a slow disk slower.
-                let facts = self.look.host_facts(cluster, standing(), Some(&version)).await;
+                let facts = self.look.host_facts(cluster, standing(), Some(&version));
+                let facts = self.with_certificate(facts).await;
                 if self.lasts(session) {
                     self.full_ms().insert(cluster.clone(), asked_ms);
+                }
+                // Coordinators keep the look that began last. Whoever asked would wait for the next quick one.
+                if self.last_quick.load(Ordering::SeqCst) > look {
+                    self.ask(cluster, Ask::Host);
                 }
                 Ok(self.of_host(look, after(asked_ms), facts))
             }
@@ -201,13 +210,24 @@ impl<L: Look> Looks<L> {
         }
     }
 
+    /// Adds a note if this host agent's certificate ends soon.
+    async fn with_certificate(
+        self: &Arc<Self>,
+        look: impl Future<Output = HostFacts>,
+    ) -> HostFacts {
+        let looks = Arc::clone(self);
+        let note = move || renewal::note(&looks.link.settings.tls, &looks.certificate);
+        let note = tokio::task::spawn_blocking(note);
+        let mut facts = look.await;
+        facts.notes.extend(note.await.ok().flatten());
+        facts
+    }
+
     /// Adds what the link knows.
     fn of_host(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> Message {
         (facts.look, facts.asked_ms) = (look, asked_ms);
         facts.boot_id.clone_from(&self.link.boot_id);
-        let tls = &self.link.settings.tls;
-        facts.notes.extend(renewal::note(tls, &self.certificate));
-        facts.problems.extend(self.double.problem(&tls.cert));
+        facts.problems.extend(self.double.problem(&self.link.settings.tls.cert));
         facts.temporary = self.link.said.borrow().get(&facts.cluster).map(|(_, said)| said.clone());
         Message::HostFacts(document::wrap(&facts))
     }

@@ -15,7 +15,7 @@ use grayfin_types::{Code, facts::Problem};
 use tonic::{Request, transport::Channel};
 
 use super::Link;
-use crate::files::LookAt;
+use crate::{files::LookAt, threads::may_block};
 
 /// Between two looks at it. Months are left when it is renewed.
 const LOOK_EVERY: Duration = Duration::from_hours(1);
@@ -51,7 +51,7 @@ async fn renew(tls: &tls::Files, channel: Channel) -> Result<u64, String> {
     let answer = tokio::time::timeout(ANSWER_MAX, asking).await;
     let answer = answer.map_err(|_| "no answer in time".to_owned())?;
     let renewed = answer.map_err(|status| status.message().to_owned())?.into_inner();
-    let life = tls.renew(&renewed.pem).map_err(|e| crate::files::chain(&e))?;
+    let life = may_block(|| tls.renew(&renewed.pem)).map_err(|e| crate::files::chain(&e))?;
     Ok(life.days_left(system_ms()))
 }
 
@@ -70,7 +70,7 @@ impl Known {
     }
 }
 
-/// Says that the certificate ends soon.
+/// Says that the certificate ends soon. Blocks.
 pub(super) fn note(tls: &tls::Files, known: &Known) -> Option<Problem> {
     let (life, now_ms) = (known.lifetime(tls)?, system_ms());
     life.is_late(now_ms).then(|| Problem {

@@ -4,12 +4,13 @@
 use std::{
     fs,
     path::Path,
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
 use grayfin_types::facts::{NodeRole, NodeSpec};
 
-use super::{Prober, Topology};
+use super::{Prober, Topology, off_thread};
 use crate::again::{self, Asked, Login, Place, Running};
 use crate::files::chain;
 use crate::process::{Helper, Scope, launch::Launcher, launch::Program};
@@ -46,7 +47,8 @@ impl Prober {
         let mut asked = Asked { names, others, ..Asked::default() };
         // Only root can become somebody else without a password.
         if rustix::process::geteuid().is_root() {
-            for login in again::logins(&self.0.installation, running) {
+            let (installation, running) = (Arc::clone(&self.0.installation), running.to_vec());
+            for login in off_thread(move || again::logins(&installation, &running)).await {
                 let tried = self.tried(&login).await;
                 asked.logins.insert(login, tried);
             }
@@ -55,7 +57,7 @@ impl Prober {
     }
 
     async fn tried(&self, login: &Login) -> Result<(), String> {
-        let now = accounts_changed();
+        let now = off_thread(accounts_changed).await;
         let known = self.0.host_cache.state().logins.get(login).cloned();
         if known.is_some_and(|(at, then)| then == now && at.elapsed() < LOGIN_AGE_MAX) {
             return Ok(());

@@ -1,6 +1,6 @@
 //! The licence: whether the file that a node reads at its next start lets it start as it runs now.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use grayfin_proto::outgoing;
@@ -12,7 +12,7 @@ use grayfin_types::{
 use super::host::SLOW;
 use super::pool::{AskError, Pool};
 use super::settings::NodeSettings;
-use super::{Local, Prober, Topology};
+use super::{Local, Prober, Topology, off_thread};
 use crate::config::LICENCE;
 use crate::ddb::catalogue::{LICENSE, LICENSE_OF};
 use crate::ddb::{Call, Dictionary, Error, Value};
@@ -97,7 +97,10 @@ impl Prober {
             let call = Call::urgent(self.0.options.probe);
             let server = served(spec);
             let needed = Some(file.as_path()).filter(|_| server.is_none());
-            let there = needed.filter(|file| file.exists());
+            let there = match needed {
+                Some(file) if is_there(file.to_owned()).await => Some(file),
+                Some(_) | None => None,
+            };
             let told = match told(&self.0.pool, spec, there, &call).await {
                 Ok(told) => told,
                 Err(why) => {
@@ -180,13 +183,19 @@ async fn without_server(
         return problem(address, detail);
     }
     let folders = [licence.parent(), Some(settings.source.home.as_path())];
-    if folders.iter().flatten().any(|folder| folder.join(SERVER_FILE).exists()) {
-        return None;
+    for folder in folders.into_iter().flatten() {
+        if is_there(folder.join(SERVER_FILE)).await {
+            return None;
+        }
     }
     let detail = format!(
         "it is not there: `{alias}` finds its licence server by this file, and could not start again. Put the file back"
     );
     problem(licence.with_file_name(SERVER_FILE).display().to_string(), detail)
+}
+
+async fn is_there(file: PathBuf) -> bool {
+    off_thread(move || file.exists()).await
 }
 
 fn missing(spec: &NodeSpec, file: &Path) -> Problem {

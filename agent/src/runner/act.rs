@@ -11,6 +11,7 @@ use crate::{
     failpoint,
     ledger::Ledger,
     steps::{Context, StepError, Stop, Why},
+    threads::may_block_in,
 };
 
 /// How long a step that was told to stop may go on until it notices. It looks often; the longest time in
@@ -35,7 +36,7 @@ pub(super) async fn run<T: Send + 'static>(
     // In a task of its own: a panic in a step is a failed step, not the end of the host agent.
     // In a set, so that it ends with us should we be dropped.
     let mut tasks = JoinSet::new();
-    tasks.spawn(call);
+    tasks.spawn(may_block_in(call));
     let mut give_up = ctx.deadline() + GRACE;
     let mut given_up = false;
     let ended = loop {

@@ -15,6 +15,7 @@ use crate::{
     files::{RealDisk, create_dirs_durably},
     ledger::Ledger,
     steps::{Context, Executor, Stop},
+    threads::{may_block, may_block_in},
 };
 
 /// Where the work folders are, below the state folder.
@@ -29,7 +30,7 @@ const TIDY_MAX: Duration = Duration::from_secs(120);
 /// Cleans up after an upgrade, or a staging that failed; what fails is only logged.
 pub(super) async fn tidy<E: Executor>(executor: &E, ctx: &Context) {
     let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, Stop::default());
-    let tidied = tokio::time::timeout(TIDY_MAX, executor.tidy(&ctx)).await;
+    let tidied = tokio::time::timeout(TIDY_MAX, may_block_in(executor.tidy(&ctx))).await;
     match tidied {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "cannot tidy up"),
@@ -39,7 +40,7 @@ pub(super) async fn tidy<E: Executor>(executor: &E, ctx: &Context) {
 
 /// Removes a work folder.
 pub(super) fn remove(folder: &Path) {
-    if let Err(error) = std::fs::remove_dir_all(folder) {
+    if let Err(error) = may_block(|| std::fs::remove_dir_all(folder)) {
         tracing::warn!(%error, folder = %folder.display(), "cannot remove a work folder");
     }
 }
@@ -52,7 +53,7 @@ pub(super) fn of_lock(token: Token) -> String {
 /// Makes a work folder, durably: it keeps what the nodes are started with again.
 pub(super) fn make(settings: &Settings, name: &str) -> Result<PathBuf, Fatal> {
     let folder = settings.state_dir.join(WORK).join(name);
-    match create_dirs_durably(&RealDisk, &folder, 0o755) {
+    match may_block(|| create_dirs_durably(&RealDisk, &folder, 0o755)) {
         Ok(()) => Ok(folder),
         Err(e) => Err(Fatal::Folder { folder, source: e.into() }),
     }
@@ -72,8 +73,8 @@ pub(super) fn sweep(settings: &Settings, ledger: &Ledger) {
         });
     }
     let keep = open.map(|token| of_lock(token).into());
-    let Ok(entries) = std::fs::read_dir(settings.state_dir.join(WORK)) else { return };
-    for entry in entries.flatten() {
+    let list = || std::fs::read_dir(settings.state_dir.join(WORK)).map(Vec::from_iter);
+    for entry in may_block(list).unwrap_or_default().into_iter().flatten() {
         let name = entry.file_name();
         let of_a_lock = name.to_string_lossy().starts_with(LOCK_FOLDER);
         if of_a_lock && Some(&name) != keep.as_ref() {

@@ -10,7 +10,7 @@ use grayfin_agent_core::{
 use grayfin_types::ledger::Readmit;
 
 use super::{Fatal, Runner};
-use crate::{ledger, steps::Executor};
+use crate::{ledger, steps::Executor, threads::may_block_in};
 
 /// Before one that did not succeed is tried again.
 const AGAIN: Duration = Duration::from_secs(2);
@@ -60,7 +60,8 @@ impl<E: Executor> Runner<E> {
         }
         for installation in &self.parts.settings.installations {
             let state_dir = &self.parts.settings.state_dir;
-            if let Err(error) = self.parts.executor.settle(state_dir, installation).await {
+            let settled = may_block_in(self.parts.executor.settle(state_dir, installation));
+            if let Err(error) = settled.await {
                 tracing::error!(%error, "the host is not readmitted: something that was begun here still runs");
                 tokio::time::sleep(AGAIN).await;
                 return Ok(());

@@ -28,7 +28,8 @@
 //!    here on the host counts as disturbed), then act at once.
 //! 4. **Stop when told.** Call [`Context::check`] between any two effects and wait with
 //!    [`Context::until`]; both end with an error when the deadline has passed or an operator aborted.
-//!    Work that blocks a thread goes through [`Context::blocking`], which the runner waits for before
+//!    A step may block its thread for a look or a small write; a task that it spawns needs `may_block_in` for that.
+//!    Longer work goes through [`Context::blocking`], which the runner waits for before
 //!    it judges anything. Never detach work in another way. Only the copying of a backup may be left behind, for a
 //!    silent volume would keep the host down.
 //! 5. **`verify` believes nothing that `execute` returned**; it looks again.

@@ -28,6 +28,7 @@ use crate::{
     config::Installation,
     files::LookAt,
     process::{Family, HowRun, identity::is_alive},
+    threads::may_block_in,
 };
 
 /// Between two orders to the leader to start nodes that have not appeared, if it may have taken the
@@ -214,7 +215,8 @@ impl HostSteps {
         for one in by_unit {
             let (this, ctx, one, marks) =
                 (self.clone(), ctx.clone(), one.clone(), self.marks(ctx)?);
-            starting.spawn(async move { this.start_until_it_answers(&ctx, &one, &marks).await });
+            let start = async move { this.start_until_it_answers(&ctx, &one, &marks).await };
+            starting.spawn(may_block_in(start));
         }
         let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
         self.start_through_leader(ctx, &specs).await?;

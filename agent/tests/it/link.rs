@@ -420,6 +420,37 @@ async fn looks_come_by_themselves_and_when_they_are_asked_for() {
     agent.kill().await;
 }
 
+/// A coordinator keeps the look that began last, so it drops the slow one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_asked_for_a_full_look_waits_for_no_clock_after_a_quick_one_has_overtaken_it() {
+    let (site, coordinator, agent) = connected().await;
+    coordinator.world(|world| world.look_interval_ms = 3_600_000);
+    coordinator.cut_until_hello().await;
+    let slow = site.path().join("world/slow");
+    std::fs::write(&slow, "").unwrap();
+    let ask = |version: &str, asked_ms| {
+        let (cluster, package_version) = (CLUSTER.to_owned(), version.to_owned());
+        let wanted = v1::Observe { cluster, package_version, asked_ms, ..v1::Observe::default() };
+        coordinator.send(to_host::Message::Observe(wanted));
+    };
+    ask(NEW, 7);
+    double::eventually("the full look", || site.noted("looks").len() == 1).await;
+    for _ in 0..2 {
+        // The first that comes may have begun before.
+        coordinator.world(|world| world.host_facts.clear());
+        ask("", 8);
+        coordinator.until("a quick look", |world| world.host_facts.pop()).await;
+    }
+    std::fs::remove_file(slow).unwrap();
+    let is_answered = |world: &mut double::coordinator::World| {
+        let full = world.host_facts.iter().find(|facts| facts.server_dir == NEW)?;
+        let last = world.host_facts.iter().max_by_key(|facts| facts.look)?;
+        (last.look > full.look && last.asked_ms == Some(7)).then_some(())
+    };
+    coordinator.until("the newest look to answer the question", is_answered).await;
+    agent.kill().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_look_at_a_package_is_under_way_whoever_asks() {
     let (site, coordinator, agent) = connected().await;

@@ -215,9 +215,10 @@ async fn look_closely(shared: &Shared, request: &PlanRequest, target: &DdbVersio
         let mut changes = shared.view.changes();
         let until_ms =
             monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
+        // Before the driver wakes up: it would ask for the same looks twice.
+        shared.agent_sessions.hurry(cluster);
         shared.view.update(|view| view.demand(cluster, Some(target.clone()), until_ms));
         let _question = Question { shared, cluster };
-        shared.agent_sessions.hurry(cluster);
         // Its sender is part of `shared`.
         drop(changes.wait_for(|_| is_seen()).await);
     };

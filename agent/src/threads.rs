@@ -1,0 +1,124 @@
+//! Which threads may block.
+//!
+//! The running host agent has two threads for its link, its looks and its deadlines. Whoever waits for a disk there
+//! holds all of them up, for hours if the volume is silent. So work with files is done in `spawn_blocking`, or within
+//! [`may_block`] or [`may_block_in`], which first hand the other tasks to another thread.
+//!
+//! Debug builds check that at the door to the files ([`blocks`]), so every lab does.
+
+use std::{cell::Cell, future::poll_fn, io};
+
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+
+/// Threads for what does not block: looks at a hundred nodes, the link, the loops. Little stacks and
+/// arenas keep the idle host agent small.
+const WORKERS: usize = 2;
+
+thread_local! {
+    /// This thread belongs to the running host agent. A command that a person has typed holds up nobody else.
+    static SERVES: Cell<bool> = const { Cell::new(false) };
+}
+
+fn builder() -> Builder {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(WORKERS).enable_all();
+    builder
+}
+
+/// Makes the runtime of a command that a person has typed.
+pub(crate) fn for_command() -> io::Result<Runtime> {
+    builder().build()
+}
+
+/// Makes the runtime of the running host agent, which the calling thread will drive.
+pub(crate) fn for_service() -> io::Result<Runtime> {
+    SERVES.set(true);
+    builder().on_thread_start(|| SERVES.set(true)).build()
+}
+
+/// Does something that may block, while other tasks go on. What else the calling task waits for, waits. Not for what an
+/// idle host agent does again and again: each thread that the tasks move to keeps memory of its own.
+pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
+    // A test with a clock of its own has one thread, and nobody to hand anything to.
+    let has_others = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    if Handle::try_current().is_ok_and(has_others) {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
+    }
+}
+
+/// The same for a future that may block anywhere between its waits, as a step does. Tasks that it spawns may not.
+pub(crate) fn may_block_in<T>(future: impl Future<Output = T>) -> impl Future<Output = T> {
+    let mut future = Box::pin(future);
+    poll_fn(move |waker| may_block(|| future.as_mut().poll(waker)))
+}
+
+/// Stands before what blocks.
+///
+/// # Panics
+/// In a debug build, if the running host agent would block a thread that others wait for.
+#[track_caller]
+pub(crate) fn blocks() {
+    if cfg!(debug_assertions) && SERVES.get() {
+        // Only the runtime knows which of its threads are lent out just now, and this is how it tells.
+        drop(tokio::sync::Mutex::new(()).blocking_lock());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{path::Path, sync::mpsc, time::Duration};
+
+    use super::*;
+    use crate::files::{Disk, LookAt, RealDisk, Space, answers, changeable};
+
+    #[test]
+    fn the_door_to_the_files_is_closed_to_threads_that_others_wait_for() {
+        let ways: [fn(&Path) -> bool; 5] = [
+            |path| path.is_folder(),
+            |path| RealDisk.sync_dir(path).is_ok(),
+            |path| Space::of(path).is_ok(),
+            |path| changeable(path).is_ok(),
+            |path| answers(path, Duration::from_secs(60)),
+        ];
+        let folder = tempfile::tempdir().unwrap();
+        let command = for_command().unwrap();
+        let service = std::thread::spawn(for_service).join().unwrap().unwrap();
+        for way in ways {
+            let path = folder.path().to_owned();
+            let go = move || way(&path);
+            let [a, b, c, d] = [go.clone(), go.clone(), go.clone(), go.clone()];
+            let refused = service.block_on(service.spawn(async move { go() }));
+            assert!(refused.unwrap_err().is_panic());
+            assert!(service.block_on(service.spawn_blocking(a)).unwrap());
+            assert!(service.block_on(service.spawn(async move { may_block(b) })).unwrap());
+            let after_a_wait = async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                c()
+            };
+            assert!(service.block_on(service.spawn(may_block_in(after_a_wait))).unwrap());
+            assert!(command.block_on(command.spawn(async move { d() })).unwrap());
+        }
+    }
+
+    #[test]
+    fn other_tasks_go_on_while_more_block_than_there_are_threads() {
+        let service = std::thread::spawn(for_service).join().unwrap().unwrap();
+        let (hangs, hanging) = mpsc::channel();
+        let mut ends = Vec::new();
+        for _ in 0..=WORKERS {
+            let (end, ended) = mpsc::channel::<()>();
+            let hangs = hangs.clone();
+            service.spawn(may_block_in(async move {
+                hangs.send(()).unwrap();
+                ended.recv().is_ok()
+            }));
+            ends.push(end);
+            hanging.recv_timeout(Duration::from_secs(60)).expect("a thread is left for it");
+        }
+        service.spawn(async move { hangs.send(()).unwrap() });
+        hanging.recv_timeout(Duration::from_secs(60)).expect("a thread is left for others");
+        drop(ends);
+    }
+}
