@@ -48,6 +48,10 @@ pub struct Options {
     /// Compute nodes on each host.
     #[arg(long, default_value_t = 0)]
     pub compute_nodes_per_host: u8,
+    /// The compute nodes of each host are a compute group, named like its number: `group1`.
+    #[arg(long)]
+    #[serde(default)]
+    pub compute_groups: bool,
     /// Installed version.
     #[arg(long, default_value = "2.00.8.10")]
     pub version: String,
@@ -123,6 +127,7 @@ impl Default for Options {
             dedicated_controllers: false,
             data_nodes_per_host: 1,
             compute_nodes_per_host: 0,
+            compute_groups: false,
             version: "2.00.8.10".to_owned(),
             coordinators: 1,
             joined: None,

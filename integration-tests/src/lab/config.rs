@@ -60,12 +60,16 @@ pub(super) fn cluster(options: &Options) -> String {
 
 /// `cluster.nodes`.
 pub(super) fn nodes(cluster: &Cluster, options: &Options) -> String {
-    let header = if options.zones { "localSite,mode,computeGroup,zone" } else { "localSite,mode" };
+    let has_more = options.zones || options.compute_groups;
+    let header = if has_more { "localSite,mode,computeGroup,zone" } else { "localSite,mode" };
     let mut text = format!("{header}\n");
     for node in &cluster.nodes {
         text.push_str(&format!("{},{}", node.site, node.role));
         if options.zones && node.role == Role::DataNode {
             text.push_str(&format!(",,{}", ZONES[usize::from(node.host % 2)].0));
+        }
+        if options.compute_groups && node.role == Role::ComputeNode {
+            text.push_str(&format!(",group{}", node.host));
         }
         text.push('\n');
     }

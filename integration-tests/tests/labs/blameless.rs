@@ -67,6 +67,7 @@ async fn a_port_that_somebody_has_taken_is_named_and_waited_for() {
         let ends = [
             (hosts[0], wants_port(lab, hosts[0], Role::Controller, "connect").await?),
             (hosts[1], wants_port(lab, hosts[1], Role::DataNode, "listen").await?),
+            (hosts[2], wants_port(lab, hosts[2], Role::DdbAgent, "connect").await?),
         ];
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;

@@ -15,9 +15,9 @@ use grayfin_proto::{identity::Identity, pki};
 use integration_tests::ddb::{PASSWORD, USER};
 use integration_tests::hostns::Finished;
 use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, say};
-use integration_tests::{Lab, Options, Target, wait};
+use integration_tests::{Lab, Options, wait};
 use serde_json::Value;
-use standin::{config::Role, package::Release};
+use standin::package::Release;
 
 use crate::package::packed;
 
@@ -69,7 +69,7 @@ async fn document(lab: &Lab, line: &str) -> anyhow::Result<Value> {
 }
 
 /// A token for the host with this number.
-async fn token(lab: &Lab, host: u8) -> anyhow::Result<String> {
+pub(crate) async fn token(lab: &Lab, host: u8) -> anyhow::Result<String> {
     let line = format!("grayfin token create --host {} --json", lab.host(host)?.name);
     let made = document(lab, &line).await?;
     let token = made.get(0).and_then(|one| one.get("token")?.as_str());
@@ -77,7 +77,7 @@ async fn token(lab: &Lab, host: u8) -> anyhow::Result<String> {
 }
 
 /// Puts a file into the folder in which lines are typed.
-fn put(lab: &Lab, host: u8, name: &str, content: &[u8]) -> anyhow::Result<()> {
+pub(crate) fn put(lab: &Lab, host: u8, name: &str, content: &[u8]) -> anyhow::Result<()> {
     let file = lab.own_root(&lab.host(host)?.name).join("home").join(name);
     fs::write(&file, content)?;
     Ok(fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?)
@@ -103,30 +103,6 @@ pub(crate) async fn wait_connected(lab: &Lab, hosts: &[&str]) -> anyhow::Result<
         if well == hosts && rows.len() == hosts.len() { Ok(()) } else { Err(shown.to_string()) }
     })
     .await
-}
-
-/// Starts the nodes of a host again as a service with a `/tmp` of its own does it.
-async fn start_with_own_mounts(lab: &Lab, host: u8) -> anyhow::Result<()> {
-    let own: Vec<_> = lab.cluster().nodes.iter().filter(|node| node.host == host).collect();
-    for node in &own {
-        lab.kill(&Target::Node(node.alias().to_owned())).await?;
-    }
-    let work = lab.paths().work(&lab.host(host)?.name, lab.cluster());
-    for script in ["startController.sh", "startAgent.sh"] {
-        let start = format!(
-            "cd {} && unshare --mount --propagation slave {}bash {script}",
-            work.display(),
-            lab.as_database(lab.host(host)?)
-        );
-        lab.shell(host, &start).await?;
-    }
-    // Its DolphinDB agent starts it, in the same service.
-    lab.restart(&Target::Node(lab.alias(host, Role::DataNode)?)).await?;
-    lab.wait_healthy().await?;
-    let differ = "for p in /proc/[0-9]*; do readlink $p/ns/mnt; done | sort -u | wc -l";
-    let namespaces = lab.shell(host, differ).await?;
-    ensure!(namespaces.trim() != "1", "the nodes have the mounts of their host");
-    Ok(())
 }
 
 /// Joins as the account that owns the installation, and starts the host agent: no service does.
@@ -298,7 +274,6 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         }
         lab.add_programs().await?;
         lab.make_fresh().await?;
-        start_with_own_mounts(lab, 1).await?;
         let before = nodes(lab)?;
         let address = format!("{}:7430", lab.host(1)?.address);
         let own = |host: u8| Ok::<_, anyhow::Error>(lab.own_root(&lab.host(host)?.name));
@@ -324,16 +299,14 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         put(lab, 1, "accounts.toml", accounts.replace(PASSWORD, "wrong").as_bytes())?;
         refused(lab, 1, &format!("{join} --cluster trade"), &first, "createUser(").await?;
         put(lab, 1, "accounts.toml", accounts.as_bytes())?;
-        let said = works(lab, 1, &format!("{join} --cluster trade"), &first).await?;
-        ensure!(!said.contains("container"), "its nodes only have mounts of their own: {said}");
+        works(lab, 1, &format!("{join} --cluster trade"), &first).await?;
         wait_connected(lab, &["host43"]).await?;
 
         // The others are known by their controllers.
         put(lab, 2, "accounts.toml", accounts.as_bytes())?;
         put(lab, 3, "accounts.toml", accounts.as_bytes())?;
         refused(lab, 2, &join, &first, "was used").await?;
-        let inside = format!("unshare --mount --propagation slave {join}");
-        works(lab, 2, &inside, &token(lab, 2).await?).await?;
+        works(lab, 2, &join, &token(lab, 2).await?).await?;
         let (id, other) = (own(3)?.join("etc/machine-id"), own(2)?.join("etc/machine-id"));
         let its = fs::read_to_string(&id)?;
         fs::copy(other, &id)?;

@@ -33,6 +33,7 @@ mod refusals;
 mod replaced;
 mod restored;
 mod scale;
+mod services;
 mod sites;
 mod starts;
 mod topologies;

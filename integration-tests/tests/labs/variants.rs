@@ -19,7 +19,7 @@ const MORE: [&str; 6] =
     ["--canary", "new", "--rate", "20", "--accept-compat-risk", "it was tried on a test cluster"];
 
 /// Puts the package of a build into every host's folder, beside those that labs have anyway.
-async fn put_package(lab: &Lab, version: &str) -> anyhow::Result<()> {
+pub(crate) async fn put_package(lab: &Lab, version: &str) -> anyhow::Result<()> {
     let release = Release::of(version).with_context(|| format!("`{version}` is not modelled"))?;
     let packages = tokio::task::spawn_blocking(|| Packages::ensure(&Binaries::ensure()?)).await??;
     for host in &lab.topology().hosts {

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, wait};
 use standin::config::Role;
@@ -42,7 +42,7 @@ async fn is_mentioned(lab: &Lab, words: &[&str]) -> anyhow::Result<()> {
     .await
 }
 
-/// Files are taken from the nodes' account in four ways; each node goes on writing to its own.
+/// Files are taken from the nodes' account in five ways; each node goes on writing to its own.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn files_that_a_node_could_not_open_again_are_missed() {
@@ -70,6 +70,12 @@ async fn files_that_a_node_could_not_open_again_are_missed() {
         let harm = format!("mv {log} {log}.old && mkdir {log}");
         let mend = format!("rmdir {log} && mv {log}.old {log}");
         is_missed(lab, 1, [&harm, &mend], [&log, "a folder lies there now"]).await?;
+
+        // As after an error of its disk. What is open stays open.
+        let logs = format!("{work}/log");
+        let harm = format!("mount --bind {logs} {logs} && mount -o remount,ro,bind {logs}");
+        let words = [logs.as_str(), "its volume can only be read now"];
+        is_missed(lab, 1, [&harm, &format!("umount -l {logs}")], words).await?;
 
         let log = format!("{work}/log/controller.log");
         lab.shell(1, &format!("ln -sfn /dev/null {log}")).await?;
@@ -126,6 +132,13 @@ async fn an_account_that_su_refuses_is_missed() {
         };
         is_missed(lab, 1, [&expire(0), &expire(today)], ["su ddb", "fails"]).await?;
 
+        // The account itself has ended, whatever its password is.
+        let ends = |day: &str| {
+            let file = shadow.display();
+            format!("sed '/^ddb:/s/:[0-9]*:$/:{day}:/' {file} > {file}.new && cat {file}.new > /etc/shadow")
+        };
+        is_missed(lab, 1, [&ends("1"), &ends("")], ["su ddb", "expired"]).await?;
+
         // Grayfin runs this as the nodes' own account, for which `su` wants a password.
         let command = "start_controller = [\"su\", \"ddb\", \"-c\", \"sh startController.sh\"]";
         std::fs::write(&config, with(command))?;
@@ -169,21 +182,42 @@ async fn names_and_ports_that_mean_something_else_by_now_are_missed() {
             lab.wait_ready(TO, &CANARY).await?;
         }
 
-        // The host's name has an IPv6 address, too, behind which nobody answers.
-        let dead = "ip address add fd00:1::1/64 dev eth0 nodad && \
-                    ip neighbour replace fd00:1::99 lladdr 02:ff:ff:ff:ff:ff nud permanent dev eth0";
-        lab.shell(1, dead).await?;
-        lab.set_names(1, &format!("fd00:1::99 {}\n{usual}", own.node_name()))?;
-        let first = lab.shell(1, &format!("getent ahosts {}", own.node_name())).await?;
-        ensure!(first.starts_with("fd00:1::99 "), "the dead address comes first: {first}");
-        lab.restart_agent(1).await?;
-        lab.wait_hosts_connected().await?;
-        lab.wait_ready(TO, &CANARY).await?;
-
         // From now on the kernel may give the nodes' ports to anybody.
         let range = "/proc/sys/net/ipv4/ip_local_port_range";
         lab.shell(1, &format!("echo 8000 60999 > {range}")).await?;
         is_mentioned(lab, &["port 8920-8922", "ip_local_reserved_ports=8920-8922"]).await?;
+        suite::ensure_untouched(&observer).await
+    })
+    .await;
+}
+
+/// Behind the first address of a name nobody answers: an IPv6 address of the host itself, the same of another host, and
+/// an IPv4 address that this one had before.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_dead_address_beside_a_good_one_silences_no_node() {
+    suite::in_lab(&Options { netns: true, names: true, ..options() }, async |lab| {
+        lab.wait_ready(TO, &CANARY).await?;
+        let observer = lab.observer()?;
+        let (own, other) = (lab.host(1)?, lab.host(2)?);
+        let (network, _) = own.address.rsplit_once('.').context("it is an IPv4 address")?;
+        let (six, four) = ("fd00:1::99", format!("{network}.42"));
+        lab.shell(1, "ip address add fd00:1::1/64 dev eth0 nodad").await?;
+        for dead in [six, &four] {
+            let nobody = "lladdr 02:ff:ff:ff:ff:ff nud permanent dev eth0";
+            lab.shell(1, &format!("ip neighbour replace {dead} {nobody}")).await?;
+        }
+        for (dead, name) in [(six, own), (six, other), (&four, other)] {
+            let name = name.node_name();
+            lab.set_names(1, &format!("{dead} {name}\n{}", lab.usual_names()))?;
+            let all = lab.shell(1, &format!("getent ahosts {name}")).await?;
+            ensure!(all.starts_with(&format!("{dead} ")), "the dead address comes first: {all}");
+            lab.restart_agent(1).await?;
+            lab.wait_hosts_connected().await?;
+            lab.wait_ready(TO, &CANARY).await?;
+            let doctor = lab.agent_cli(1, &["doctor"]).await?;
+            ensure!(doctor.is_success(), "{dead} for {name}: {doctor:?}");
+        }
         suite::ensure_untouched(&observer).await
     })
     .await;

@@ -11,6 +11,7 @@ use std::{
 };
 
 use grayfin_types::facts::NodeRole;
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use super::*;
 use crate::{backup::NodeSource, probe::files::Site, steps::testing::installation};
@@ -144,6 +145,29 @@ fn files_that_were_removed_are_missed_where_they_cannot_be_made_anew() {
     chown(place.at(""), Some(0), Some(0)).unwrap();
     let [sure, _] = place.found();
     assert!(sure.len() == 1 && sure[0].contains("make `controller.nohup` anew"), "{sure:?}");
+}
+
+/// The node goes on writing to what it has open, and root is refused as well.
+#[test]
+#[ignore = "needs root, and a file system with `chattr`: `cargo lab suite --part root` runs it"]
+fn files_that_were_made_immutable_are_missed() {
+    let place = Place::new(UID);
+    let while_immutable = |name: &str| {
+        let file = File::open(place.at(name)).unwrap();
+        let before = ioctl_getflags(&file).unwrap();
+        ioctl_setflags(&file, before | IFlags::IMMUTABLE).unwrap();
+        let [sure, _] = place.found();
+        // Before anything is asserted: nobody could remove the folder.
+        ioctl_setflags(&file, before).unwrap();
+        let begin = format!("{}: ", place.at(name).display());
+        assert!(sure.len() == 1 && sure[0].starts_with(&begin), "{name}: {sure:?}");
+        assert!(sure[0].contains("`chattr -i`"), "{sure:?}");
+        place.ensure_fine("the mark is gone");
+    };
+    while_immutable("controller.nohup");
+    while_immutable("log/controller.log");
+    fs::remove_file(place.at("log/controller.log")).unwrap();
+    while_immutable("log");
 }
 
 /// Systemd opens the file for a unit's output as root, and a shell that root typed in leaves its files open.
