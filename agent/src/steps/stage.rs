@@ -397,6 +397,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, and a file system with `chattr`: `cargo lab suite --part root` runs it"]
     fn an_executable_that_nobody_may_replace_is_found_before_its_nodes_are_stopped() {
         let dir = tempfile::tempdir().unwrap();
         let site = installation(dir.path());
@@ -404,11 +405,8 @@ mod tests {
         std::fs::write(site.executable_path(), "old").unwrap();
         can_be_replaced(&site).unwrap();
         let file = File::open(site.executable_path()).unwrap();
-        // Only root may lock a file, and not every file system can.
-        let Ok(before) = ioctl_getflags(&file) else { return };
-        if ioctl_setflags(&file, before | IFlags::IMMUTABLE).is_err() {
-            return;
-        }
+        let before = ioctl_getflags(&file).unwrap();
+        ioctl_setflags(&file, before | IFlags::IMMUTABLE).unwrap();
         let refused = can_be_replaced(&site);
         ioctl_setflags(&file, before).unwrap();
         assert!(refused.unwrap_err().message.contains("chattr -R -i"));
