@@ -6,9 +6,13 @@
 //!
 //! Debug builds check that at the door to the files ([`blocks`]), so every lab does.
 
-use std::{cell::Cell, future::poll_fn, io};
+use std::{cell::Cell, future::poll_fn, io, task::Poll, time::Duration};
 
-use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::{
+    runtime::{Builder, Handle, Runtime, RuntimeFlavor},
+    sync::{Mutex, RwLock},
+    time::timeout,
+};
 
 /// Threads for what does not block: looks at a hundred nodes, the link, the loops. Little stacks and
 /// arenas keep the idle host agent small.
@@ -18,6 +22,9 @@ thread_local! {
     /// This thread belongs to the running host agent. A command that a person has typed holds up nobody else.
     static SERVES: Cell<bool> = const { Cell::new(false) };
 }
+
+/// Shared by steps between two of their waits, and taken by the end of the process.
+static AT_WORK: RwLock<()> = RwLock::const_new(());
 
 fn builder() -> Builder {
     let mut builder = Builder::new_multi_thread();
@@ -36,6 +43,17 @@ pub(crate) fn for_service() -> io::Result<Runtime> {
     builder().on_thread_start(|| SERVES.set(true)).build()
 }
 
+/// Ends that runtime. Steps stop at their next wait first: they would take the loss of its clocks and sockets for a fault
+/// of the host. They have `limit` for that, and other work as much again.
+pub(crate) fn end_service(runtime: Runtime, limit: Duration) {
+    let _no_more_steps = runtime.block_on(async { timeout(limit, AT_WORK.write()).await });
+    // A task that comes back from `may_block` from now on finds no clock, and ends as if it had been cancelled.
+    std::panic::set_hook(Box::new(
+        |panic| tracing::debug!(%panic, "a task has outlived the runtime"),
+    ));
+    runtime.shutdown_timeout(limit);
+}
+
 /// Does something that may block, while other tasks go on. What else the calling task waits for, waits. Not for what an
 /// idle host agent does again and again: each thread that the tasks move to keeps memory of its own.
 pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
@@ -51,7 +69,10 @@ pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
 /// The same for a future that may block anywhere between its waits, as a step does. Tasks that it spawns may not.
 pub(crate) fn may_block_in<T>(future: impl Future<Output = T>) -> impl Future<Output = T> {
     let mut future = Box::pin(future);
-    poll_fn(move |waker| may_block(|| future.as_mut().poll(waker)))
+    poll_fn(move |waker| {
+        let Ok(_at_work) = AT_WORK.try_read() else { return Poll::Pending };
+        may_block(|| future.as_mut().poll(waker))
+    })
 }
 
 /// Stands before what blocks.
@@ -62,13 +83,13 @@ pub(crate) fn may_block_in<T>(future: impl Future<Output = T>) -> impl Future<Ou
 pub(crate) fn blocks() {
     if cfg!(debug_assertions) && SERVES.get() {
         // Only the runtime knows which of its threads are lent out just now, and this is how it tells.
-        drop(tokio::sync::Mutex::new(()).blocking_lock());
+        drop(Mutex::new(()).blocking_lock());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{path::Path, sync::mpsc, time::Duration};
+    use std::{path::Path, sync::mpsc};
 
     use super::*;
     use crate::files::{Disk, LookAt, RealDisk, Space, answers, changeable};

@@ -47,7 +47,7 @@ pub(super) fn run(config: &Path) -> Result<(), Failure> {
             _ = interrupt.recv() => told_to_end(),
         }
     });
-    runtime.shutdown_timeout(SHUTDOWN_MAX);
+    threads::end_service(runtime, SHUTDOWN_MAX);
     ended
 }
 
