@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use grayfin_coordinator::serve::Running;
 use grayfin_coordinator_core::{
     Cmd,
     cmd::{TrialFact, TrialSeen},
@@ -20,14 +21,14 @@ use grayfin_proto::{
 use grayfin_types::{
     fleet::{FleetRequest, Terms},
     plan::{CanarySpec, EvidenceKind, PlanAnswer},
-    status::{RolloutState, RolloutStatus},
+    status::RolloutState,
     uses::Uses,
 };
 use serde_json::Value;
 
 use crate::{
     cli::{command, grayfin},
-    common::{self, until_told},
+    common::{self, until, until_told},
     coordinator::{fakes, play},
     rollout::Lab,
     world::{NEW, World},
@@ -62,14 +63,18 @@ async fn typed(lab: &Lab, args: &[&str], answers: &str) -> String {
     tokio::task::spawn_blocking(run).await.unwrap()
 }
 
-/// Waits until the newest rollout of a cluster is in a state.
-async fn until_state(lab: &Lab, cluster: &str, state: RolloutState) {
-    until_told(&format!("the rollout of {cluster} to be {state}"), async || {
-        let list = grayfin(lab, &["rollout", "list", "--json"]).await.expect(0);
-        let all: Vec<RolloutStatus> = list.document();
-        all.iter().any(|it| it.cluster.as_str() == cluster && it.state == state).then_some(())
-    })
-    .await;
+/// Waits until the one rollout of a cluster is in a state. A busy machine may take minutes for that, but not for a step.
+async fn until_state(running: &Running, cluster: &str, wanted: RolloutState) {
+    let now = || {
+        let state = running.shared().store.state();
+        let rollout = state.rollouts.values().find(|it| it.cluster.as_str() == cluster)?;
+        Some((rollout.state, rollout.hosts.iter().map(|it| it.phase.clone()).collect::<Vec<_>>()))
+    };
+    let mut seen = now();
+    while seen.as_ref().is_none_or(|(state, _)| *state != wanted) {
+        let what = format!("the rollout of {cluster} to go on from {seen:?}, to be {wanted}");
+        seen = until(&what, || Some(now()).filter(|now| *now != seen)).await;
+    }
 }
 
 #[test]
@@ -98,14 +103,14 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         let accept = ["--accept-compat-risk", "begin", "--pause-after", "first"];
         let started = grayfin(&lab, &[&start("test")[..], &accept].concat()).await.expect(0);
         let id = started.document::<Value>()["id"].as_str().unwrap().to_owned();
-        until_state(&lab, "test", RolloutState::Paused).await;
+        until_state(&running, "test", RolloutState::Paused).await;
 
         // An hour passes, and a day later.
         let seen = |fact| Cmd::Trial(TrialSeen { rollout: id.parse().unwrap(), fact });
         let uses = Some(Uses::default());
         store.propose(seen(TrialFact::SideBySide { ms: SIDE_BY_SIDE_MS, uses })).await.unwrap();
         grayfin(&lab, &["rollout", "resume", &id]).await.expect(0);
-        until_state(&lab, "test", RolloutState::Succeeded).await;
+        until_state(&running, "test", RolloutState::Succeeded).await;
         let assessed = grayfin(&lab, &["assess", "trade", "--to", NEW]).await.out;
         assert!(assessed.contains("no node has restarted by itself for"), "{assessed}");
         store.propose(seen(TrialFact::Watched { ms: WATCHED_MS })).await.unwrap();
@@ -136,7 +141,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         let yes = typed(&lab, &start, "y\ny\n").await;
         assert!(yes.contains("proven on test, a cluster of yours"), "{yes}");
         assert!(yes.contains("rollout ") && yes.contains(" started"), "{yes}");
-        until_state(&lab, "trade", RolloutState::Succeeded).await;
+        until_state(&running, "trade", RolloutState::Succeeded).await;
         assert_eq!(store.state().proofs.agreed.len(), 1);
 
         // Nobody is asked again.
