@@ -24,7 +24,8 @@ pub fn installation(dir: &Path) -> Installation {
     let work_dir = server_dir.join("clusterDemo");
     Installation {
         cluster: "trade".parse().expect("a good id"),
-        executable: "node".to_owned(),
+        // Not `node`: without root, another account's Node.js could not be told from it.
+        executable: "testnode".to_owned(),
         package_dir: dir.join("packages"),
         backup_dir: dir.join("backups"),
         credentials_file: dir.join("credentials.toml"),

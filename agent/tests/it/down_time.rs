@@ -11,7 +11,7 @@ use grayfin_types::step::Step;
 
 #[tokio::test]
 async fn a_controller_that_follows_ends_beside_its_data_node() {
-    let host = Host::new("node");
+    let host = Host::new("testnode");
     host.make_slow("node43");
     host.fake.set(|inner| inner.leader = Some("ctl44".parse().unwrap()));
     host.start_all().await;
@@ -35,7 +35,7 @@ async fn a_controller_that_follows_ends_beside_its_data_node() {
 #[tokio::test]
 async fn a_controller_that_leads_or_may_not_go_stays_until_its_own_step() {
     for (leader, guard_refuses_from) in [("ctl43", None), ("ctl44", Some(3))] {
-        let host = Host::new("node");
+        let host = Host::new("testnode");
         host.make_slow("node43");
         host.fake.set(|inner| {
             inner.leader = Some(leader.parse().unwrap());

@@ -47,7 +47,7 @@ async fn a_host_that_cannot_go_back_goes_on_to_the_new_version() {
 
 #[tokio::test]
 async fn an_upgrade_that_was_taken_back_is_done_again_after_any_interruption() {
-    let mut host = Host::still("node");
+    let mut host = Host::still("testnode");
     without_a_way_back(&host).await;
     for at in 0..12 {
         let fault = Fault::At(at, io::ErrorKind::StorageFull);
@@ -62,7 +62,7 @@ async fn an_upgrade_that_was_taken_back_is_done_again_after_any_interruption() {
 #[tokio::test]
 async fn a_package_that_was_removed_meanwhile_is_unpacked_again() {
     for (at, whole) in [(5, true), (14, true), (23, false), (60, true)] {
-        let mut host = Host::still("node");
+        let mut host = Host::still("testnode");
         host.run_to(Step::Backup).await;
         let fault = Fault::At(at, io::ErrorKind::StorageFull);
         let _perhaps_done = host.run_with(fault, Step::Upgrade).await;
@@ -79,7 +79,7 @@ async fn a_package_that_was_removed_meanwhile_is_unpacked_again() {
 /// The other way that `grayfin explain` names.
 #[tokio::test]
 async fn with_its_metadata_restored_a_host_goes_back_after_all() {
-    let host = Host::new("node");
+    let host = Host::new("testnode");
     let software = host.software();
     host.start_all().await;
     without_a_way_back(&host).await;
@@ -103,7 +103,7 @@ async fn with_its_metadata_restored_a_host_goes_back_after_all() {
 async fn an_old_version_that_somebody_has_started_again_counts_as_the_way_back() {
     let host = Host::up().await;
     without_a_way_back(&host).await;
-    let held = host.installation.server_dir.join(".grayfin-held/node");
+    let held = host.installation.server_dir.join(".grayfin-held/testnode");
     fs::rename(held, host.installation.executable_path()).unwrap();
     let error = host.undo(Step::Upgrade).await.unwrap_err();
     assert!(error.message.contains("start every node of this host"), "{error}");
@@ -122,7 +122,7 @@ async fn nothing_is_stopped_beside_a_node_that_could_not_be_started_again() {
     let host = Host::up().await;
     host.run_to(Step::Stop).await;
     // As undoing does first.
-    let held = host.installation.server_dir.join(".grayfin-held/node");
+    let held = host.installation.server_dir.join(".grayfin-held/testnode");
     fs::rename(held, host.installation.executable_path()).unwrap();
     let words = ["bash", "startController.sh"].map(str::to_owned);
     let program = Program::new(&words, &host.installation.work_dir).with("PATH", "/usr/bin:/bin");
@@ -141,7 +141,7 @@ async fn nothing_is_stopped_beside_a_node_that_could_not_be_started_again() {
 
 #[tokio::test]
 async fn a_volume_that_is_not_mounted_is_no_reason_to_go_on() {
-    let host = Host::still("node");
+    let host = Host::still("testnode");
     host.run_to(Step::Upgrade).await;
     let raft = host.work_file("data/ctl43/raft");
     fs::rename(&raft, host.path("away")).unwrap();
@@ -163,7 +163,7 @@ async fn a_volume_that_is_not_mounted_is_no_reason_to_go_on() {
 
 #[tokio::test]
 async fn a_host_that_has_its_backup_needs_no_room_for_another_one() {
-    let mut host = Host::still("node");
+    let mut host = Host::still("testnode");
     host.run_to(Step::Stop).await;
     // The ledger's 16 MiB, and less than a backup takes.
     let tight = Fault::Full(17 << 20);
@@ -181,7 +181,7 @@ async fn a_host_that_has_its_backup_needs_no_room_for_another_one() {
 /// Days may have passed since the backup was proven.
 #[tokio::test]
 async fn the_way_forward_needs_the_backup() {
-    let host = Host::still("node");
+    let host = Host::still("testnode");
     without_a_way_back(&host).await;
     left_down(&host);
     let backups = &host.installation.backup_dir;
@@ -194,7 +194,7 @@ async fn the_way_forward_needs_the_backup() {
 
 #[tokio::test]
 async fn the_way_back_does_not_need_the_volume_of_the_backups() {
-    let host = Host::new("node");
+    let host = Host::new("testnode");
     let software = host.software();
     host.start_all().await;
     host.run_to(Step::Upgrade).await;

@@ -8,7 +8,7 @@ use grayfin_types::{Code, step::Step};
 
 /// A host whose hooks write down that they ran, and fail with words while a file is there.
 async fn host() -> Host {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     let (ran, fails) = (host.path("ran"), host.path("fails"));
     let script = format!(
         "echo \"$GRAYFIN_HOOK $GRAYFIN_OUTCOME $GRAYFIN_HOST\" >> {}; \

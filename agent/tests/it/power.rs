@@ -181,7 +181,7 @@ fn own_files(server: &Path) -> Files {
 
 #[tokio::test]
 async fn a_package_that_counts_as_unpacked_stays_so() {
-    let site = Site::new(Host::still("node"));
+    let site = Site::new(Host::still("testnode"));
     let host = &site.host;
     let stage = async || host.run(Step::Stage).await;
     let above = host.path("srv");
@@ -207,7 +207,7 @@ async fn a_package_that_counts_as_unpacked_stays_so() {
 
 #[tokio::test]
 async fn a_backup_that_counts_is_whole_and_so_is_the_interlock() {
-    let mut host = Host::still("node");
+    let mut host = Host::still("testnode");
     // Neither folder is there yet.
     host.installation.backup_dir = host.path("safe/backups");
     let site = Site::new(host);
@@ -305,7 +305,7 @@ async fn upgrade_at_each_operation(site: &Site) {
 
 #[tokio::test]
 async fn native_software_is_wholly_old_or_wholly_new() {
-    upgrade_at_each_operation(&Site::new(Host::still("node"))).await;
+    upgrade_at_each_operation(&Site::new(Host::still("testnode"))).await;
 }
 
 /// What the vendor's script does, and the list of what it writes: nobody made that durable.
@@ -409,7 +409,7 @@ async fn restore_at_each_operation(site: &Site, held: bool) {
 
 #[tokio::test]
 async fn an_interrupted_restore_in_place_blocks_everything_until_it_is_done_again() {
-    let site = Site::new(Host::still("node"));
+    let site = Site::new(Host::still("testnode"));
     site.host.run_to(Step::Backup).await;
     restore_at_each_operation(&site, true).await;
     site.undo(Step::Backup, "after the restores").await;
@@ -441,7 +441,7 @@ fn look(root: &Path, skip: &dyn Fn(&Path) -> bool) -> BTreeMap<String, (Attribut
 
 #[tokio::test]
 async fn what_a_host_backed_up_is_restored_as_it_was_and_each_flipped_bit_is_named() {
-    let host = Host::still("node");
+    let host = Host::still("testnode");
     let server = host.installation.server_dir.clone();
     let library = server.join("libDolphinDB.so");
     let flags = rustix::fs::XattrFlags::empty();
@@ -460,7 +460,7 @@ async fn what_a_host_backed_up_is_restored_as_it_was_and_each_flipped_bit_is_nam
     let mut names = 0;
     for (_, copied) in backup.present() {
         let part = &copied.part;
-        let held = server.join(".grayfin-held/node");
+        let held = server.join(".grayfin-held/testnode");
         let source = if part.id == "executable" { held } else { part.path() };
         let before = look(&source, &*part.left_out());
         names += before.len();

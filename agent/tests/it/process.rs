@@ -40,7 +40,7 @@ impl Installation {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("server/work")).unwrap();
-        write_program(&dir.path().join("server/node"), fs::read("/bin/bash").unwrap());
+        write_program(&dir.path().join("server/testnode"), fs::read("/bin/bash").unwrap());
         Self { dir }
     }
 
@@ -61,13 +61,13 @@ impl Installation {
     async fn one_member(&self) -> ProcessIdentity {
         let server = self.server();
         wait_for("the node", || {
-            members(&server, "node").unwrap().first().map(|m| m.identity.clone())
+            members(&server, "testnode").unwrap().first().map(|m| m.identity.clone())
         })
         .await
     }
 
     async fn end(&self) {
-        for member in members(&self.server(), "node").unwrap() {
+        for member in members(&self.server(), "testnode").unwrap() {
             send(&member.identity, Ending::Kill).unwrap();
             gone(&member.identity).await.unwrap();
         }
@@ -91,7 +91,10 @@ fn spec() -> NodeSpec {
 #[tokio::test]
 async fn a_started_node_is_in_no_way_ours() {
     let one = Installation::new();
-    one.script("start.sh", "umask > mask; ulimit -n > files; ../node -c 'read x < fifo; :' &\n");
+    one.script(
+        "start.sh",
+        "umask > mask; ulimit -n > files; ../testnode -c 'read x < fifo; :' &\n",
+    );
     rustix::fs::mknodat(
         rustix::fs::CWD,
         one.server().join("work/fifo"),
@@ -107,7 +110,7 @@ async fn a_started_node_is_in_no_way_ours() {
     let pid = launcher().start(&program, &output).await.unwrap();
     assert_ne!(pid, std::process::id());
     let node = one.one_member().await;
-    assert_eq!(node.executable, one.server().join("node").to_string_lossy());
+    assert_eq!(node.executable, one.server().join("testnode").to_string_lossy());
 
     let status = fs::read_to_string(format!("/proc/{}/stat", node.pid)).unwrap();
     let fields: Vec<&str> = status.rsplit_once(')').unwrap().1.split_whitespace().collect();
@@ -129,7 +132,7 @@ async fn a_started_node_is_in_no_way_ours() {
 #[tokio::test]
 async fn a_node_starts_even_if_there_is_no_place_for_its_words() {
     let one = Installation::new();
-    one.script("start.sh", "echo said; mkfifo fifo; ../node -c 'read x < fifo; :' &\n");
+    one.script("start.sh", "echo said; mkfifo fifo; ../testnode -c 'read x < fifo; :' &\n");
     let nowhere = one.dir.path().join("not/there/said");
     launcher().start(&one.program(&["bash", "start.sh"]), &nowhere).await.unwrap();
     one.one_member().await;
@@ -152,12 +155,12 @@ async fn a_program_that_is_not_there_says_so_in_its_output() {
 async fn a_terminal_is_no_node_of_the_installation() {
     let one = Installation::new();
     let output = one.dir.path().join("said");
-    let all = || with_terminals(&one.server(), "node").unwrap();
+    let all = || with_terminals(&one.server(), "testnode").unwrap();
     let waits = "mkfifo fifo; read x < fifo; :";
-    let terminal = ["../node", "-c", waits, "sh", "-remoteHost", "db1"];
+    let terminal = ["../testnode", "-c", waits, "sh", "-remoteHost", "db1"];
     launcher().start(&one.program(&terminal), &output).await.unwrap();
     let terminal = wait_for("the terminal", || all().into_iter().next()).await;
-    assert_eq!(members(&one.server(), "node").unwrap(), []);
+    assert_eq!(members(&one.server(), "testnode").unwrap(), []);
     send(&terminal.identity, Ending::Kill).unwrap();
     gone(&terminal.identity).await.unwrap();
 }
@@ -166,9 +169,9 @@ async fn a_terminal_is_no_node_of_the_installation() {
 #[tokio::test]
 async fn a_program_that_somebody_has_open_for_writing_starts_when_it_is_closed() {
     let one = Installation::new();
-    let writer = fs::OpenOptions::new().append(true).open(one.server().join("node")).unwrap();
+    let writer = fs::OpenOptions::new().append(true).open(one.server().join("testnode")).unwrap();
     let output = one.dir.path().join("said");
-    let program = one.program(&["../node", "-c", "echo it runs"]);
+    let program = one.program(&["../testnode", "-c", "echo it runs"]);
     launcher().start(&program, &output).await.unwrap();
     // So that it is tried in vain. Where the kernel lets it start all the same, there is nothing to
     // wait for.
@@ -211,14 +214,14 @@ async fn nothing_that_a_script_started_is_left() {
     // A grandchild in a session of its own, one that ignores signals, and one whose parent is gone.
     one.script(
         "leave.sh",
-        "setsid ../node -c 'trap \"\" TERM HUP; echo $$ >> pids; read x < /dev/tty; while :; do sleep 1; done' &\n\
-         (../node -c 'echo $$ >> pids; while :; do sleep 1; done' &)\n\
+        "setsid ../testnode -c 'trap \"\" TERM HUP; echo $$ >> pids; read x < /dev/tty; while :; do sleep 1; done' &\n\
+         (../testnode -c 'echo $$ >> pids; while :; do sleep 1; done' &)\n\
          while [ \"$(cat pids | wc -l)\" != 2 ]; do :; done\n",
     );
     let program = one.program(&["bash", "leave.sh"]);
     let outcome = helper(one.dir.path()).run(&program, "", PATIENCE).await.unwrap();
     assert_eq!(outcome.status, "exit 0");
-    assert_eq!(members(&one.server(), "node").unwrap(), []);
+    assert_eq!(members(&one.server(), "testnode").unwrap(), []);
 }
 
 /// Some upgrade scripts start the nodes.
@@ -227,7 +230,7 @@ async fn what_a_script_left_running_may_get_time_to_write_what_it_holds() {
     let one = Installation::new();
     one.script(
         "leave.sh",
-        "../node -c 'trap \"echo > written; exit\" TERM; echo > ready; while :; do sleep 0.1; done' &\n\
+        "../testnode -c 'trap \"echo > written; exit\" TERM; echo > ready; while :; do sleep 0.1; done' &\n\
          while [ ! -e ready ]; do sleep 0.1; done\n",
     );
     let mut patient = helper(one.dir.path());
@@ -240,17 +243,20 @@ async fn what_a_script_left_running_may_get_time_to_write_what_it_holds() {
 #[tokio::test]
 async fn a_script_that_asks_too_much_or_never_ends_is_ended_with_all_its_children() {
     let one = Installation::new();
-    one.script("endless.sh", "../node -c 'while :; do sleep 1; done' & read a; read surprise\n");
+    one.script(
+        "endless.sh",
+        "../testnode -c 'while :; do sleep 1; done' & read a; read surprise\n",
+    );
     let program = one.program(&["bash", "endless.sh"]);
     let result = helper(one.dir.path()).run(&program, "y\n", Duration::from_millis(700)).await;
     assert!(matches!(result, Err(Error::Timeout { .. })), "{result:?}");
-    assert_eq!(members(&one.server(), "node").unwrap(), []);
+    assert_eq!(members(&one.server(), "testnode").unwrap(), []);
 }
 
 #[tokio::test]
 async fn what_an_earlier_life_left_is_found_and_ended() {
     let one = Installation::new();
-    one.script("slow.sh", "../node -c 'while :; do sleep 1; done'\n");
+    one.script("slow.sh", "../testnode -c 'while :; do sleep 1; done'\n");
     let program = one.program(&["bash", "slow.sh"]);
     let (first, again) = (helper(one.dir.path()), helper(one.dir.path()));
     let running =
@@ -262,7 +268,7 @@ async fn what_an_earlier_life_left_is_found_and_ended() {
     assert_eq!(presence(&node).unwrap(), Presence::Gone);
 
     // Another scope's helpers are not ours to end.
-    one.script("other.sh", "../node -c 'while :; do sleep 1; done'\n");
+    one.script("other.sh", "../testnode -c 'while :; do sleep 1; done'\n");
     let other = Helper::new(launcher(), Scope::new(Path::new("/elsewhere"), "test"));
     let program = one.program(&["bash", "other.sh"]);
     let running =

@@ -221,7 +221,7 @@ async fn the_stand_ins_own_script_is_driven_as_it_is() {
 
 #[tokio::test]
 async fn script_mode_needs_the_name_that_the_script_knows() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     host.mode = UpgradeMode::Script;
     // Nothing is stopped for it.
     let error = host.run(Step::Stage).await.unwrap_err();

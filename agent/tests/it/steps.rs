@@ -49,7 +49,7 @@ async fn a_host_goes_through_the_whole_sequence() {
     assert!(!server.join("lib200810.so").exists() && server.join("lib200812.so").exists());
     assert_eq!(fs::read_to_string(server.join("dolphindb.cfg")).unwrap(), "sample");
     let old = host.path("srv/.grayfin-old-server-7");
-    assert!(old.join("node").exists() && old.join("lib200810.so").exists());
+    assert!(old.join("testnode").exists() && old.join("lib200810.so").exists());
     let backups = host.installation.backup_dir.clone();
     let store = Store { disk: &RealDisk, folder: &backups };
     let listed = store.list().unwrap();
@@ -91,7 +91,7 @@ async fn every_step_can_be_repeated_and_knows_when_it_is_done() {
 #[tokio::test]
 async fn undoing_after_each_step_brings_the_old_version_back() {
     for last in [Step::Quiesce, Step::Stop, Step::Backup, Step::Upgrade] {
-        let host = Host::new("node");
+        let host = Host::new("testnode");
         let software = host.software();
         host.start_all().await;
         host.run_to(last).await;
@@ -189,7 +189,7 @@ async fn a_guard_that_refuses_half_way_spares_the_controller() {
 /// The vendor's, but for the word: other tests run nodes, too.
 #[tokio::test]
 async fn a_stop_script_runs_only_if_it_ends_this_hosts_controller() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     host.installation.stop = StopBy::Script(vec!["sh".into(), "stop.sh".into()]);
     let word = format!("onlyThisTest{}", std::process::id());
     let start = host.work_file("startController.sh");
@@ -229,7 +229,7 @@ async fn a_data_node_that_came_back_is_stopped_with_a_permit_or_not_at_all() {
 
 #[tokio::test]
 async fn a_node_that_ignores_sigterm_is_killed_only_if_that_is_allowed() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     fs::write(host.work_file("stubborn-node43"), "").unwrap();
     host.start_all().await;
     host.policy.stop_timeout_ms = 700;
@@ -251,7 +251,7 @@ async fn a_process_that_appears_blocks_backup_and_upgrade() {
     host.run_to(Step::Stop).await;
     let stray = async || {
         // Whoever looks for the executable can start it all the same.
-        let held = host.installation.server_dir.join(".grayfin-held/node");
+        let held = host.installation.server_dir.join(".grayfin-held/testnode");
         let program = if held.exists() { held } else { host.installation.executable_path() };
         let program = program.display().to_string();
         let words = [program, "run-node.sh".into(), "stray".into(), "stray".into()];
@@ -259,7 +259,7 @@ async fn a_process_that_appears_blocks_backup_and_upgrade() {
         launcher().start(&program, &host.path("stray-said")).await.unwrap();
         let server = host.installation.server_dir.clone();
         wait_for("the stray", || {
-            let all = grayfin_agent::process::installation::members(&server, "node").unwrap();
+            let all = grayfin_agent::process::installation::members(&server, "testnode").unwrap();
             (!all.is_empty()).then_some(())
         })
         .await;
@@ -277,7 +277,7 @@ async fn a_process_that_appears_blocks_backup_and_upgrade() {
 
 #[tokio::test]
 async fn a_full_disk_fails_the_backup_and_everything_is_as_before() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     let software = host.software();
     host.start_all().await;
     host.run_to(Step::Stop).await;
@@ -293,7 +293,7 @@ async fn a_full_disk_fails_the_backup_and_everything_is_as_before() {
 
 #[tokio::test]
 async fn an_upgrade_that_breaks_at_any_operation_is_undone() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     let software = host.software();
     host.start_all().await;
     host.run_to(Step::Backup).await;
@@ -330,7 +330,7 @@ async fn an_upgrade_that_is_taken_back_already_is_taken_back_again() {
 /// As after an undoing that a ledger forgot, because it was put back to an older copy.
 #[tokio::test]
 async fn nothing_is_replaced_while_the_old_version_could_be_started() {
-    let host = Host::still("node");
+    let host = Host::still("testnode");
     let software = host.software();
     host.run_to(Step::Backup).await;
     host.undo(Step::Backup).await.unwrap();
@@ -357,7 +357,7 @@ async fn an_upgrade_that_was_interrupted_at_any_operation_is_completed() {
             break;
         }
         result.unwrap_err();
-        let held = host.installation.server_dir.join(".grayfin-held/node");
+        let held = host.installation.server_dir.join(".grayfin-held/testnode");
         without_executable += usize::from(!held.exists());
         host.run(Step::Upgrade).await.unwrap_or_else(|e| panic!("operation {at}: {e}"));
         host.undo(Step::Upgrade).await.unwrap();
@@ -389,14 +389,14 @@ async fn changed_metadata_stops_the_way_back() {
 async fn an_executable_that_cannot_be_executed_is_named_at_once() {
     let host = Host::up().await;
     host.run_to(Step::Upgrade).await;
-    let held = host.installation.server_dir.join(".grayfin-held/node");
+    let held = host.installation.server_dir.join(".grayfin-held/testnode");
     let mode = fs::metadata(&held).unwrap().permissions().mode();
     fs::set_permissions(&held, fs::Permissions::from_mode(mode & !0o111)).unwrap();
     host.double.set_first_start(true);
     let error = host.run(Step::Start).await.unwrap_err();
     assert_eq!(error.code, Code::StartFailed);
     assert!(error.message.contains("chmod"), "{error}");
-    let open = host.installation.server_dir.join("node");
+    let open = host.installation.server_dir.join("testnode");
     fs::set_permissions(&open, fs::Permissions::from_mode(mode)).unwrap();
     host.run(Step::Start).await.unwrap();
 }
@@ -510,7 +510,7 @@ async fn nothing_is_stopped_that_could_not_start_again() {
 
 #[tokio::test]
 async fn a_lie_another_home_and_a_lost_table_are_noticed_at_join() {
-    let host = Host::new("node");
+    let host = Host::new("testnode");
     let object = |name: &str| MemoryObject {
         node: "node43".parse().unwrap(),
         kind: "stream_table".into(),
@@ -576,7 +576,7 @@ async fn a_lie_another_home_and_a_lost_table_are_noticed_at_join() {
 
 #[tokio::test]
 async fn an_abort_ends_a_wait_at_once() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     fs::write(host.work_file("stubborn-node43"), "").unwrap();
     host.start_all().await;
     host.policy.stop_timeout_ms = 600_000;
@@ -599,7 +599,7 @@ async fn what_was_told_to_end_is_up_again_only_after_it_has_ended() {
     for (step, before, slow) in
         [(Step::Quiesce, Step::Guard, "node43"), (Step::Stop, Step::Quiesce, "ctl43")]
     {
-        let host = Host::new("node");
+        let host = Host::new("testnode");
         host.make_slow(slow);
         host.start_all().await;
         let old = host.running(slow).await;
@@ -661,7 +661,7 @@ fn under_units(host: &mut Host, agents_unit: &str) -> PathBuf {
 
 #[tokio::test]
 async fn nodes_under_units_are_stopped_and_started_through_them() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     let units = under_units(&mut host, "KillMode=process\n");
     host.start_all().await;
     host.run_to(Step::Join).await;
@@ -688,7 +688,7 @@ async fn data_nodes_go_before_an_agent_that_they_would_end_with() {
         ("KillMode=control-group\nControlGroup=/\n", "node43"),
         ("KillMode=control-group\nControlGroup=\n", "node43"),
     ] {
-        let mut host = Host::new("node");
+        let mut host = Host::new("testnode");
         under_units(&mut host, unit);
         host.start_all().await;
         host.run_to(Step::Stop).await;
@@ -703,7 +703,7 @@ async fn data_nodes_go_before_an_agent_that_they_would_end_with() {
 
 #[tokio::test]
 async fn a_controller_that_an_operator_gave_up_is_killed_and_nobody_else() {
-    let mut host = Host::new("node");
+    let mut host = Host::new("testnode");
     for alias in ["ctl43", "node43"] {
         fs::write(host.work_file(&format!("stubborn-{alias}")), "").unwrap();
     }

@@ -28,7 +28,8 @@ fn replace_script(host: &Host, text: &str) -> String {
 
 fn is_held(host: &Host) -> bool {
     let server = &host.installation.server_dir;
-    let there = [server.join(".grayfin-held/node"), server.join("node")].map(|it| it.exists());
+    let there =
+        [server.join(".grayfin-held/testnode"), server.join("testnode")].map(|it| it.exists());
     assert_ne!(there[0], there[1], "the executable is in one place");
     there[0]
 }
@@ -156,7 +157,7 @@ async fn nothing_is_held_while_a_node_of_the_new_version_runs() {
     let host = before_start().await;
     // Somebody has started it by hand.
     let server = &host.installation.server_dir;
-    fs::rename(server.join(".grayfin-held/node"), server.join("node")).unwrap();
+    fs::rename(server.join(".grayfin-held/testnode"), server.join("testnode")).unwrap();
     host.start("startController.sh").await;
     host.running("ctl43").await;
     let error = host.undo(Step::Start).await.unwrap_err();

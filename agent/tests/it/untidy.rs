@@ -12,7 +12,7 @@ use crate::common::{Host, wait_for};
 /// The agent is down for as long as its data nodes take to end, and a watchdog looks every minute.
 #[tokio::test]
 async fn an_agent_that_a_watchdog_has_started_again_is_stopped_again() {
-    let host = Host::new("node");
+    let host = Host::new("testnode");
     host.make_slow("node43");
     host.start_all().await;
     let (trap, ending) = (host.work_file("pid-node43"), host.work_file("ending-node43"));
@@ -68,7 +68,7 @@ async fn a_late_answer_about_memory_is_asked_for_again() {
 
 #[tokio::test]
 async fn what_the_site_writes_beside_its_scripts_does_not_keep_the_old_version_down() {
-    let host = Host::still("node");
+    let host = Host::still("testnode");
     let log = host.work_file("watchdog.out");
     fs::write(&log, "").unwrap();
     host.run_to(Step::Upgrade).await;

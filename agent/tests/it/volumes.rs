@@ -8,7 +8,7 @@ use grayfin_types::{Code, step::Step};
 
 #[tokio::test]
 async fn nothing_is_started_while_data_of_a_node_are_not_there() {
-    let host = Host::new("node");
+    let host = Host::new("testnode");
     fs::create_dir_all(host.work_file("data/node43/storage/CHUNKS/db")).unwrap();
     host.start_all().await;
     host.run_to(Step::Upgrade).await;
@@ -41,7 +41,7 @@ async fn nothing_is_started_while_data_of_a_node_are_not_there() {
 /// Its disk is lost for good, and another one is mounted there.
 #[tokio::test]
 async fn a_node_starts_without_its_chunks_when_an_operator_says_that_they_are_lost() {
-    let host = Host::new("node");
+    let host = Host::new("testnode");
     let storage = host.work_file("data/node43/storage");
     fs::create_dir_all(storage.join("CHUNKS/db")).unwrap();
     host.start_all().await;

@@ -172,7 +172,7 @@ impl Host {
 
     /// The same with all nodes running.
     pub(crate) async fn up() -> Self {
-        let host = Self::new("node");
+        let host = Self::new("testnode");
         host.start_all().await;
         host
     }
