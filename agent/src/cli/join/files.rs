@@ -338,6 +338,7 @@ mod tests {
         open(&data.join(BACKUPS), 0o777);
         assert_eq!(beside(&server), Some(dir.path().join(BACKUPS)));
         open(dir.path(), 0o777);
-        assert_eq!(beside(&server), None);
+        // Further up it depends on where temporary files go.
+        assert_eq!(beside(&server).filter(|place| place.starts_with(dir.path())), None);
     }
 }
