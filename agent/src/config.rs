@@ -6,26 +6,18 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use grayfin_proto::{identity::Identity, tls};
-use grayfin_types::{ClusterId, Generation, HostId, letters, plan::UpgradeMode};
+use grayfin_proto::{certificate_files, certificates::Identity, documents};
+use grayfin_types::{ClusterId, Code, Generation, HostId, plan::UpgradeMode, text};
 use serde::Deserialize;
+use toml::Spanned;
 
-use crate::text;
-
-mod appearance;
-mod error;
-mod file;
-mod hooks;
-
-pub use appearance::Appearance;
-pub use error::Error;
-use file::{Checker, Fragment, line_of};
-pub use hooks::Hooks;
+use crate::process::how::user_name;
 
 /// The licence, beside the executable.
 pub const LICENCE: &str = "dolphindb.lic";
@@ -47,7 +39,7 @@ pub struct Settings {
     /// Time between two looks until a coordinator says otherwise.
     pub look_interval: Duration,
     /// Certificate files.
-    pub tls: tls::Files,
+    pub tls: certificate_files::Files,
     /// The DolphinDB installations of this host, one per cluster; never empty.
     pub installations: Vec<Arc<Installation>>,
 }
@@ -136,8 +128,8 @@ pub struct Units {
 
 impl Units {
     /// Returns the unit configured for a node: by its alias, or else by `controller`/`ddb_agent`.
-    pub fn of(&self, spec: &grayfin_types::facts::NodeSpec) -> Option<&str> {
-        use grayfin_types::facts::NodeRole;
+    pub fn of(&self, spec: &grayfin_types::host::NodeSpec) -> Option<&str> {
+        use grayfin_types::ids::NodeRole;
         let role = match spec.role {
             NodeRole::Controller => "controller",
             NodeRole::DdbAgent => "ddb_agent",
@@ -154,15 +146,14 @@ impl Settings {
         let bytes =
             std::fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })?;
         // Its comments may be Chinese, from an editor on Windows.
-        Self::parse(file, &text::decode(&bytes).text)
+        Self::parse(file, &documents::decode(&bytes).text)
     }
 
     /// Checks a file's text; `file` is only named in errors.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let fragment: Fragment = toml::from_str(text).map_err(|e| {
             let line = e.span().map_or(1, |span| line_of(text, &span));
-            let (why, letter) =
-                (grayfin_types::cut(e.message()), letters::misleading_in(text, line));
+            let (why, letter) = (text::cut(e.message()), text::misleading_in(text, line));
             Error::Syntax { file: file.to_owned(), line, why: format!("{why}{letter}") }
         })?;
         Checker { file, text }.settings(fragment)
@@ -187,6 +178,415 @@ impl Settings {
                 Err(refused(format!("`{other}`")))
             }
         }
+    }
+}
+
+// ----
+// How this process looks to the vendor's stop script.
+
+/// The vendor's stop script ends every process whose line in `ps` contains this word.
+const FORBIDDEN: &str = "dolphindb";
+
+/// Who this process is in the eyes of `ps`.
+#[derive(Debug, Clone)]
+pub struct Appearance {
+    /// The user's name.
+    pub user: String,
+    /// The executable's path.
+    pub executable: PathBuf,
+    /// All arguments, the program's own name included.
+    pub arguments: Vec<String>,
+}
+
+impl Appearance {
+    /// Reads how this process looks now.
+    pub fn own() -> Self {
+        let uid = rustix::process::geteuid().as_raw();
+        // Without a name `ps` prints the number, which is harmless.
+        let user = user_name(uid).unwrap_or_else(|| uid.to_string());
+        Self {
+            user,
+            executable: std::env::current_exe().unwrap_or_default(),
+            arguments: std::env::args_os().map(|a| a.to_string_lossy().into_owned()).collect(),
+        }
+    }
+
+    /// Refuses the word that the vendor's stop script kills by (GF0104).
+    pub fn check(&self) -> Result<(), Error> {
+        forbid("the user name", &self.user, "run the host agent as another user, such as root")?;
+        let executable = self.executable.to_string_lossy();
+        forbid("the path of its own executable", &executable, "install it in another folder")?;
+        for argument in &self.arguments {
+            let what = format!("the argument `{argument}`");
+            forbid(&what, argument, "move the file to another folder")?;
+        }
+        Ok(())
+    }
+}
+
+fn forbid(what: &str, text: &str, remedy: &'static str) -> Result<(), Error> {
+    // Whatever the case: a script that greps with -i is only a site's edit away.
+    if text.to_ascii_lowercase().contains(FORBIDDEN) {
+        return Err(Error::ForbiddenWord { what: what.to_owned(), remedy });
+    }
+    Ok(())
+}
+
+// ----
+// Why a configuration is not accepted.
+
+/// Why the configuration is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The file could not be read.
+    #[error("read `{file}`")]
+    Read {
+        /// The configuration file.
+        file: PathBuf,
+        /// What the operating system says.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The file is not TOML, or has keys that we do not know.
+    #[error("`{file}` line {line}: {why}")]
+    Syntax {
+        /// The configuration file.
+        file: PathBuf,
+        /// Line, from 1.
+        line: usize,
+        /// What is wrong in that line.
+        why: String,
+    },
+    /// A value is not acceptable.
+    #[error("`{file}` line {line}: `{key}` {why}")]
+    Value {
+        /// The configuration file.
+        file: PathBuf,
+        /// Line, from 1.
+        line: usize,
+        /// The key.
+        key: String,
+        /// Why, and what to do.
+        why: String,
+    },
+    /// The vendor's stop script would end the host agent.
+    #[error(
+        "{what} contains the word `{FORBIDDEN}`: the vendor's stop script ends every process whose line in `ps` has it, so it would end this host agent; {remedy}"
+    )]
+    ForbiddenWord {
+        /// `the user name`, `the executable's path`, an argument or a key.
+        what: String,
+        /// What to do.
+        remedy: &'static str,
+    },
+    /// The certificate belongs to somebody else.
+    #[error(
+        "`{file}` says host `{host}`, but the certificate is {found}. Correct `host` if that is wrong; otherwise run `sudo grayfin-agent join --replace`, or issue one with `grayfin pki issue --dir CA --out FILE agent {host}` and name it in `[tls]`"
+    )]
+    Identity {
+        /// The configuration file.
+        file: PathBuf,
+        /// The configured host.
+        host: HostId,
+        /// What the certificate says.
+        found: String,
+    },
+    /// A certificate file cannot be used.
+    #[error(transparent)]
+    Tls(#[from] certificate_files::Error),
+}
+
+impl Error {
+    /// Returns the code with a page of its own.
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::Read { .. } | Self::Syntax { .. } | Self::Value { .. } => Code::ConfigUnreadable,
+            Self::ForbiddenWord { .. } => Code::ForbiddenName,
+            Self::Identity { .. } | Self::Tls(_) => Code::BadIdentity,
+        }
+    }
+}
+
+// ----
+// `agent.toml` as it stands in the file, and how it is checked.
+
+/// Faster looks would only burn the host; slower ones than a minute make every gate stale.
+const LOOK_INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 50..=60_000;
+
+/// Keys of `[installation.units]` that are not aliases.
+const SYSTEMCTL: &str = "systemctl";
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fragment {
+    host: Spanned<String>,
+    state_dir: Spanned<PathBuf>,
+    coordinators: Spanned<Vec<Spanned<String>>>,
+    look_interval_ms: Option<Spanned<u64>>,
+    tls: certificate_files::Files,
+    installation: Option<Vec<Spanned<InstallationFragment>>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct InstallationFragment {
+    cluster: Spanned<String>,
+    server_dir: Spanned<PathBuf>,
+    executable: Option<Spanned<String>>,
+    work_dir: Option<PathBuf>,
+    package_dir: Spanned<PathBuf>,
+    backup_dir: Spanned<PathBuf>,
+    credentials_file: Spanned<PathBuf>,
+    upgrade_mode: Option<UpgradeMode>,
+    upgrade_script: Option<PathBuf>,
+    path: Option<String>,
+    start_controller: Option<Spanned<Vec<String>>>,
+    start_ddb_agent: Option<Spanned<Vec<String>>>,
+    user: Option<String>,
+    stop: Option<Spanned<String>>,
+    stop_script: Option<Spanned<Vec<String>>>,
+    units: Option<BTreeMap<String, String>>,
+    database_tls: Option<DatabaseTls>,
+    hooks: Option<Spanned<HooksFragment>>,
+}
+
+/// Turns fragments into settings, with file and line at hand for complaints.
+struct Checker<'a> {
+    file: &'a Path,
+    text: &'a str,
+}
+
+impl Checker<'_> {
+    fn settings(&self, fragment: Fragment) -> Result<Settings, Error> {
+        let host = HostId::new(fragment.host.get_ref().as_str())
+            .map_err(|e| self.bad(&fragment.host.span(), "host", e))?;
+        let state_dir = self.absolute("state_dir", &fragment.state_dir)?;
+        forbid(
+            "`state_dir`",
+            &state_dir.to_string_lossy(),
+            "choose another folder, such as /var/lib/grayfin-agent",
+        )?;
+        let installations = self.installations(fragment.installation.unwrap_or_default())?;
+        Ok(Settings {
+            file: self.file.to_owned(),
+            host,
+            state_dir,
+            coordinators: self.coordinators(&fragment.coordinators)?,
+            look_interval: self.look_interval(fragment.look_interval_ms.as_ref())?,
+            tls: fragment.tls,
+            installations,
+        })
+    }
+
+    fn coordinators(&self, list: &Spanned<Vec<Spanned<String>>>) -> Result<Vec<String>, Error> {
+        if list.get_ref().is_empty() {
+            return Err(self.bad(&list.span(), "coordinators", "needs at least one `host:port`"));
+        }
+        for address in list.get_ref() {
+            let ok = address
+                .get_ref()
+                .rsplit_once(':')
+                .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+            if !ok {
+                let why = format!("has `{}`, which is not `host:port`", address.get_ref());
+                return Err(self.bad(&address.span(), "coordinators", why));
+            }
+        }
+        Ok(list.get_ref().iter().map(|a| a.get_ref().clone()).collect())
+    }
+
+    fn look_interval(&self, value: Option<&Spanned<u64>>) -> Result<Duration, Error> {
+        let Some(value) = value else { return Ok(Duration::from_millis(LOOK_INTERVAL_MS)) };
+        if !LOOK_INTERVAL_RANGE_MS.contains(value.get_ref()) {
+            return Err(self.bad(&value.span(), "look_interval_ms", "must be from 50 to 60000"));
+        }
+        Ok(Duration::from_millis(*value.get_ref()))
+    }
+
+    fn installations(
+        &self,
+        fragments: Vec<Spanned<InstallationFragment>>,
+    ) -> Result<Vec<Arc<Installation>>, Error> {
+        let mut found: Vec<Arc<Installation>> = Vec::new();
+        if fragments.is_empty() {
+            return Err(self.bad(&(0..0), "installation", "is missing: add an `[[installation]]`"));
+        }
+        for fragment in fragments {
+            let span = fragment.get_ref().cluster.span();
+            let next = self.installation(fragment.into_inner())?;
+            for other in &found {
+                if other.cluster == next.cluster {
+                    return Err(self.bad(&span, "cluster", "is given twice"));
+                }
+                if other.server_dir == next.server_dir {
+                    return Err(self.bad(&span, "server_dir", "is used by two installations"));
+                }
+            }
+            found.push(Arc::new(next));
+        }
+        Ok(found)
+    }
+
+    fn installation(&self, fragment: InstallationFragment) -> Result<Installation, Error> {
+        let cluster = ClusterId::new(fragment.cluster.get_ref().as_str())
+            .map_err(|e| self.bad(&fragment.cluster.span(), "cluster", e))?;
+        let server_dir = self.absolute("server_dir", &fragment.server_dir)?;
+        let inside = |path: Option<PathBuf>, default: &str| {
+            server_dir.join(path.unwrap_or_else(|| PathBuf::from(default)))
+        };
+        let executable = self.executable(fragment.executable.as_ref())?;
+        let work_dir = inside(fragment.work_dir, "clusterDemo");
+        let upgrade_script = inside(fragment.upgrade_script, "clusterDemo/upgrade.sh");
+        let start = |given: &Option<Spanned<Vec<String>>>, key: &str, script: &str| match given {
+            Some(command) => self.command(key, command),
+            None => Ok(vec!["bash".to_owned(), script.to_owned()]),
+        };
+        Ok(Installation {
+            cluster,
+            executable,
+            work_dir,
+            package_dir: self.absolute("package_dir", &fragment.package_dir)?,
+            backup_dir: self.absolute("backup_dir", &fragment.backup_dir)?,
+            credentials_file: self.absolute("credentials_file", &fragment.credentials_file)?,
+            upgrade_mode: fragment.upgrade_mode.unwrap_or(UpgradeMode::Native),
+            upgrade_script,
+            path: fragment.path.unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".to_owned()),
+            start_controller: start(
+                &fragment.start_controller,
+                "start_controller",
+                "startController.sh",
+            )?,
+            start_ddb_agent: start(&fragment.start_ddb_agent, "start_ddb_agent", "startAgent.sh")?,
+            // Whether there is such an account is checked before a host goes down. A host agent must start while its
+            // directory is down.
+            user: fragment.user.filter(|name| !name.is_empty()),
+            stop: self.stop(fragment.stop.as_ref(), fragment.stop_script.as_ref())?,
+            units: units(fragment.units.unwrap_or_default()),
+            database_tls: fragment.database_tls,
+            hooks: self.hooks(fragment.hooks)?,
+            server_dir,
+        })
+    }
+
+    fn executable(&self, value: Option<&Spanned<String>>) -> Result<String, Error> {
+        let Some(value) = value else { return Ok(FORBIDDEN.to_owned()) };
+        let name = value.get_ref();
+        if name.is_empty() || name.contains('/') || name == "." || name == ".." {
+            return Err(self.bad(&value.span(), "executable", "must be a file name in server_dir"));
+        }
+        Ok(name.clone())
+    }
+
+    fn command(&self, key: &str, value: &Spanned<Vec<String>>) -> Result<Vec<String>, Error> {
+        if value.get_ref().first().is_none_or(String::is_empty) {
+            return Err(self.bad(&value.span(), key, "needs a program and its arguments"));
+        }
+        Ok(value.get_ref().clone())
+    }
+
+    fn hooks(&self, value: Option<Spanned<HooksFragment>>) -> Result<Hooks, Error> {
+        let Some(value) = value else { return Ok(Hooks::default()) };
+        let span = value.span();
+        value.into_inner().check().map_err(|(key, why)| self.bad(&span, key, why))
+    }
+
+    fn stop(
+        &self,
+        how: Option<&Spanned<String>>,
+        script: Option<&Spanned<Vec<String>>>,
+    ) -> Result<StopBy, Error> {
+        let Some(how) = how else { return Ok(StopBy::Signal) };
+        match (how.get_ref().as_str(), script) {
+            ("signal", _) => Ok(StopBy::Signal),
+            ("script", Some(script)) => self.command("stop_script", script).map(StopBy::Script),
+            ("script", None) => {
+                Err(self.bad(&how.span(), "stop", "is `script`, so `stop_script` must be given"))
+            }
+            (_, _) => Err(self.bad(&how.span(), "stop", "must be `signal` or `script`")),
+        }
+    }
+
+    fn absolute(&self, key: &str, value: &Spanned<PathBuf>) -> Result<PathBuf, Error> {
+        if !value.get_ref().is_absolute() {
+            let why = format!("is `{}`: give an absolute path", value.get_ref().display());
+            return Err(self.bad(&value.span(), key, why));
+        }
+        Ok(value.get_ref().clone())
+    }
+
+    fn bad(&self, span: &Range<usize>, key: &str, why: impl ToString) -> Error {
+        Error::Value {
+            file: self.file.to_owned(),
+            line: line_of(self.text, span),
+            key: key.to_owned(),
+            why: why.to_string(),
+        }
+    }
+}
+
+fn units(mut names: BTreeMap<String, String>) -> Units {
+    let systemctl = names.remove(SYSTEMCTL).unwrap_or_else(|| SYSTEMCTL.to_owned());
+    names.retain(|_, unit| !unit.is_empty());
+    Units { systemctl, names }
+}
+
+fn line_of(text: &str, span: &Range<usize>) -> usize {
+    let upto = span.start.min(text.len());
+    1 + text.as_bytes().iter().take(upto).filter(|byte| **byte == b'\n').count()
+}
+
+// ----
+// `[installation.hooks]`: what the site runs around the upgrade of this host.
+
+/// For a load balancer to let connections run out.
+const TIMEOUT_MS: u64 = 120_000;
+
+/// A hook is part of a step, whose own limit is some ten minutes.
+const TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
+
+/// What the site runs around the upgrade of this host: load balancer, feed handler.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Hooks {
+    /// Before the first node goes down; empty for nothing.
+    pub before_stop: Vec<String>,
+    /// When every node is up again; empty for nothing.
+    pub after_join: Vec<String>,
+    /// For one run of one of them.
+    pub limit: Duration,
+}
+
+/// As it stands in the file.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct HooksFragment {
+    #[serde(default)]
+    before_stop: Vec<String>,
+    #[serde(default)]
+    after_join: Vec<String>,
+    #[serde(default = "timeout_ms")]
+    timeout_ms: u64,
+}
+
+const fn timeout_ms() -> u64 {
+    TIMEOUT_MS
+}
+
+impl HooksFragment {
+    /// Checks it. An error names the key and what is wrong with it.
+    fn check(self) -> Result<Hooks, (&'static str, String)> {
+        for (key, command) in [("before_stop", &self.before_stop), ("after_join", &self.after_join)]
+        {
+            // An empty list is none.
+            if command.first().is_some_and(String::is_empty) {
+                return Err((key, "needs a program and its arguments".to_owned()));
+            }
+        }
+        if !TIMEOUT_RANGE_MS.contains(&self.timeout_ms) {
+            let (least, most) = (TIMEOUT_RANGE_MS.start(), TIMEOUT_RANGE_MS.end());
+            return Err(("timeout_ms", format!("must be from {least} to {most}")));
+        }
+        let Self { before_stop, after_join, timeout_ms } = self;
+        Ok(Hooks { before_stop, after_join, limit: Duration::from_millis(timeout_ms) })
     }
 }
 

@@ -1,47 +1,30 @@
 //! The host agent: looks at its own host and carries out the host sequence of a rollout.
 //!
-//! What is decided is decided in `grayfin_agent_core`, which does no IO. Here is everything that
-//! observes or acts:
-//!
-//! - [`again`] says whether what runs could be started again.
-//! - [`canary`] writes rows and reads them back.
-//! - [`cli`] is the command line.
-//! - [`config`] reads `agent.toml`.
-//! - [`ddb`] is our client of DolphinDB's API protocol.
-//! - [`discover`] finds DolphinDB on a machine that Grayfin does not know yet.
-//! - [`doctor`] says whether a rollout can rely on what DolphinDB answers here.
-//! - [`ledger`] is the durable memory.
-//! - [`link`] talks to the coordinators.
-//! - [`probe`] looks at the host and the cluster.
-//! - [`runner`] carries out what the core decides.
-//! - [`said`] quotes what nodes write into their logs.
-//! - [`serve`] puts everything together.
-//! - [`steps`] says what a step is given and must promise.
-//! - [`text`] decodes what people write for DolphinDB.
-//! - `threads` says which threads may block.
+//! What is decided is decided in `grayfin_agent_core`, which does no IO. Here is everything that observes or acts.
+//! `docs/develop/architecture.md` says what each module is for, and which may use which.
 
-pub mod again;
 pub mod backup;
-pub mod boot;
 pub mod canary;
+pub mod checks;
 pub mod cli;
 pub mod config;
+pub mod coordinators;
 pub mod ddb;
-pub mod discover;
 pub mod doctor;
-pub mod failpoint;
 pub mod files;
+pub mod host;
+pub mod host_sequence;
+pub mod joining;
 pub mod ledger;
-pub mod link;
 pub mod packages;
 pub mod probe;
 pub mod process;
-pub mod runner;
-pub mod said;
 pub mod serve;
 mod shell;
+pub mod step_context;
 pub mod steps;
-pub mod text;
+mod terminal;
+pub mod testing;
 mod threads;
 
 /// Tests begin in the order of their names, and this one takes longest.

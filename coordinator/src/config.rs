@@ -2,16 +2,61 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     net::{SocketAddr, ToSocketAddrs},
     path::{Path, PathBuf},
-    time::Duration,
+    str::FromStr,
 };
 
-use grayfin_proto::{identity::Identity, text, tls};
-use grayfin_types::{ClusterId, letters, plan::Policy};
+use grayfin_proto::{certificate_files, certificates::Identity, documents};
+use grayfin_types::{ClusterId, plan::Policy, text};
 use serde::Deserialize;
 
-use crate::{notify, packages};
+use crate::webhook;
+
+/// A length of time: `90s`, `500ms`, `2m`, `1h`; a bare number is seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Duration {
+    pub(crate) ms: u64,
+}
+
+impl FromStr for Duration {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let bad = || {
+            format!("`{text}` is not a duration: write for example `500ms`, `90s`, `2m` or `1h`")
+        };
+        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+        let (number, unit) = text.split_at_checked(digits).ok_or_else(bad)?;
+        let number: u64 = number.parse().map_err(|_| bad())?;
+        let factor = match unit {
+            "ms" => 1,
+            "" | "s" => 1_000,
+            "m" | "min" => 60_000,
+            "h" => 3_600_000,
+            _ => return Err(bad()),
+        };
+        number.checked_mul(factor).map(|ms| Self { ms }).ok_or_else(bad)
+    }
+}
+
+/// `[packages]` of the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Limits {
+    /// The largest package. The vendor's have some hundred MiB.
+    pub package_bytes_max: u64,
+    /// What this coordinator sends in a second, to all who fetch packages together; 0 for no limit.
+    pub bytes_per_second_max: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        // A quarter of a gigabit link, which it may share with the database.
+        Self { package_bytes_max: 4 << 30, bytes_per_second_max: 32 << 20 }
+    }
+}
 
 /// How often host agents look, unless configured otherwise; three looks fit `fact_age_max_ms`.
 const LOOK_INTERVAL_MS: u64 = 5_000;
@@ -35,7 +80,7 @@ pub enum Error {
         file: PathBuf,
         /// What the operating system says.
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     /// A line is not what it should be.
     #[error("`{}` line {line}{}: {why}", file.display(), shown(text))]
@@ -66,7 +111,7 @@ pub enum Error {
         file: PathBuf,
         /// Which file, and what is wrong with it.
         #[source]
-        source: tls::Error,
+        source: certificate_files::Error,
     },
 }
 
@@ -86,10 +131,10 @@ struct Fragment {
     host_agents_max: u32,
     package_dir: Option<PathBuf>,
     issuer_dir: Option<PathBuf>,
-    tls: tls::Files,
+    tls: certificate_files::Files,
     #[serde(default)]
-    packages: packages::Limits,
-    notify: Option<notify::Fragment>,
+    packages: Limits,
+    notify: Option<webhook::Fragment>,
     #[serde(default)]
     raft: Raft,
     #[serde(default)]
@@ -143,20 +188,20 @@ pub struct Config {
     /// With an empty state folder, wait to be added to a group instead of forming one.
     pub join: bool,
     /// How often host agents look.
-    pub look_interval: Duration,
+    pub look_interval: std::time::Duration,
     /// How many host agents are served; others are refused until there is room.
     pub host_agents_max: u32,
     /// Packages for hosts that have none; none if it does not serve any.
     pub package_dir: Option<PathBuf>,
     /// Limits of the packages that operators add.
-    pub packages: packages::Limits,
+    pub packages: Limits,
     /// How the site is told of rollouts; none if it is not.
-    pub notify: Option<notify::Settings>,
+    pub notify: Option<webhook::Settings>,
     /// Where the CA is with which it renews certificates of host agents, and its own one; none if it
     /// renews none.
     pub issuer_dir: Option<PathBuf>,
     /// Certificate files.
-    pub tls: tls::Files,
+    pub tls: certificate_files::Files,
     /// Timing of the Raft engine.
     pub raft: Raft,
     /// Limits where a cluster has none of its own.
@@ -201,13 +246,13 @@ impl Config {
             listen,
             advertise: fragment.advertise.unwrap_or(fragment.listen),
             join: fragment.join,
-            look_interval: Duration::from_millis(fragment.look_interval_ms),
+            look_interval: std::time::Duration::from_millis(fragment.look_interval_ms),
             host_agents_max: fragment.host_agents_max,
             package_dir: fragment.package_dir.map(|dir| base.join(dir)),
             packages: fragment.packages,
             notify: notify.transpose()?,
             issuer_dir: fragment.issuer_dir.map(|dir| base.join(dir)),
-            tls: tls::Files {
+            tls: certificate_files::Files {
                 ca: base.join(fragment.tls.ca),
                 cert: base.join(fragment.tls.cert),
                 key: base.join(fragment.tls.key),
@@ -257,8 +302,8 @@ impl Config {
             ));
         }
         let look = self.look_interval;
-        let allowed = Duration::from_millis(LOOK_INTERVAL_MIN_MS)
-            ..=Duration::from_millis(LOOK_INTERVAL_MAX_MS);
+        let allowed = std::time::Duration::from_millis(LOOK_INTERVAL_MIN_MS)
+            ..=std::time::Duration::from_millis(LOOK_INTERVAL_MAX_MS);
         if !allowed.contains(&look) {
             return Err(self.value(
                 "look_interval_ms",
@@ -295,7 +340,7 @@ impl Config {
     }
 
     fn check_policy(&self, section: &str, policy: &Policy) -> Result<(), Error> {
-        let age = Duration::from_millis(policy.fact_age_max_ms);
+        let age = std::time::Duration::from_millis(policy.fact_age_max_ms);
         if age < self.look_interval.saturating_mul(2) {
             // One late look would hold the rollout for ever.
             return Err(self.value(
@@ -360,15 +405,15 @@ fn address(file: &Path, field: &str, text: &str) -> Result<SocketAddr, Error> {
 pub(crate) fn read_text(file: &Path) -> Result<String, Error> {
     let bytes =
         std::fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })?;
-    Ok(text::decode(&bytes).text)
+    Ok(documents::decode(&bytes).text)
 }
 
 pub(crate) fn line_error(file: &Path, text: &str, error: &toml::de::Error) -> Error {
     let start = error.span().map_or(0, |span| span.start);
     let before = text.get(..start).unwrap_or_default();
     let line = before.matches('\n').count() + 1;
-    let told = |text: &str| grayfin_types::cut(&without_addresses(text)).into_owned();
-    let why = told(error.message()) + &letters::misleading_in(text, line);
+    let told = |text: &str| text::cut(&without_addresses(text)).into_owned();
+    let why = told(error.message()) + &text::misleading_in(text, line);
     let text = text.lines().nth(line - 1).unwrap_or_default().trim();
     Error::Line { file: file.to_owned(), line, text: told(text), why }
 }
@@ -389,8 +434,29 @@ fn shown(line: &str) -> String {
     if line.is_empty() { String::new() } else { format!(" (`{line}`)") }
 }
 
+// ----
+// The shipped unit lets the service write into its own folders alone. Whoever keeps something elsewhere learns how that
+// folder is opened.
+
+/// Says how the service may write into a folder.
+pub(crate) fn opened(folder: &Path) -> String {
+    format!(
+        "Let the service write there: type `sudo systemctl edit grayfin-coordinator`, write the two lines `[Service]` and `ReadWriteDirectories={}`, then type `sudo systemctl restart grayfin-coordinator`",
+        folder.display()
+    )
+}
+
+/// The same if that is why a file or folder could not be written.
+pub(crate) fn remedy(path: &Path, error: &io::Error) -> Option<String> {
+    // One that is not there would keep the service from starting.
+    let folder = path.ancestors().find(|it| it.is_dir())?;
+    (error.kind() == io::ErrorKind::ReadOnlyFilesystem).then(|| opened(folder))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const MINIMAL: &str = r#"
@@ -489,5 +555,17 @@ key = "1.key"
             assert!(error.contains("/etc/grayfin/coordinator.toml"), "{error}");
             assert!(error.contains(expected), "{error} should contain {expected}");
         }
+    }
+
+    #[test]
+    fn the_folder_that_is_there_is_named() {
+        let disk = tempfile::tempdir().unwrap();
+        let path = disk.path().join("added/package.zip");
+        let said = remedy(&path, &io::ErrorKind::ReadOnlyFilesystem.into()).unwrap();
+        assert!(
+            said.contains(&format!("`ReadWriteDirectories={}`", disk.path().display())),
+            "{said}"
+        );
+        assert_eq!(remedy(&path, &io::ErrorKind::PermissionDenied.into()), None);
     }
 }

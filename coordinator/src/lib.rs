@@ -1,25 +1,24 @@
 //! The coordinator: the shell around its pure core.
 //!
-//! Only `grayfin-coordinator-core` decides. What is here observes and acts: the durable [`store`]
-//! and the [`group`] of coordinators that share it, the [`sessions`] of the host agents, the
-//! [`driver`]'s one loop, the [`server`] for operators, and [`serve`], which puts them together.
+//! Only `grayfin-coordinator-core` decides. Here is everything that observes or acts, and the operator's command line.
+//! `docs/develop/architecture.md` says what each module is for, and which may use which.
 
+pub mod calls;
+mod certificates;
 pub mod cli;
-pub mod clock;
 pub mod config;
+pub mod coordinators;
 pub mod driver;
-pub mod failpoint;
-mod feed;
 pub mod fleet;
-pub mod group;
-pub mod notify;
-mod open_files;
+pub mod host_agents;
+pub mod joining;
+mod narrate;
+pub mod notices;
+pub mod operators;
 pub mod packages;
-mod read_only;
+mod planning;
+pub mod raft;
 pub mod serve;
-pub mod server;
-pub mod sessions;
 pub mod shared;
-pub mod shared_view;
-pub mod store;
-mod turns;
+pub mod webhook;
+pub mod windows;

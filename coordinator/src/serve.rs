@@ -1,8 +1,19 @@
 //! `grayfin serve`: everything is checked before a port is bound, and drained before the end.
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use grayfin_proto::tls;
+use grayfin_proto::{
+    MESSAGE_MAX, certificate_files,
+    documents::REQUEST_MAX,
+    incoming::{self, Arrivals},
+    packages::PIECE,
+    v1::{
+        admission_server::AdmissionServer, fleet_server::FleetServer, group_server::GroupServer,
+        host_agent_link_server::HostAgentLinkServer, notices_server::NoticesServer,
+        operator_server::OperatorServer, packages_server::PackagesServer,
+    },
+};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -10,12 +21,18 @@ use tokio::{
 };
 
 use crate::{
+    calls::Calls,
+    certificates,
     config::{self, Config},
-    driver,
-    group::{self, GroupService},
-    notify, open_files, packages, server,
+    coordinators::service::{self, GroupService},
+    driver, fleet,
+    host_agents::HostAgentLinkService,
+    joining::{self, AdmissionService},
+    notices,
+    operators::OperatorService,
+    packages,
+    raft::{self, Replicated, engine},
     shared::Shared,
-    store::{self, Replicated, replicated},
 };
 
 /// How long running calls and streams may take to end.
@@ -29,13 +46,13 @@ pub enum Error {
     Config(#[from] config::Error),
     /// The state folder cannot be used.
     #[error("open the state folder")]
-    Store(#[from] store::Error),
+    Store(#[from] raft::Error),
     /// TLS cannot be set up.
     #[error("set up TLS")]
-    Tls(#[from] tls::Error),
+    Tls(#[from] certificate_files::Error),
     /// Certificate and key do not belong together.
     #[error("GF0103: {0}")]
-    Misfit(#[from] grayfin_proto::fit::Misfit),
+    Misfit(#[from] certificate_files::Misfit),
     /// The address cannot be bound.
     #[error("listen on `{address}`")]
     Listen {
@@ -79,7 +96,7 @@ pub struct Running {
     address: SocketAddr,
     driver: JoinHandle<()>,
     server: JoinHandle<Result<(), tonic::transport::Error>>,
-    tls: tls::Server,
+    tls: incoming::Server,
 }
 
 impl Running {
@@ -87,7 +104,7 @@ impl Running {
     pub async fn start(mut config: Config) -> Result<Self, Error> {
         config.tls.check()?;
         let identity = config.own_identity()?;
-        config.host_agents_max = open_files::make_room(config.host_agents_max);
+        config.host_agents_max = make_room(config.host_agents_max);
         let tls = config.tls.server()?;
         if let Some(dir) = &config.package_dir {
             // On a machine that took the place of a lost one, nobody has made it yet.
@@ -98,7 +115,7 @@ impl Running {
         }
         // Before the store is opened, which may begin to call others; nobody is served yet.
         let listen = |source| Error::Listen { address: config.listen.to_string(), source };
-        let options = replicated::Options {
+        let options = engine::Options {
             id: config.id,
             address: config.advertise.clone(),
             tls: config.tls.clone(),
@@ -136,9 +153,9 @@ impl Running {
         let driver = tokio::spawn(driver::run(Arc::clone(&shared)));
         // They end when the coordinator is told to stop.
         tokio::spawn(packages::run(Arc::clone(&shared)));
-        tokio::spawn(notify::run(Arc::clone(&shared)));
+        tokio::spawn(notices::run(Arc::clone(&shared)));
         let group = GroupService::new(&store, &shared.config.tls);
-        let served = server::run(Arc::clone(&shared), group.clone(), tls.clone(), listener);
+        let served = serve_calls(Arc::clone(&shared), group.clone(), tls.clone(), listener);
         let server = tokio::spawn(served);
         Ok(Self { shared, store, group, address, driver, server, tls })
     }
@@ -155,7 +172,7 @@ impl Running {
 
     /// Reads certificate and key again; open streams go on with the old ones.
     pub fn reload_tls(&self) {
-        match server::certificate::read_again(&self.shared.config, &self.tls) {
+        match certificates::read_again(&self.shared.config, &self.tls) {
             Ok(()) => tracing::info!("certificate and key were read again"),
             Err(error) => tracing::error!(error, "the old certificate stays in use"),
         }
@@ -169,7 +186,7 @@ impl Running {
                 let why = fatal.ok().and_then(|l| l.fatal.clone());
                 Error::Fatal(why.unwrap_or_else(|| "without a reason".to_owned()))
             }
-            said = group::removed(&self.store, &self.shared.config.tls) => Error::Removed { said },
+            said = service::removed(&self.store, &self.shared.config.tls) => Error::Removed { said },
             said = self.group.is_old_copy() => Error::Removed { said },
             ended = &mut self.server => match ended {
                 Ok(Err(error)) => error.into(),
@@ -226,5 +243,150 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
             tracing::error!(%error, "the coordinator ends");
             Err(error)
         }
+    }
+}
+
+// ----
+// The one port: operators, host agents and the other coordinators, all over mTLS.
+
+/// A silent connection is asked whether it lives after this time.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// One that does not answer in this time is dropped, and its host agent counts as gone.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The largest request to the service around packages. An older command line sends pieces of 1 MiB, and the package's
+/// name and digest with each: its uploads go on. Newer ones stay below [`REQUEST_MAX`].
+const PIECE_REQUEST_MAX: usize = PIECE + (4 << 10);
+
+/// Calls and streams at once on one connection. A host agent and a coordinator need a handful.
+const CALLS_MAX: u32 = 64;
+
+/// A certificate that was revoked ends to be accepted within this time.
+const REVOKED_WITHIN: Duration = Duration::from_secs(1);
+
+/// Serves until the coordinator is told to stop, and then until the calls that run have ended.
+pub async fn serve_calls(
+    shared: Arc<Shared>,
+    group: GroupService,
+    server: incoming::Server,
+    listener: TcpListener,
+) -> Result<(), tonic::transport::Error> {
+    let operators = OperatorServer::new(OperatorService::new(Arc::clone(&shared)))
+        .max_decoding_message_size(REQUEST_MAX)
+        .max_encoding_message_size(MESSAGE_MAX);
+    let agents = HostAgentLinkServer::new(HostAgentLinkService::new(Arc::clone(&shared)))
+        .max_decoding_message_size(MESSAGE_MAX)
+        .max_encoding_message_size(MESSAGE_MAX);
+    let group = GroupServer::new(group)
+        .max_decoding_message_size(MESSAGE_MAX)
+        .max_encoding_message_size(MESSAGE_MAX);
+    let admission = AdmissionServer::new(AdmissionService::new(Arc::clone(&shared)))
+        .max_decoding_message_size(REQUEST_MAX);
+    shared.refusals.watch(server.clone());
+    let arrivals = arrivals(&shared, &server, listener);
+    let letting_in = joining::run(Arc::clone(&shared), arrivals.joining);
+    let packages = PackagesServer::new(packages::PackageService::new(Arc::clone(&shared)))
+        .max_decoding_message_size(PIECE_REQUEST_MAX);
+    let fleet = FleetServer::new(fleet::FleetService::new(Arc::clone(&shared)))
+        .max_decoding_message_size(REQUEST_MAX)
+        .max_encoding_message_size(MESSAGE_MAX);
+    let notices = NoticesServer::new(notices::NoticeService::new(Arc::clone(&shared)))
+        .max_decoding_message_size(REQUEST_MAX);
+    let renewing = certificates::run(Arc::clone(&shared), server.clone());
+    let (refusing, stopping) = (refuse_revoked(&shared, &server), Arc::clone(&shared));
+    let serving = tonic::transport::Server::builder()
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .max_concurrent_streams(Some(CALLS_MAX))
+        .add_service(Calls::of_people(operators))
+        .add_service(Calls::of_host_agents(agents))
+        .add_service(Calls::of_coordinators(group))
+        .add_service(Calls::of_anybody(admission))
+        .add_service(Calls::of_anybody(packages))
+        .add_service(Calls::of_people(notices))
+        .add_service(Calls::of_people(fleet))
+        .serve_with_incoming_shutdown(arrivals.members, async move {
+            stopping.stopped().await;
+        });
+    tokio::select! {
+        ended = serving => ended,
+        never = refusing => match never {},
+        never = renewing => match never {},
+        never = letting_in => match never {},
+    }
+}
+
+/// Accepts connections. Those without a certificate are accepted only where certificates are issued.
+fn arrivals(shared: &Shared, server: &incoming::Server, listener: TcpListener) -> Arrivals {
+    if shared.config.issuer_dir.is_some() {
+        server.arrivals(listener)
+    } else {
+        server.members(listener)
+    }
+}
+
+/// Refuses certificates that were revoked.
+async fn refuse_revoked(shared: &Shared, server: &incoming::Server) -> Infallible {
+    let mut look = tokio::time::interval(REVOKED_WITHIN);
+    loop {
+        look.tick().await;
+        server.revoke(shared.store.state().coordinators.revoked.clone());
+    }
+}
+
+// ----
+// Room for connections: each one is an open file, and services begin with a limit of 1,024 of them.
+
+/// For operators, other coordinators, packages and the store.
+const OTHERS: u64 = 1_024;
+
+/// Raises the limit on open files for so many host agents, as far as this process may. Returns how many there is
+/// room for.
+fn make_room(host_agents: u32) -> u32 {
+    let now = getrlimit(Resource::Nofile);
+    let needed = needed(host_agents);
+    let enough = |limit: Option<u64>| limit.is_none_or(|limit| limit >= needed);
+    if enough(now.current) {
+        return host_agents;
+    }
+    let allowed = if enough(now.maximum) { Some(needed) } else { now.maximum };
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: allowed, maximum: now.maximum });
+    let limit = if raised.is_ok() { allowed } else { now.current };
+    let room = limit.map_or(host_agents, |limit| room(limit).min(host_agents));
+    if room < host_agents {
+        tracing::warn!(
+            open_files = limit,
+            host_agents = room,
+            wanted = host_agents,
+            "too few open files are allowed for `host_agents_max`: raise LimitNOFILE of the service"
+        );
+    }
+    room
+}
+
+/// A host agent has one connection, and another one for a moment when it comes back.
+fn needed(host_agents: u32) -> u64 {
+    u64::from(host_agents) + u64::from(host_agents) / 4 + OTHERS
+}
+
+fn room(limit: u64) -> u32 {
+    let left = limit.saturating_sub(OTHERS.min(limit / 2));
+    u32::try_from(left - left.div_ceil(5)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_fits_is_never_more_than_the_limit_allows() {
+        for limit in [0, 100, 1_024, 4_096, 20_000, 524_288] {
+            let room = room(limit);
+            assert!(u64::from(room) <= limit, "{limit}: {room}");
+            assert!(limit < 2 * OTHERS || needed(room) <= limit, "{limit}: {room}");
+        }
+        assert!(room(needed(10_000)) >= 10_000);
+        assert!(room(1_024) > 300, "a few hundred host agents are served in any case");
     }
 }

@@ -2,17 +2,29 @@
 //! certificate is revoked. Whoever is turned away is remembered for a while.
 
 use std::{
-    collections::BTreeSet,
-    fmt, io,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    future::Future,
+    io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
-use rustls::{RootCertStore, ServerConfig, crypto::CryptoProvider, server::Acceptor};
+use rustls::{
+    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore,
+    ServerConfig, SignatureScheme,
+    client::danger::HandshakeSignatureValid,
+    crypto::CryptoProvider,
+    pki_types::{CertificateDer, UnixTime},
+    server::{
+        Acceptor, WebPkiClientVerifier,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -22,14 +34,89 @@ use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
-pub use crate::doorkeeper::{Reason, TurnedAway};
 use crate::{
-    dial,
-    doorkeeper::{Complaints, Doorkeeper, Memory},
-    identity, joining,
-    places::{Place, Places},
-    tls,
+    calling,
+    certificate_files::{Error, Files, Lifetime, Reloadable, day, is_of_another_ca, is_over},
+    certificates::{self, Identity},
+    joining,
 };
+
+impl Files {
+    /// Makes the server side, which demands client certificates of the CA.
+    pub fn server(&self) -> Result<Server, Error> {
+        self.server_for(Guests::new(CONNECTIONS_MAX))
+    }
+
+    /// The same with other limits.
+    fn server_for(&self, guests: Guests) -> Result<Server, Error> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let guests = Arc::new(guests);
+        let verifier = guests.verifier(self.roots()?, &provider)?;
+        let resolver = Arc::new(Reloadable {
+            files: self.clone(),
+            current: ArcSwap::from_pointee(self.certified()?),
+        });
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|e| Error::Setup(e.to_string()))?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(
+                Arc::clone(&resolver) as Arc<dyn rustls::server::ResolvesServerCert>
+            );
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let joining = Some(Arc::new(joining::server(&resolver)?));
+        let doors = Doors { members: Arc::new(config), joining };
+        Ok(Server { doors, resolver, guests })
+    }
+}
+
+/// The server side of TLS; certificates can be renewed without a restart.
+#[derive(Debug, Clone)]
+pub struct Server {
+    doors: Doors,
+    resolver: Arc<Reloadable>,
+    guests: Arc<Guests>,
+}
+
+impl Server {
+    /// Reads certificate and key again; new connections get the new one, streams go on.
+    pub fn reload(&self) -> Result<(), Error> {
+        self.resolver.current.store(Arc::new(self.resolver.files.certified()?));
+        Ok(())
+    }
+
+    /// Tells whether new connections get the certificate that is in the file now.
+    pub fn is_current(&self) -> Result<bool, Error> {
+        Ok(self.resolver.current.load().cert == self.resolver.files.chain()?)
+    }
+
+    /// Refuses certificates with these serial numbers from now on, and ends their connections.
+    pub fn revoke(&self, serials: BTreeSet<String>) {
+        self.guests.revoke(serials);
+    }
+
+    /// Accepts connections until the returned stream is dropped. The stream suits tonic's
+    /// `serve_with_incoming_shutdown`.
+    pub fn incoming(&self, listener: TcpListener) -> ReceiverStream<io::Result<Connection>> {
+        self.members(listener).members
+    }
+
+    /// The same; nobody comes without a certificate.
+    pub fn members(&self, listener: TcpListener) -> Arrivals {
+        self.guests.incoming(Doors { joining: None, ..self.doors.clone() }, listener)
+    }
+
+    /// The same, and lets those in who have no certificate yet, on a stream of their own: whatever serves it
+    /// is all that they reach. See [`crate::joining`].
+    pub fn arrivals(&self, listener: TcpListener) -> Arrivals {
+        self.guests.incoming(self.doors.clone(), listener)
+    }
+
+    /// Returns whom TLS has turned away lately.
+    pub fn turned_away(&self) -> Vec<TurnedAway> {
+        self.guests.turned_away()
+    }
+}
 
 /// A client that does not finish its handshake in this time is dropped.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -40,7 +127,7 @@ const HANDSHAKES_MAX: usize = 256;
 const ALL_HANDSHAKES_MAX: usize = 4_096;
 
 /// Connections of one identity. A host agent has two, an operator one for each command that runs.
-pub(crate) const CONNECTIONS_MAX: usize = 1_024;
+const CONNECTIONS_MAX: usize = 1_024;
 
 /// Connections without a certificate, of one address and of all. Each is good for one short call.
 const JOINING_MAX: usize = 16;
@@ -54,11 +141,11 @@ pub(crate) type Revoked = ArcSwap<BTreeSet<String>>;
 
 /// What a client is answered with.
 #[derive(Debug, Clone)]
-pub(crate) struct Doors {
+struct Doors {
     /// Those who have a certificate.
-    pub(crate) members: Arc<ServerConfig>,
+    members: Arc<ServerConfig>,
     /// Those who join; none where nobody can.
-    pub(crate) joining: Option<Arc<ServerConfig>>,
+    joining: Option<Arc<ServerConfig>>,
 }
 
 /// Connections that were accepted.
@@ -103,30 +190,30 @@ impl Guests {
     }
 
     /// Refuses these certificates from now on; their open connections end.
-    pub(crate) fn revoke(&self, serials: BTreeSet<String>) {
+    fn revoke(&self, serials: BTreeSet<String>) {
         if **self.revoked.load() != serials {
             self.revoked.store(Arc::new(serials));
         }
     }
 
     /// Returns whom TLS has turned away lately.
-    pub(crate) fn turned_away(&self) -> Vec<TurnedAway> {
+    fn turned_away(&self) -> Vec<TurnedAway> {
         self.memory.all()
     }
 
     /// Makes what looks at clients' certificates.
-    pub(crate) fn verifier(
+    fn verifier(
         &self,
         roots: RootCertStore,
         provider: &Arc<CryptoProvider>,
-    ) -> Result<Arc<Doorkeeper>, tls::Error> {
+    ) -> Result<Arc<Doorkeeper>, Error> {
         let (revoked, memory) = (Arc::clone(&self.revoked), Arc::clone(&self.memory));
         Doorkeeper::new(roots, provider, revoked, memory).map(Arc::new)
     }
 
     /// Accepts connections until the returned streams are dropped. Handshakes run side by side, so a
     /// stalled peer holds up nobody.
-    pub(crate) fn incoming(self: &Arc<Self>, doors: Doors, listener: TcpListener) -> Arrivals {
+    fn incoming(self: &Arc<Self>, doors: Doors, listener: TcpListener) -> Arrivals {
         let (members, from_members) = mpsc::channel(32);
         let (joining, from_joining) = mpsc::channel(JOINING_MAX);
         let (guests, inside) = (Arc::clone(self), Inside { members, joining });
@@ -197,7 +284,7 @@ impl Guests {
             return Ok((self.admit_joining(stream, address)?, &inside.joining));
         }
         let person = begun.client_hello().alpn();
-        let person = person.is_some_and(|mut all| all.any(|it| it == dial::PERSON));
+        let person = person.is_some_and(|mut all| all.any(|it| it == calling::PERSON));
         let shaking = begun.into_stream(Arc::clone(&doors.members));
         let stream = self.memory.shake(address, person, shaking).await?;
         Ok((self.admit(stream)?, &inside.members))
@@ -256,14 +343,14 @@ pub(crate) struct Names {
 impl Names {
     /// Reads them from a certificate.
     pub(crate) fn of(der: &[u8]) -> Self {
-        let serial = identity::serial(der);
+        let serial = certificates::serial(der);
         // Who has none is told so by the call that it makes.
         let holder =
-            identity::of_certificate(der).map_or_else(|_| serial.clone(), |it| it.to_string());
+            certificates::of_certificate(der).map_or_else(|_| serial.clone(), |it| it.to_string());
         Self { serial, holder }
     }
 
-    pub(crate) fn are_in(&self, revoked: &Revoked) -> bool {
+    fn are_in(&self, revoked: &Revoked) -> bool {
         let revoked = revoked.load();
         revoked.contains(&self.serial) || revoked.contains(&self.holder)
     }
@@ -340,9 +427,275 @@ impl AsyncWrite for Connection {
     }
 }
 
+// ----
+// Who was turned away by TLS, and why: otherwise only the other side would know, in a log that nobody reads.
+
+/// Whoever was not seen for so long does not try any more. A host agent that is refused tries at least every
+/// half minute.
+const REMEMBERED: Duration = Duration::from_secs(150);
+
+/// How many are remembered.
+const KEPT: usize = 256;
+
+/// Why somebody was turned away.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Reason {
+    /// The certificate has ended.
+    #[error("its certificate ended on {0}")]
+    Ended(String),
+    /// The certificate was revoked.
+    #[error("its certificate was revoked")]
+    Revoked,
+    /// Another CA made the certificate.
+    #[error("its certificate is from another CA")]
+    OtherCa,
+    /// The other side does not take this coordinator's certificate.
+    #[error("it does not accept the certificate of these coordinators: it has another CA")]
+    RefusesUs,
+}
+
+/// Somebody who was turned away.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TurnedAway {
+    /// From where.
+    pub address: IpAddr,
+    /// Who it says that it is: the certificate was not accepted, so nothing proves it.
+    pub who: Option<Identity>,
+    /// What was wrong with the certificate.
+    pub reason: Reason,
+    /// How often.
+    pub times: u32,
+}
+
+/// Remembers them.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    seen: Mutex<BTreeMap<(IpAddr, String), (TurnedAway, Instant)>>,
+}
+
+impl Memory {
+    /// Shakes hands with somebody at this address. Whoever is turned away, or turns away, is noted; not a `person`, who
+    /// reads it on the spot.
+    async fn shake<T>(
+        &self,
+        address: IpAddr,
+        person: bool,
+        shaking: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let shaken = FROM.scope(address, shaking).await;
+        if !person && shaken.as_ref().is_err_and(refuses_us) {
+            self.note(address, None, Reason::RefusesUs);
+        }
+        shaken
+    }
+
+    fn note(&self, address: IpAddr, who: Option<Identity>, reason: Reason) {
+        let name = who.as_ref().map(ToString::to_string).unwrap_or_default();
+        let now = Instant::now();
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.retain(|_, (_, at)| now.duration_since(*at) < REMEMBERED);
+        if let Some((known, at)) = seen.get_mut(&(address, name.clone())) {
+            *known = TurnedAway { address, who, reason, times: known.times.saturating_add(1) };
+            *at = now;
+        } else if seen.len() < KEPT {
+            seen.insert((address, name), (TurnedAway { address, who, reason, times: 1 }, now));
+        }
+    }
+
+    pub(crate) fn all(&self) -> Vec<TurnedAway> {
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let lately = seen.values().filter(|(_, at)| at.elapsed() < REMEMBERED);
+        lately.map(|(turned, _)| turned.clone()).collect()
+    }
+}
+
+/// Between two lines of the log about the same address.
+const SAID_EVERY: Duration = Duration::from_secs(60);
+
+/// What the log says of those who are refused: one line a minute for each address. Others than the first so many share
+/// one.
+#[derive(Debug, Default)]
+struct Complaints {
+    said: Mutex<BTreeMap<Option<IpAddr>, (Instant, u32)>>,
+}
+
+impl Complaints {
+    /// Tells whether a line is due, and how many were left out before it.
+    fn due(&self, address: IpAddr, now: Instant) -> Option<u32> {
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        // Whoever comes back soon is told what was left out.
+        said.retain(|_, (at, _)| now.duration_since(*at) < SAID_EVERY * 2);
+        let own = Some(address).filter(|own| said.len() < KEPT || said.contains_key(&Some(*own)));
+        match said.get_mut(&own) {
+            Some((at, unsaid)) if now.duration_since(*at) < SAID_EVERY => {
+                *unsaid = unsaid.saturating_add(1);
+                None
+            }
+            Some((at, unsaid)) => {
+                *at = now;
+                Some(std::mem::take(unsaid))
+            }
+            None => {
+                said.insert(own, (now, 0));
+                Some(0)
+            }
+        }
+    }
+}
+
+tokio::task_local! {
+    /// From where the client of this handshake calls. TLS does not tell it to the doorkeeper.
+    static FROM: IpAddr;
+}
+
+/// Tells whether the other side did not take our certificate.
+fn refuses_us(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    let Some(rustls::Error::AlertReceived(alert)) = inner else { return false };
+    matches!(alert, AlertDescription::UnknownCA | AlertDescription::DecryptError)
+}
+
+/// Says why a certificate was refused, if somebody can mend it.
+fn reason(certificate: &[u8], why: &CertificateError) -> Option<Reason> {
+    if is_over(why) {
+        let ends_ms = Lifetime::of(certificate).map_or(0, |life| life.until_ms);
+        Some(Reason::Ended(day(ends_ms)))
+    } else if matches!(why, CertificateError::Revoked) {
+        Some(Reason::Revoked)
+    } else {
+        is_of_another_ca(why).then_some(Reason::OtherCa)
+    }
+}
+
+/// Looks at clients' certificates, and notes whose it refuses.
+#[derive(Debug)]
+pub(crate) struct Doorkeeper {
+    inner: Arc<dyn ClientCertVerifier>,
+    revoked: Arc<Revoked>,
+    memory: Arc<Memory>,
+}
+
+impl Doorkeeper {
+    pub(crate) fn new(
+        roots: RootCertStore,
+        provider: &Arc<CryptoProvider>,
+        revoked: Arc<Revoked>,
+        memory: Arc<Memory>,
+    ) -> Result<Self, Error> {
+        let provider = Arc::clone(provider);
+        let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let inner = built.map_err(|e| Error::Setup(e.to_string()))?;
+        Ok(Self { inner, revoked, memory })
+    }
+
+    fn note(&self, certificate: &[u8], error: &rustls::Error) {
+        if let rustls::Error::InvalidCertificate(why) = error
+            && let Some(reason) = reason(certificate, why)
+            && let Ok(address) = FROM.try_get()
+        {
+            self.memory.note(address, certificates::of_certificate(certificate).ok(), reason);
+        }
+    }
+
+    fn is_revoked(&self, certificate: &[u8]) -> bool {
+        !self.revoked.load().is_empty() && Names::of(certificate).are_in(&self.revoked)
+    }
+}
+
+impl ClientCertVerifier for Doorkeeper {
+    fn offer_client_auth(&self) -> bool {
+        self.inner.offer_client_auth()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.inner.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verified = self.inner.verify_client_cert(own, others, now);
+        let verified = verified.and_then(|verified| {
+            let revoked = rustls::Error::InvalidCertificate(CertificateError::Revoked);
+            if self.is_revoked(own) { Err(revoked) } else { Ok(verified) }
+        });
+        verified.inspect_err(|error| self.note(own, error))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
+
+// ----
+// How many of something each client has.
+
+/// Places, counted for each client by its name.
+#[derive(Debug, Default)]
+pub struct Places {
+    taken: Mutex<BTreeMap<String, usize>>,
+}
+
+impl Places {
+    /// Takes one, unless this client has so many already.
+    pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<Place> {
+        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = taken.get(who).copied().unwrap_or_default();
+        if count >= max {
+            return None;
+        }
+        taken.insert(who.to_owned(), count + 1);
+        Some(Place { places: Arc::clone(self), who: who.to_owned() })
+    }
+}
+
+/// One of them, until it is dropped.
+#[derive(Debug)]
+pub struct Place {
+    places: Arc<Places>,
+    who: String,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut taken = self.places.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = taken.get_mut(&self.who) {
+            *count = count.saturating_sub(1);
+            if *count == 0 {
+                taken.remove(&self.who);
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::{fs, net::SocketAddr, path::Path};
+    use std::{fs, path::Path};
 
     use rcgen::{
         BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -354,10 +707,10 @@ mod tests {
     use tokio_stream::StreamExt;
 
     use super::*;
-    use crate::{identity::Identity, pki, tls::Files};
+    use crate::certificates;
 
     fn files(dir: &Path, identity: &Identity, name: &str) -> Files {
-        pki::issue(dir, identity, &dir.join(name)).unwrap();
+        certificates::issue(dir, identity, &dir.join(name)).unwrap();
         let file = |suffix: &str| dir.join(format!("{name}.{suffix}"));
         Files { ca: dir.join("ca.pem"), cert: file("pem"), key: file("key") }
     }
@@ -393,7 +746,7 @@ mod tests {
     }
 
     /// Greets whoever is accepted, and waits until the client hangs up.
-    async fn greet_all(server: &tls::Server) -> SocketAddr {
+    async fn greet_all(server: &Server) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let mut accepted = server.incoming(listener);
@@ -422,7 +775,7 @@ mod tests {
     #[tokio::test]
     async fn one_holder_has_so_many_connections_and_nobody_else_has_fewer() {
         let dir = tempfile::tempdir().unwrap();
-        pki::make_ca(dir.path()).unwrap();
+        certificates::make_ca(dir.path()).unwrap();
         let server = files(dir.path(), &Identity::Coordinator(1), "server");
         let at = greet_all(&server.server_for(Guests::new(2)).unwrap()).await;
         let ann = Identity::Operator("ann".to_owned());
@@ -450,6 +803,44 @@ mod tests {
         assert!(connect(&old, at).await.is_some());
         assert!(connect(&new, at).await.is_some(), "the old CA issues new ones");
         let life = old.lifetime().unwrap();
-        assert!(!life.is_late(crate::clock::system_ms()), "nobody has to renew it: {life:?}");
+        assert!(!life.is_late(crate::running::system_ms()), "nobody has to renew it: {life:?}");
+    }
+
+    #[test]
+    fn the_log_has_one_line_a_minute_of_whoever_is_refused() {
+        let (complaints, begin) = (Complaints::default(), Instant::now());
+        let at = |last: u8, secs: u64| {
+            let address = IpAddr::from([10, 0, 0, last]);
+            complaints.due(address, begin + Duration::from_secs(secs))
+        };
+        assert_eq!([at(1, 0), at(1, 1), at(1, 59), at(2, 59)], [Some(0), None, None, Some(0)]);
+        assert_eq!([at(1, 60), at(1, 61)], [Some(2), None]);
+        // However many addresses there are, they do not fill the log either.
+        let many = (0..2_000_u32).filter(|number| {
+            let address = IpAddr::from(number.to_be_bytes());
+            complaints.due(address, begin + Duration::from_secs(61)).is_some()
+        });
+        assert!(many.count() <= KEPT + 1);
+    }
+
+    #[tokio::test]
+    async fn the_same_one_is_counted_and_not_listed_twice() {
+        let memory = Memory::default();
+        let address = IpAddr::from([10, 0, 0, 2]);
+        let alert =
+            |alert| io::Error::new(io::ErrorKind::InvalidData, rustls::Error::AlertReceived(alert));
+        for error in [
+            alert(AlertDescription::UnknownCA),
+            alert(AlertDescription::UnknownCA),
+            // Somebody who does not speak TLS, or hung up, is no refused host agent.
+            io::ErrorKind::UnexpectedEof.into(),
+            alert(AlertDescription::CloseNotify),
+        ] {
+            memory.shake(address, false, async { Err::<(), _>(error) }).await.unwrap_err();
+        }
+        let person = async { Err::<(), _>(alert(AlertDescription::UnknownCA)) };
+        memory.shake(address, true, person).await.unwrap_err();
+        let reason = Reason::RefusesUs;
+        assert_eq!(memory.all(), [TurnedAway { address, who: None, reason, times: 2 }]);
     }
 }

@@ -1,34 +1,18 @@
 //! The wire contract: generated messages and services, documents, and what else both ends share: the
 //! TLS set-up, the clock, logs, the mechanism of fail points, manual pages.
 
-pub mod address;
-pub mod arriving;
-pub mod asking;
-pub mod clock;
-pub mod dial;
-pub mod document;
-mod doorkeeper;
-pub mod failpoint;
-pub mod fit;
-pub mod identity;
+pub mod calling;
+pub mod certificate_files;
+pub mod certificates;
+pub mod command_line;
+pub mod documents;
 pub mod incoming;
 pub mod joining;
-pub mod lifetime;
-pub mod manual;
-mod names;
 pub mod outgoing;
-pub mod pki;
-pub mod places;
+pub mod packages;
 pub mod recovery_act;
-pub mod request;
-pub mod revoked;
+pub mod running;
 pub mod service;
-pub mod telemetry;
-pub mod terminal;
-pub mod text;
-pub mod tls;
-pub mod token;
-pub mod trouble;
 
 /// Messages and services generated from `proto/grayfin.proto`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::allow_attributes, reason = "generated")]

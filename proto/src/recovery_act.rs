@@ -6,7 +6,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use data_encoding::HEXLOWER;
-use grayfin_types::recovery_act::{RecoveryAct, SignedRecoveryAct};
+use grayfin_types::lost_state::{RecoveryAct, SignedRecoveryAct};
 use rustls::{
     SignatureScheme,
     pki_types::{CertificateDer, UnixTime, pem::PemObject},
@@ -14,8 +14,8 @@ use rustls::{
 };
 
 use crate::{
-    identity::{self, Identity},
-    tls::{self, Files},
+    certificate_files::{self, Files},
+    certificates::{self, Identity},
 };
 
 /// What `grayfin pki` makes first; keys of a site's own CA after it.
@@ -31,13 +31,13 @@ const SCHEMES: [SignatureScheme; 4] = [
 pub enum Error {
     /// Certificate or key cannot be used.
     #[error("read the operator's certificate and key")]
-    Files(#[from] tls::Error),
+    Files(#[from] certificate_files::Error),
     /// The certificate is not an operator's.
     #[error("`{0}` is not an operator")]
     NotOperator(Identity),
     /// The certificate is none of ours.
     #[error("the signer's certificate")]
-    Identity(#[from] identity::Error),
+    Identity(#[from] certificates::IdentityError),
     /// The act or its signature is not what it should be.
     #[error("{0}")]
     Invalid(String),
@@ -103,8 +103,8 @@ fn verify_at(
     is_valid(now).or_else(|_| is_valid(UnixTime::since_unix_epoch(signed_at))).map_err(|e| {
         invalid(format!("the signer's certificate, on the day of the signature: {e}"))
     })?;
-    let Identity::Operator(by) = identity::of_certificate(&certificate)? else {
-        return Err(Error::NotOperator(identity::of_certificate(&certificate)?));
+    let Identity::Operator(by) = certificates::of_certificate(&certificate)? else {
+        return Err(Error::NotOperator(certificates::of_certificate(&certificate)?));
     };
     let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).map_err(invalid)?;
     let key = &parsed.public_key().subject_public_key.data;
@@ -125,11 +125,11 @@ mod tests {
     use grayfin_types::Incarnation;
 
     use super::*;
-    use crate::pki;
+    use crate::{certificate_files, certificates};
 
     fn files(dir: &Path, identity: &Identity, name: &str) -> Files {
         let out = dir.join(name);
-        pki::issue(dir, identity, &out).unwrap();
+        certificates::issue(dir, identity, &out).unwrap();
         Files {
             ca: dir.join("ca.pem"),
             cert: dir.join(format!("{name}.pem")),
@@ -139,11 +139,11 @@ mod tests {
 
     #[test]
     fn only_what_an_operator_of_the_ca_signed_is_verified() {
-        tls::install_provider();
+        certificate_files::install_provider();
         let folder = tempfile::tempdir().unwrap();
         let (dir, other) = (folder.path().join("ours"), folder.path().join("other"));
-        pki::make_ca(&dir).unwrap();
-        pki::make_ca(&other).unwrap();
+        certificates::make_ca(&dir).unwrap();
+        certificates::make_ca(&other).unwrap();
         let recovery_act = RecoveryAct {
             group: "g".to_owned(),
             from: Incarnation(1),

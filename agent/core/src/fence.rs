@@ -2,15 +2,15 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId, Token,
-    ledger::Readmit,
-    recovery_act::RecoveryAct,
+    host_sequence::{SequenceState, Step},
+    lost_state::{Readmit, RecoveryAct},
     rule::{broken, rule},
-    step::{SequenceState, Step},
 };
 
 use crate::{
-    entry::{Answer, Authority, Body, Order, Task},
-    state::{HostLock, LastOrder, Phase, State},
+    entries::{Answer, Authority, Body, Order, Task},
+    host_sequence::{HostLock, Phase},
+    state::{LastOrder, State},
 };
 
 /// Why something is refused without leaving a trace in the ledger.

@@ -1,13 +1,14 @@
 //! S4 from this host: may its nodes go down, by facts that were just seen from here? The rules are those of
-//! [`grayfin_types::outage`], by which coordinators go as well.
+//! [`grayfin_types::cluster`], by which coordinators go as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    facts::{ClusterFacts, ClusterNode, NodeRole, Probe},
-    outage::{self, Outage, Remaining, Scarce},
+    cluster::{self, ClusterFacts, ClusterNode, Outage, Remaining, Scarce},
+    ids::NodeRole,
     rule::broken,
+    why::Probe,
 };
 
 /// Why the nodes must not go down.
@@ -57,7 +58,7 @@ fn evaluate(question: &Question<'_>) -> Result<String, Refusal> {
         let message = format!("`{stranger}` of this host is not in the live configuration");
         return Err(refuse(Code::NodesDiffer, message));
     }
-    let up = outage::up(nodes);
+    let up = cluster::up(nodes);
     let outage = Outage { up: &up, gone };
     let controllers = controllers(nodes, &outage)?;
     groups(facts, &outage)?;

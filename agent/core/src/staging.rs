@@ -3,9 +3,9 @@
 use grayfin_types::Code;
 
 use crate::{
-    entry::StagingEvent,
-    sequence::{ATTEMPTS_MAX, Success},
-    state::{Failure, Staging, StagingState},
+    entries::StagingEvent,
+    host_sequence::{ATTEMPTS_MAX, Failure, Success},
+    state::{Staging, StagingState},
 };
 
 /// What to do now.

@@ -1,19 +1,31 @@
-//! What the ledger amounts to.
+//! What the ledger amounts to, and which entries may follow.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Token,
+    ClusterId, Code, HostId, Incarnation, LedgerId, OrderNumber, RolloutId, Token,
+    lost_state::Readmit,
     plan::{CanaryOrder, Plan},
-    rule::broken,
-    step::{SequenceState, Step},
+    rule::{broken, rule},
+    temporary_settings::{self, Effect, TemporarySettings},
 };
-use serde_json::Value;
 
 use crate::{
-    entry::{Answer, Authority, Order, Task},
-    temporary::Temporary,
+    entries::{Answer, Authority, Body, Entry, Event, Order, StagingEvent, Task},
+    host_sequence::{HostLock, Phase, Wanted},
 };
+
+/// What the ledger says.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Temporary {
+    /// The newest settings that this host agent began to make, or to restore.
+    pub asked: TemporarySettings,
+    /// What is changed on the controller, or may be, with what was there before.
+    pub changed: Vec<Effect>,
+}
+
+// ----
+// What the ledger amounts to.
 
 /// Everything that a host agent knows durably.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -131,99 +143,6 @@ pub enum StagingState {
     Failed,
 }
 
-/// An open lock: the right, and the duty, to bring this host through.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostLock {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The token.
-    pub token: Token,
-    /// The rollout.
-    pub rollout: RolloutId,
-    /// The plan.
-    pub plan: Arc<Plan>,
-    /// The boot id that the sequence last knew.
-    pub boot_id: String,
-    /// The machine was restarted, and what ran before is gone: at a point from which the sequence cannot go
-    /// on, or after the host was brought back to the old version.
-    pub restarted: bool,
-    /// Every step that was begun since the last retry.
-    pub steps: BTreeMap<Step, Progress>,
-    /// Where the sequence goes.
-    pub phase: Phase,
-    /// What made the sequence turn round or stop.
-    pub failure: Option<Failure>,
-    /// What an undoing was for that failed itself.
-    pub undone_for: Option<Failure>,
-    /// What an operator asked for while it ran.
-    pub wanted: Wanted,
-    /// The first-start intent is recorded, and it is not proven that nothing came of it.
-    pub first_start: bool,
-    /// Failures of start and join since the first start or the last order.
-    pub start_failures: u32,
-    /// Nodes for which a down action was begun; not empty means disturbed.
-    pub down: Vec<NodeAlias>,
-    /// An operator retries although undoing has failed. Meanwhile somebody may have started the old version by hand, so
-    /// the backup may lack what its nodes have written.
-    pub backup_may_be_old: bool,
-    /// Captured values.
-    pub captured: BTreeMap<String, Value>,
-    /// Journals of the steps.
-    pub journal: Vec<(Step, String, Value)>,
-}
-
-/// How far a step is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
-    /// Begun, so many times.
-    Begun(u32),
-    /// Done and verified.
-    Done,
-    /// Refused or failed, perhaps half-way.
-    Failed,
-    /// Its undoing was begun, so many times.
-    UndoBegun(u32),
-    /// Its undoing failed.
-    UndoFailed,
-    /// Everything that the step did is taken back.
-    Undone,
-}
-
-/// Where a sequence goes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Phase {
-    /// To the new version: the next step that is not done follows.
-    Forward,
-    /// Back: the steps are undone, the last one first.
-    Undoing,
-    /// Nowhere: it is about to be recorded as failed.
-    Stuck,
-    /// It has ended, until an order comes.
-    Ended(SequenceState),
-}
-
-/// What an operator asked for while the sequence ran.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wanted {
-    /// No operator has asked for anything.
-    Nothing,
-    /// Abort: back before the upgrade, else forward.
-    Abort,
-    /// Undo: back before the first start.
-    Undo,
-}
-
-/// What went wrong.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
-    /// In which step.
-    pub step: Step,
-    /// The error code, which has a page.
-    pub code: Code,
-    /// In words.
-    pub message: String,
-}
-
 impl State {
     /// Returns what is known of a cluster.
     pub fn cluster(&self, cluster: &ClusterId) -> Option<&Cluster> {
@@ -253,96 +172,348 @@ impl State {
     }
 }
 
-impl HostLock {
-    /// Tells whether a down action was begun under this lock.
-    pub fn disturbed(&self) -> bool {
-        !self.down.is_empty()
+// ----
+// Folding: how each entry changes the state, and which entries are illegal.
+
+/// An entry that cannot follow the state.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("ledger entry {position} cannot follow: {why}")]
+pub struct Illegal {
+    /// Its position.
+    pub position: u64,
+    /// Which rule of the ledger the entry would break.
+    pub why: String,
+}
+
+/// Folds a whole ledger. Steps that are missing in it were not known to the build that wrote it.
+pub fn fold<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Result<State, Illegal> {
+    let mut state = State::default();
+    for entry in entries {
+        if let Body::Sequence { event, .. } = &entry.body {
+            state.on_lock(|lock| lock.pass_over(event));
+        }
+        state.apply(entry)?;
+    }
+    Ok(state)
+}
+
+impl State {
+    /// Takes one more entry in. An illegal one changes nothing.
+    pub fn apply(&mut self, entry: &Entry) -> Result<(), Illegal> {
+        let position = self.position.saturating_add(1);
+        self.apply_body(&entry.body).map_err(|why| Illegal { position, why })?;
+        self.position = position;
+        Ok(())
     }
 
-    /// Tells whether the step was begun and not undone since.
-    pub fn begun(&self, step: Step) -> bool {
-        self.steps.get(&step).is_some_and(|progress| *progress != Progress::Undone)
-    }
-
-    /// Tells whether the step is done.
-    pub fn done(&self, step: Step) -> bool {
-        self.steps.get(&step) == Some(&Progress::Done)
-    }
-
-    /// Returns the step whose undoing brings the host up once more. An earlier undo does not count after a
-    /// retry, for a reboot or a person may have stopped nodes since. So a host that was disturbed is proven
-    /// to be up before the sequence ends as undone, and again if the machine was restarted since.
-    pub fn again(&self) -> Option<Step> {
-        let forgotten = match &self.phase {
-            Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
-            Phase::Ended(SequenceState::Undone { .. }) => {
-                self.restarted && !broken("up-since-restart")
+    fn apply_body(&mut self, body: &Body) -> Result<(), String> {
+        if self.ledger.is_none() != matches!(body, Body::Made { .. }) {
+            return Err("the first entry, and no other, says whose ledger it is".to_owned());
+        }
+        match body {
+            Body::Made { ledger, host } => {
+                self.ledger = Some(ledger.clone());
+                self.host = Some(host.clone());
             }
-            Phase::Ended(_) | Phase::Forward | Phase::Stuck => false,
+            Body::Raised { authority } => self.raise(authority)?,
+            Body::Welcomed { authority, membership } => {
+                self.raise(authority)?;
+                if !rule("membership-not-older", *membership >= self.membership) {
+                    return Err("an older membership after a newer one".to_owned());
+                }
+                self.membership = *membership;
+            }
+            Body::Promised { token, authority, held, .. } => {
+                self.promised(*token, authority, held.as_ref())?;
+            }
+            Body::Readmitted { readmit, authority } => self.readmitted(readmit, authority)?,
+            Body::Ordered { order, answer, boot_id } => self.ordered(order, answer, boot_id)?,
+            Body::Staging { cluster, number, event } => self.staging(cluster, *number, event)?,
+            Body::CanaryAnswered { cluster, number } => {
+                let owed = self.clusters.get_mut(cluster).map(|c| &mut c.canary_owed);
+                if owed.and_then(|owed| owed.remove(number)).is_none() {
+                    return Err(format!("no canary report is owed for order {number}"));
+                }
+            }
+            Body::Temporary { cluster, asked, changed } => {
+                self.set_temporary(cluster, asked, changed)?;
+            }
+            Body::Effect { cluster, debt } => {
+                if !debt.pay {
+                    let known = self.clusters.entry(cluster.clone()).or_default();
+                    temporary_settings::add(&mut known.temporary.changed, [debt.effect]);
+                }
+            }
+            Body::Sequence { token, event } => self.sequence(*token, event)?,
+        }
+        Ok(())
+    }
+
+    fn set_temporary(
+        &mut self,
+        cluster: &ClusterId,
+        asked: &TemporarySettings,
+        changed: &[Effect],
+    ) -> Result<(), String> {
+        let known = &mut self.clusters.entry(cluster.clone()).or_default().temporary;
+        if asked.version < known.asked.version {
+            return Err(format!("settings {} after {}", asked.version, known.asked.version));
+        }
+        *known = Temporary { asked: asked.clone(), changed: changed.to_vec() };
+        Ok(())
+    }
+
+    fn raise(&mut self, to: &Authority) -> Result<(), String> {
+        let Some(now) = &self.authority else {
+            self.authority = Some(to.clone());
+            return Ok(());
         };
-        (forgotten && self.disturbed() && !self.first_start).then_some(Step::Quiesce)
+        if now.group != to.group {
+            return Err(format!("group `{}` after group `{}`", to.group, now.group));
+        }
+        if !rule("authority-not-older", (to.incarnation, to.term) >= (now.incarnation, now.term)) {
+            return Err("an older authority after a newer one".to_owned());
+        }
+        if to.incarnation > now.incarnation {
+            // Places in a log compare only within one incarnation.
+            self.membership = 0;
+        }
+        if to.term > now.term && broken("newer-term-aborts-nothing") {
+            self.on_lock(HostLock::abort);
+        }
+        self.authority = Some(to.clone());
+        Ok(())
     }
 
-    /// Returns the nodes that this lock has down, or had, since an undoing failed: an operator retries, and the guard
-    /// has not answered yet. None if nothing was stopped, or if all of it was taken back. On a host that was down from
-    /// the beginning there were none to stop, and its interlock is on all the same.
-    pub fn left_down(&self) -> Option<&[NodeAlias]> {
-        let kept_down = self.disturbed() || self.begun(Step::Backup);
-        let left = kept_down && self.begun(Step::Quiesce) && !self.done(Step::Guard);
-        left.then_some(self.down.as_slice())
+    fn promised(
+        &mut self,
+        token: Token,
+        authority: &Authority,
+        held: Option<&HostId>,
+    ) -> Result<(), String> {
+        if let Some(lock) = &self.lock
+            && !broken("no-promise-while-held")
+        {
+            return Err(format!("a promise while lock {} is open", lock.token));
+        }
+        self.raise(authority)?;
+        if !broken("promise-kept") {
+            self.floor = self.floor.max(token);
+        }
+        if let Some(held) = held {
+            let known = self.promised_for.entry(held.clone()).or_default();
+            *known = token.max(*known);
+        }
+        Ok(())
     }
 
-    /// Tells whether a start has failed for good, and nobody has looked yet whether the new version has changed
-    /// anything. If it has not, there is a way back (S12).
-    pub fn doubts_start(&self) -> bool {
-        let looked = matches!(
-            self.steps.get(&Step::Start),
-            Some(Progress::Done | Progress::UndoFailed | Progress::Undone)
-        );
-        self.phase == Phase::Stuck && self.first_start && !looked
-    }
-
-    /// Returns the first step, in order, that is not done.
-    pub fn current(&self) -> Option<Step> {
-        let left_out = |step: Step| step == Step::Backup && broken("backup-before-upgrade");
-        Step::ALL.into_iter().find(|step| !self.done(*step) && !left_out(*step))
-    }
-
-    /// Tells whether an operator's wish makes the sequence turn round now (Commitment).
-    pub fn must_turn_round(&self) -> bool {
-        self.phase == Phase::Forward
-            && match self.wanted {
-                Wanted::Nothing => false,
-                Wanted::Abort if broken("abort-turns-round") => false,
-                Wanted::Abort if broken("abort-finishes-started-host") => true,
-                Wanted::Abort => !self.first_start && !self.begun(Step::Upgrade),
-                Wanted::Undo => !self.first_start,
+    fn readmitted(&mut self, readmit: &Readmit, authority: &Authority) -> Result<(), String> {
+        if let Some(lock) = &self.lock
+            && readmit.closes != Some(lock.token)
+        {
+            return Err(format!("a readmission that does not name lock {}", lock.token));
+        }
+        self.raise(authority)?;
+        if !broken("readmitted-takes-floor") {
+            self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
+        }
+        // What an enrolment takes over proves nothing about the host.
+        if readmit.proven() {
+            self.own = self.own.max(self.floor);
+        }
+        self.lock = None;
+        for (cluster, number) in &readmit.orders {
+            let cluster = self.clusters.entry(cluster.clone()).or_default();
+            if cluster.last_order.as_ref().is_none_or(|last| last.number < *number) {
+                let why = "it was given before the host was readmitted";
+                let answer = Answer::no(Code::StaleLedger, why);
+                cluster.last_order = Some(LastOrder { number: *number, taken: None, answer });
             }
+        }
+        if readmit.forget {
+            for cluster in self.clusters.values_mut() {
+                let Cluster { last_order, temporary, .. } = std::mem::take(cluster);
+                // What it changed since it was copied, it does not know.
+                let temporary = Temporary { changed: temporary.changed, ..Temporary::default() };
+                *cluster = Cluster { last_order, temporary, ..Cluster::default() };
+            }
+        }
+        self.readmitted = Some(readmit.act.clone());
+        Ok(())
     }
 
-    /// Returns the state as the coordinator is told.
-    pub fn state(&self) -> SequenceState {
-        match &self.phase {
-            Phase::Ended(state) if self.again().is_none() => state.clone(),
-            Phase::Forward => SequenceState::Running { step: self.current().unwrap_or(Step::Join) },
-            Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {
-                let failed = self.failure.as_ref().map(|failure| failure.step);
-                SequenceState::Running { step: failed.unwrap_or(Step::Guard) }
+    fn ordered(&mut self, order: &Order, answer: &Answer, boot_id: &str) -> Result<(), String> {
+        if !rule("each-order-once", order.number > self.last_order(&order.cluster)) {
+            return Err(format!("order {} after a later one", order.number));
+        }
+        if answer.accepted {
+            // Checks first, so that an illegal entry changes nothing.
+            self.check_accepted(order)?;
+        }
+        self.raise(&order.authority)?;
+        if answer.accepted {
+            self.accepted(order, boot_id);
+        }
+        let cluster = self.clusters.entry(order.cluster.clone()).or_default();
+        cluster.last_order = Some(LastOrder {
+            number: order.number,
+            taken: Some(Taken {
+                incarnation: order.authority.incarnation,
+                token: order.token,
+                rollout: order.rollout.clone(),
+                task: Arc::new(order.task.clone()),
+            }),
+            answer: answer.clone(),
+        });
+        Ok(())
+    }
+
+    fn check_accepted(&self, order: &Order) -> Result<(), String> {
+        let own = self.lock.as_ref().filter(|h| h.token == order.token);
+        match &order.task {
+            Task::Run { .. } if !rule("one-lock-at-a-time", self.lock.is_none()) => {
+                Err("a second lock".to_owned())
+            }
+            Task::Run { .. } if !rule("token-above-floor", order.token > self.floor) => {
+                Err(format!("token {} at floor {}", order.token, self.floor))
+            }
+            Task::Retry | Task::Undo | Task::Abort if own.is_none() => {
+                Err(format!("token {} is not open", order.token))
+            }
+            Task::Undo
+                if !rule("no-undo-after-first-start", own.is_none_or(|h| !h.first_start)) =>
+            {
+                Err("an undo after the first start".to_owned())
+            }
+            Task::Close if self.lock.is_some() && own.is_none() && order.token > self.floor => {
+                Err("another lock is open".to_owned())
+            }
+            Task::Close if own.is_some_and(|h| !h.may_close()) => {
+                Err("a close of a host that is not whole".to_owned())
+            }
+            Task::Run { .. }
+            | Task::Retry
+            | Task::Undo
+            | Task::Abort
+            | Task::Close
+            | Task::Stage { .. }
+            | Task::CanaryStart { .. }
+            | Task::CanaryStop { .. }
+            | Task::CanaryCheck { .. }
+            | Task::Debt { .. } => Ok(()),
+        }
+    }
+
+    fn accepted(&mut self, order: &Order, boot_id: &str) {
+        match &order.task {
+            Task::Run { plan } => {
+                self.own = self.own.max(order.token);
+                self.lock = Some(HostLock {
+                    cluster: order.cluster.clone(),
+                    token: order.token,
+                    rollout: order.rollout.clone(),
+                    plan: Arc::new(plan.as_ref().clone()),
+                    boot_id: boot_id.to_owned(),
+                    restarted: false,
+                    steps: BTreeMap::new(),
+                    phase: Phase::Forward,
+                    failure: None,
+                    undone_for: None,
+                    wanted: Wanted::Nothing,
+                    first_start: false,
+                    start_failures: 0,
+                    down: Vec::new(),
+                    backup_may_be_old: false,
+                    captured: BTreeMap::new(),
+                    journal: Vec::new(),
+                });
+            }
+            Task::Close => {
+                self.floor = self.floor.max(order.token);
+                self.own = self.own.max(order.token);
+                self.lock.take_if(|lock| lock.token == order.token);
+            }
+            Task::Retry => self.on_lock(HostLock::retry),
+            Task::Undo => self.on_lock(HostLock::undo),
+            Task::Abort => self.on_lock(HostLock::abort),
+            Task::Stage { .. }
+            | Task::CanaryStart { .. }
+            | Task::CanaryStop { .. }
+            | Task::CanaryCheck { .. } => {
+                let cluster = self.clusters.entry(order.cluster.clone()).or_default();
+                cluster.take(order);
+            }
+            Task::Debt { debt } => {
+                if let Some(cluster) = self.clusters.get_mut(&order.cluster).filter(|_| debt.pay) {
+                    cluster.temporary.changed.retain(|effect| !effect.is_alike(debt.effect));
+                }
             }
         }
     }
 
-    /// Reads a captured value.
-    pub fn captured(&self, key: &str) -> Option<&Value> {
-        self.captured.get(key)
+    fn on_lock(&mut self, act: impl FnOnce(&mut HostLock)) {
+        if let Some(lock) = &mut self.lock {
+            act(lock);
+        }
     }
 
-    /// Reads a step's journal lines of one kind.
-    pub fn journal(&self, step: Step, key: &str) -> impl Iterator<Item = &Value> {
-        let wanted = key.to_owned();
-        self.journal
-            .iter()
-            .filter(move |(s, k, _)| *s == step && *k == wanted)
-            .map(|(_, _, value)| value)
+    fn staging(
+        &mut self,
+        cluster: &ClusterId,
+        number: OrderNumber,
+        event: &StagingEvent,
+    ) -> Result<(), String> {
+        let staging = self.clusters.get_mut(cluster).and_then(|c| c.staging.as_mut());
+        let staging = staging
+            .filter(|s| s.number == number)
+            .ok_or_else(|| format!("staging for order {number}, which is not the newest"))?;
+        staging.stage = match (event, staging.stage) {
+            (StagingEvent::Started { attempt }, StagingState::Pending(_)) => {
+                StagingState::Pending(*attempt)
+            }
+            (StagingEvent::Finished { .. }, StagingState::Pending(1..)) => StagingState::Done,
+            (StagingEvent::Failed { .. }, StagingState::Pending(_)) => StagingState::Failed,
+            (
+                StagingEvent::Started { .. }
+                | StagingEvent::Finished { .. }
+                | StagingEvent::Failed { .. },
+                StagingState::Pending(_) | StagingState::Done | StagingState::Failed,
+            ) => return Err("staging that has ended, or did not begin, goes on".to_owned()),
+        };
+        Ok(())
+    }
+
+    fn sequence(&mut self, token: Token, event: &Event) -> Result<(), String> {
+        let lock = self.lock.as_mut().filter(|lock| lock.token == token);
+        lock.ok_or_else(|| format!("token {token} is not open"))?.apply(event)
+    }
+}
+
+impl Cluster {
+    fn take(&mut self, order: &Order) {
+        match &order.task {
+            Task::Stage { plan } => {
+                self.staging = Some(Staging {
+                    number: order.number,
+                    rollout: order.rollout.clone(),
+                    plan: Arc::new(plan.as_ref().clone()),
+                    stage: StagingState::Pending(0),
+                });
+            }
+            Task::CanaryStart { canary } => self.canary = Some((order.number, canary.clone())),
+            Task::CanaryStop { canary } => {
+                self.canary.take_if(|(_, now)| now.rollout == canary.rollout);
+                self.canary_owed.insert(order.number, CanaryTask::Stop(canary.clone()));
+            }
+            Task::CanaryCheck { canary } => {
+                self.canary_owed.insert(order.number, CanaryTask::Check(canary.clone()));
+            }
+            Task::Run { .. }
+            | Task::Retry
+            | Task::Undo
+            | Task::Abort
+            | Task::Close
+            | Task::Debt { .. } => {}
+        }
     }
 }

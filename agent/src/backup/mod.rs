@@ -11,35 +11,34 @@
 //! manifest is complete. Owner, mode and extended attributes are in the manifest as well as on the
 //! copies.
 //!
-//! - [`selection`] says what belongs into it and how much that matters; `nodes` (pure) knows where a node
-//!   keeps its state, `strays` finds folders that nobody accounts for.
-//! - [`early`] copies what it can while the nodes still run.
-//! - [`taking`] copies the rest and proves.
-//! - [`store`] lists, verifies, restores and thins out; `doubtful` says what is not believed in a restore by hand.
+//! [`crate::host::state_folders`] says what belongs into a backup, and `taking` copies and proves it. This file lists,
+//! verifies, restores and thins out; `restoring` says what is not believed in a restore by hand.
 
-use std::path::PathBuf;
-
-use grayfin_types::Code;
-
-use crate::files::{self, ManifestError};
-
-pub mod config;
-mod doubtful;
-pub mod early;
-mod nodes;
-pub mod selection;
-pub mod store;
-mod strays;
+mod restoring;
 pub mod taking;
-mod writing;
 
-pub use doubtful::Writes;
-pub use early::{BeforeStop, CopiedEarly, copy_before_stop, remove_early};
-pub(crate) use nodes::{CHUNKS, volumes};
-pub use selection::{HELD, InstallationSource, LeftOut, NodeSource, Part, Scope, find, select};
-pub use store::{Backup, Beside, InPlace, Store};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use grayfin_proto::calling;
+use grayfin_types::{ClusterId, Code, HostId, RolloutId, Token, rule::broken};
+
+use self::taking::{Line, TREE, entries_of};
+use crate::{
+    files::{
+        self, Compared, Comparison, Control, Copier, Difference, Disk, Entry, Error as FilesError,
+        Kind, LookAt, ManifestError, New, Owners, below, create_dirs_durably, decode_path,
+        hash_file, read_manifest, remove_tree, rename_durably, volumes::is_mounted,
+    },
+    host::state_folders::Part,
+};
+
+pub use restoring::Writes;
 pub use taking::{
-    Header, MANIFEST, PARTIAL_PREFIX, PartCopied, Taken, Taking, partial_name, room, take, weigh,
+    BeforeStop, CopiedEarly, Header, MANIFEST, PARTIAL_PREFIX, PartCopied, Taken, Taking,
+    copy_before_stop, partial_name, remove_early, room, take,
 };
 
 /// Why something with a backup did not work.
@@ -126,7 +125,521 @@ impl From<files::Error> for Error {
 
 /// Names the backup whose manifest cannot be used.
 fn bad_manifest(name: &str) -> impl FnOnce(ManifestError) -> Error + '_ {
-    move |error| Error::Bad { name: name.to_owned(), why: files::chain(&error) }
+    move |error| Error::Bad { name: name.to_owned(), why: calling::chain(&error) }
+}
+
+// ----
+// Backups that exist: listed, verified, restored, thinned out.
+
+/// A folder of backups.
+#[derive(Debug)]
+pub struct Store<'a> {
+    /// The disk.
+    pub disk: &'a dyn Disk,
+    /// Where backups go.
+    pub folder: &'a Path,
+}
+
+/// A backup whose manifest is whole.
+#[derive(Debug, Clone)]
+pub struct Backup {
+    /// Its folder.
+    pub path: PathBuf,
+    /// Who, when, what.
+    pub header: Header,
+    /// Every name.
+    pub lines: Vec<Line>,
+    /// SHA-256 of the manifest.
+    pub digest: String,
+}
+
+/// A line of `backup list`.
+#[derive(Debug)]
+pub struct Listed {
+    /// Its folder's name.
+    pub name: String,
+    /// Its header, or why it is not good.
+    pub state: Result<Header, Error>,
+}
+
+/// What must be true before something is restored in place.
+#[derive(Debug, Clone, Copy)]
+pub struct InPlace<'a> {
+    /// The lock that is open on this host.
+    pub lock: Option<Token>,
+    /// Processes of the installation that run now.
+    pub running: &'a [String],
+}
+
+impl InPlace<'_> {
+    /// Returns the lock's token. Refused without an open lock, and while a process of the installation runs.
+    pub fn token(&self, name: &str) -> Result<Token, Error> {
+        let refused = |why: String| Error::Refused { name: name.to_owned(), why };
+        let anywhere = broken("restored-under-lock");
+        let Some(token) = self.lock.or_else(|| anywhere.then_some(Token(0))) else {
+            return Err(refused("no lock is open on this host".to_owned()));
+        };
+        if !self.running.is_empty() && !anywhere {
+            return Err(refused(format!("{} still run", self.running.join(", "))));
+        }
+        Ok(token)
+    }
+}
+
+/// A part that was restored beside its place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Beside {
+    /// Its id.
+    pub id: String,
+    /// Where it belongs.
+    pub path: PathBuf,
+    /// Where it is.
+    fresh: PathBuf,
+    /// Where that goes which is in its place now.
+    aside: PathBuf,
+}
+
+impl Beside {
+    fn of(part: &Part, token: Token) -> Self {
+        let path = part.path();
+        let beside = |word: &str| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            path.with_file_name(format!("{name}.grayfin-{word}-{token}"))
+        };
+        let (fresh, aside) = (beside("restored"), beside("before"));
+        Self { id: part.id.clone(), path, fresh, aside }
+    }
+
+    /// Removes it again.
+    pub fn discard(&self, disk: &dyn Disk) -> Result<(), FilesError> {
+        remove_tree(disk, &self.fresh)
+    }
+}
+
+/// What follows from a restore in place, to be told to the person.
+pub const CATCH_UP: &str = "a controller whose metadata was restored is behind the others: it must \
+    catch up from the leader before it counts, and what was written since the backup is not in it";
+
+impl<'a> Store<'a> {
+    /// Opens a backup by name.
+    pub fn open(&self, name: &str) -> Result<Backup, Error> {
+        let plain = !name.is_empty() && !name.contains('/') && !name.starts_with('.');
+        let path = self.folder.join(name);
+        if !plain || !path.is_folder() {
+            return Err(Error::Missing { name: name.to_owned(), folder: self.folder.into() });
+        }
+        let manifest = path.join(MANIFEST);
+        let (header, lines, digest): (Header, Vec<Line>, String) =
+            read_manifest(self.disk, &manifest).map_err(bad_manifest(name))?;
+        // Whatever it was called when it was taken.
+        let header = Header { name: name.to_owned(), ..header };
+        let bad = |why: String| Error::Bad { name: name.to_owned(), why };
+        if lines.iter().any(|line| line.part >= header.parts.len()) {
+            return Err(bad("its manifest names a part that it does not have".to_owned()));
+        }
+        if let Some(copied) = header.parts.iter().find(|copied| !copied.part.has_plain_id()) {
+            let id: String = copied.part.id.chars().take(100).collect();
+            return Err(bad(format!(
+                "its manifest has a part `{id}`, which is no name of a folder"
+            )));
+        }
+        Ok(Backup { path, header, lines, digest })
+    }
+
+    /// Tells whether the manifest of a backup is still the one with this digest, which names all of it.
+    pub fn has_manifest(
+        &self,
+        name: &str,
+        digest: &str,
+        control: &Control,
+    ) -> Result<bool, FilesError> {
+        match hash_file(self.disk, &self.folder.join(name).join(MANIFEST), control) {
+            Ok((found, _)) => Ok(found == digest),
+            Err(FilesError::Stopped) => Err(FilesError::Stopped),
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Lists all backups, newest first; those that are not good come last.
+    pub fn list(&self) -> Result<Vec<Listed>, Error> {
+        let at = |e| FilesError::at("list", self.folder)(e);
+        let mut all = Vec::new();
+        let entries = match self.folder.names() {
+            Ok(entries) => entries,
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(all),
+            Err(e) => return Err(at(e).into()),
+        };
+        for entry in entries {
+            let entry = entry.map_err(at)?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !entry.path().is_folder()
+                || (name.starts_with('.') && !name.starts_with(PARTIAL_PREFIX))
+            {
+                continue;
+            }
+            let state = if name.starts_with(PARTIAL_PREFIX) {
+                let why = "it was interrupted".to_owned();
+                Err(Error::Bad { name: name.clone(), why })
+            } else {
+                self.open(&name).map(|backup| backup.header)
+            };
+            all.push(Listed { name, state });
+        }
+        all.sort_by_key(|l| {
+            (std::cmp::Reverse(l.state.as_ref().map_or(0, |h| h.created_ms)), l.name.clone())
+        });
+        Ok(all)
+    }
+
+    /// Hashes everything in a backup; the error names the first thing that is wrong.
+    pub fn verify(&self, name: &str, control: &Control) -> Result<Compared, Error> {
+        let backup = self.open(name)?;
+        let compared = self.differences(&backup, control)?;
+        match compared.differences.first() {
+            None => Ok(compared),
+            Some(first) => {
+                let more = compared.differences.len() - 1;
+                let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+                Err(Error::Bad { name: name.to_owned(), why: format!("{first}{more}") })
+            }
+        }
+    }
+
+    fn differences(&self, backup: &Backup, control: &Control) -> Result<Compared, Error> {
+        let mut all = Compared::default();
+        for (number, copied) in backup.present() {
+            let nothing = |_: &Path| false;
+            let mut comparison = Comparison::new(self.disk, control);
+            comparison.attributes = false;
+            comparison.from_disk = true;
+            comparison.extra = Some(&nothing);
+            let entries = entries_of(&backup.lines, number);
+            let compared = comparison.run(&backup.copy_of(copied), &entries)?;
+            all.files += compared.files;
+            all.bytes += compared.bytes;
+            all.differences.extend(compared.differences);
+        }
+        Ok(all)
+    }
+
+    /// Restores parts (all, if none are named) below a folder that must be empty or not exist.
+    pub fn restore_to(
+        &self,
+        backup: &Backup,
+        parts: &[String],
+        target: &Path,
+        control: &Control,
+    ) -> Result<Vec<PathBuf>, Error> {
+        let refused = |why: String| Error::Refused { name: backup.header.name.clone(), why };
+        if target.names().is_ok_and(|mut all| all.next().is_some()) {
+            return Err(refused(format!("`{}` is not empty", target.display())));
+        }
+        create_dirs_durably(self.disk, target, 0o755)?;
+        let mut restored = Vec::new();
+        for (number, copied) in backup.chosen(parts)? {
+            let place = target.join(&copied.part.id);
+            self.write_part(backup, number, copied, &place, Owners::WhereAllowed, control)?;
+            restored.push(place);
+        }
+        Ok(restored)
+    }
+
+    /// Restores parts beside the places where they belong, whole and durable; [`Self::swap`] then
+    /// puts them there. See [`CATCH_UP`].
+    pub fn restore_beside(
+        &self,
+        backup: &Backup,
+        parts: &[String],
+        allowed: InPlace<'_>,
+        control: &Control,
+    ) -> Result<Vec<Beside>, Error> {
+        let token = allowed.token(&backup.header.name)?;
+        let chosen = backup.swappable(parts)?;
+        let all: Vec<Beside> =
+            chosen.iter().map(|(_, copied)| Beside::of(&copied.part, token)).collect();
+        let written: Result<(), Error> =
+            all.iter().zip(chosen).try_for_each(|(one, (number, copied))| {
+                remove_tree(self.disk, &one.fresh)?;
+                self.write_part(backup, number, copied, &one.fresh, Owners::Exact, control)
+            });
+        written.inspect_err(|_| {
+            // The nodes need that room to start.
+            all.iter().for_each(|one| drop(one.discard(self.disk)));
+        })?;
+        Ok(all)
+    }
+
+    /// Puts restored parts where they belong. What is there now is moved aside.
+    pub fn swap(&self, all: &[Beside]) -> Result<(), Error> {
+        for one in all {
+            if one.path.is_there() {
+                rename_durably(self.disk, &one.path, &free_name(&one.aside))?;
+            }
+            rename_durably(self.disk, &one.fresh, &one.path)?;
+        }
+        Ok(())
+    }
+
+    /// Copies a part out of a backup, gives it the attributes of the manifest, and proves it.
+    fn write_part(
+        &self,
+        backup: &Backup,
+        number: usize,
+        copied: &PartCopied,
+        target: &Path,
+        owners: Owners,
+        control: &Control,
+    ) -> Result<(), Error> {
+        let entries = entries_of(&backup.lines, number);
+        if let Some(stray) = outside_folders(&entries) {
+            let why = format!("its manifest has `{stray}` in something that is no folder");
+            return Err(Error::Bad { name: backup.header.name.clone(), why });
+        }
+        write_entries(self.disk, &backup.copy_of(copied), &entries, target, owners, control)?;
+        let mut comparison = Comparison::new(self.disk, control);
+        comparison.attributes = owners == Owners::Exact;
+        let compared = comparison.run(target, &entries)?;
+        match compared.differences.first() {
+            None => Ok(()),
+            Some(first) => {
+                let name = backup.header.name.clone();
+                Err(Error::Bad { name, why: format!("restored, {first}") })
+            }
+        }
+    }
+
+    /// Removes what is too old of one host and cluster: keeps the newest `keep` good ones (at least
+    /// one), and removes nothing good at all unless the newest one proves good in full. One that was taken
+    /// under the lock that `ended` has just been proven; it stays whatever the clock said. What was interrupted
+    /// goes too. Others' backups in the same folder are never touched. Returns what was removed.
+    pub fn thin_out(
+        &self,
+        owner: (&HostId, &ClusterId),
+        ended: (&RolloutId, Token),
+        keep: u32,
+        control: &Control,
+    ) -> Result<Vec<String>, Error> {
+        let (host, cluster) = owner;
+        remove_early(self.disk, self.folder, owner, None)?;
+        let all = self.list()?;
+        let mut removed = Vec::new();
+        for listed in all.iter().filter(|l| is_partial_of(&l.name, host, cluster)) {
+            remove_tree(self.disk, &self.folder.join(&listed.name))?;
+            removed.push(listed.name.clone());
+        }
+        let mut good: Vec<(&str, &Header)> = all
+            .iter()
+            .filter_map(|l| Some((l.name.as_str(), l.state.as_ref().ok()?)))
+            .filter(|(_, header)| header.host == *host && header.cluster == *cluster)
+            .collect();
+        // Tokens only grow; a clock that once ran ahead would make an old one the newest for years.
+        let just_taken = |header: &Header| (&header.rollout, header.token) == ended;
+        good.sort_by_key(|(_, header)| {
+            std::cmp::Reverse((just_taken(header), header.token, header.created_ms))
+        });
+        let keep = usize::try_from(keep.max(1)).unwrap_or(usize::MAX);
+        if good.len() <= keep {
+            return Ok(removed);
+        }
+        if let Some((newest, _)) = good.first().filter(|(_, header)| !just_taken(header)) {
+            self.verify(newest, control)?;
+        }
+        for (old, _) in good.into_iter().skip(keep).filter(|(_, header)| !just_taken(header)) {
+            // Its name goes first: a half-removed one must not look whole.
+            let gone = self.folder.join(partial_name(host, old));
+            remove_tree(self.disk, &gone)?;
+            rename_durably(self.disk, &self.folder.join(old), &gone)?;
+            remove_tree(self.disk, &gone)?;
+            removed.push(old.to_owned());
+        }
+        Ok(removed)
+    }
+}
+
+/// The name of a backup: `trade-20261122T184846Z-hold7`.
+pub fn name(cluster: &ClusterId, created_ms: u64, token: Token) -> String {
+    let millis = i64::try_from(created_ms).unwrap_or(0);
+    let time = jiff::Timestamp::from_millisecond(millis).unwrap_or_default();
+    format!("{cluster}-{}-hold{token}", time.strftime(TIME))
+}
+
+/// How the time stands in names.
+const TIME: &str = "%Y%m%dT%H%M%SZ";
+
+/// Tells whether a name is an interrupted backup of a host and cluster. One without a host is of an
+/// older build, and might be another host's that is being made.
+fn is_partial_of(name: &str, host: &HostId, cluster: &ClusterId) -> bool {
+    let rest = name
+        .strip_prefix(&partial_name(host, ""))
+        .and_then(|rest| rest.strip_prefix(cluster.as_str())?.strip_prefix('-'));
+    // Another cluster's name may begin with this one's: the time has to follow.
+    rest.and_then(|rest| rest.split_once("-hold"))
+        .is_some_and(|(time, _)| jiff::civil::DateTime::strptime(TIME, time).is_ok())
+}
+
+impl Backup {
+    /// Parts that were there, with their numbers.
+    pub fn present(&self) -> impl Iterator<Item = (usize, &PartCopied)> {
+        self.header.parts.iter().enumerate().filter(|(_, part)| part.present)
+    }
+
+    /// Where the copy of a part is.
+    pub fn copy_of(&self, copied: &PartCopied) -> PathBuf {
+        self.path.join(TREE).join(&copied.part.id)
+    }
+
+    /// The entries of a part.
+    pub fn entries(&self, number: usize) -> Vec<Entry> {
+        entries_of(&self.lines, number)
+    }
+
+    /// Bytes of all files.
+    pub fn bytes(&self) -> u64 {
+        self.header.parts.iter().map(|part| part.bytes).sum()
+    }
+
+    fn chosen(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
+        let known = |id: &String| self.present().any(|(_, p)| p.part.id == *id);
+        if let Some(id) = ids.iter().find(|id| !known(id)) {
+            let why = format!("it has no part `{id}`");
+            return Err(Error::Bad { name: self.header.name.clone(), why });
+        }
+        Ok(self.present().filter(|(_, p)| ids.is_empty() || ids.contains(&p.part.id)).collect())
+    }
+
+    /// The same of those that can be put in their places by a rename. One that was named and cannot is refused.
+    fn swappable(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
+        let mut all = self.chosen(ids)?;
+        let refused = |why: String| Error::Refused { name: self.header.name.clone(), why };
+        // Undoing an upgrade puts the software back, file by file; a part of it alone would be a
+        // mixture. And only whole folders can be swapped.
+        let is_apart = |part: &Part| {
+            part.scope == crate::host::state_folders::Scope::Whole && part.id != "executable"
+        };
+        let other = all.iter().find(|(_, it)| !is_apart(&it.part));
+        if let Some((_, other)) = other.filter(|_| !ids.is_empty()) {
+            let id = &other.part.id;
+            let why = format!("`{id}` is software, or shares its folder with other things");
+            return Err(refused(why));
+        }
+        all.retain(|(_, it)| is_apart(&it.part));
+        if let Some((_, mounted)) = all.iter().find(|(_, it)| is_mounted(&it.part.path())) {
+            let (id, path) = (&mounted.part.id, mounted.part.path());
+            return Err(refused(format!(
+                "`{id}` belongs at `{}`, where a volume is mounted, and nobody can rename that. Restore this part \
+                 with `--to FOLDER` and copy it there yourself, and name the others with `--part`",
+                path.display()
+            )));
+        }
+        Ok(all)
+    }
+
+    /// Compares what is on the host with the backup: parts for which `wanted` says yes. `moved`
+    /// names parts that lie elsewhere.
+    pub fn compare_sources(
+        &self,
+        disk: &dyn Disk,
+        control: &Control,
+        wanted: &dyn Fn(&Part) -> bool,
+        moved: &[(String, PathBuf)],
+    ) -> Result<Vec<Difference>, Error> {
+        let mut all = Vec::new();
+        for (number, copied) in self.header.parts.iter().enumerate() {
+            let part = &copied.part;
+            if !wanted(part) {
+                continue;
+            }
+            let elsewhere = moved.iter().find(|(id, _)| *id == part.id);
+            let path = elsewhere.map_or_else(|| part.path(), |(_, path)| path.clone());
+            if !copied.present {
+                if path.is_there() {
+                    all.push(Difference { path, what: "was not there before".to_owned() });
+                }
+                continue;
+            }
+            let left_out = part.left_out();
+            let mut comparison = Comparison::new(disk, control);
+            comparison.extra = Some(&*left_out);
+            all.extend(comparison.run(&path, &self.entries(number))?.differences);
+        }
+        Ok(all)
+    }
+}
+
+/// A name that is not taken.
+fn free_name(path: &Path) -> PathBuf {
+    let mut free = path.to_path_buf();
+    let mut number = 2_u32;
+    while free.is_there() {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        free = path.with_file_name(format!("{name}-{number}"));
+        number = number.saturating_add(1);
+    }
+    free
+}
+
+/// Makes the folder of backups, durably.
+pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Error> {
+    Ok(create_dirs_durably(disk, folder, 0o700)?)
+}
+
+// ----
+// What a restore writes: the entries of a copy, in another place.
+
+/// Names the first entry that does not lie in a folder of the same manifest. Through a link it would go anywhere.
+fn outside_folders(entries: &[Entry]) -> Option<&str> {
+    let (mut folders, mut seen) = (BTreeSet::<PathBuf>::new(), BTreeSet::new());
+    for entry in entries {
+        let Some(path) = entry.relative() else { return Some(&entry.path) };
+        let is_inside = path.parent().is_none_or(|parent| folders.contains(parent));
+        if !is_inside || !seen.insert(path.clone()) {
+            return Some(&entry.path);
+        }
+        if entry.kind == Kind::Folder {
+            folders.insert(path);
+        }
+    }
+    None
+}
+
+/// Writes entries from a copy to a place that must not exist.
+fn write_entries(
+    disk: &dyn Disk,
+    from: &Path,
+    entries: &[Entry],
+    to: &Path,
+    owners: Owners,
+    control: &Control,
+) -> Result<(), FilesError> {
+    let copier = Copier { owners, ..Copier::new(disk, control) };
+    let place =
+        |entry: &Entry, root: &Path| entry.relative().map(|relative| below(root, &relative));
+    for entry in entries {
+        control.check()?;
+        let (Some(source), Some(target)) = (place(entry, from), place(entry, to)) else { continue };
+        match &entry.kind {
+            Kind::Folder => {
+                disk.create_dir(&target, 0o700).map_err(FilesError::at("create", &target))?;
+            }
+            Kind::File { .. } => {
+                copier.copy_one(&source, &target, &entry.attributes)?;
+            }
+            Kind::Link { target: points_to } => {
+                let points_to = decode_path(points_to).unwrap_or_default();
+                disk.make(New::Link(&points_to), &target, &entry.attributes, owners)
+                    .map_err(FilesError::at("create", &target))?;
+            }
+            Kind::Special => {}
+        }
+    }
+    for entry in entries.iter().rev().filter(|entry| entry.kind == Kind::Folder) {
+        if let Some(target) = place(entry, to) {
+            disk.set_attributes(&target, &entry.attributes, owners)
+                .map_err(FilesError::at("set owner and mode of", &target))?;
+            disk.sync_dir(&target).map_err(FilesError::at("make durable", &target))?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,21 +1,18 @@
 //! Backups of a small host: what is chosen, every flipped bit, every failure, and the way back.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs, io};
 
 use grayfin_types::{
-    Code, Token,
-    facts::{BackupClass, NodeRole, NodeSpec, Probe},
+    host::{BackupClass, NodeSpec},
+    ids::NodeRole,
+    why::Probe,
 };
 
-use super::{store::CATCH_UP, *};
-use crate::files::{
-    Control, Disk, Entry, Kind, RealDisk,
-    fault::{Fault, FaultyDisk},
-    walk,
+use super::*;
+use crate::{
+    files::{self, RealDisk, walk},
+    host::state_folders::{InstallationSource, NodeSource, Scope, select, weigh},
+    testing::{Fault, FaultyDisk},
 };
 
 struct Host {
@@ -144,11 +141,6 @@ macro_rules! store {
         let $store = Store { disk: &RealDisk, folder: &folder };
     };
 }
-
-mod doubtful;
-mod early;
-mod places;
-mod retention;
 
 #[test]
 fn everything_that_counts_is_chosen_and_data_is_not() {
@@ -476,3 +468,9 @@ fn a_part_cannot_lead_out_of_the_folder_that_it_is_restored_to() {
         assert!(error.to_string().contains("no name of a folder"), "`{id}`: {error}");
     }
 }
+
+// Below the macro, which they use.
+mod doubtful;
+mod early;
+mod places;
+mod retention;

@@ -11,14 +11,16 @@
 //! more which rows it called acknowledged. So the journal is never written to again, and every check of the rows
 //! reports the damage. Good lines after it count, because each has its own checksum.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
 
 use grayfin_types::plan::CanaryOrder;
 use serde::{Deserialize, Serialize};
 
-use super::tally::{Figures, Tally};
+use crate::canary::{Figures, Tally};
 
 /// One line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,53 +1,50 @@
 //! The canary: a writer that proves, row by row, that what the cluster acknowledged during a rollout
 //! is still there (S11). It notices a loss, and cannot prevent one.
 //!
-//! - `engines`: the site's data can be in several storage engines. Each has a table of the canary and a writer of its
-//!   own, and they share the rows a second that an order wants.
-//! - `writer` sends rows (epoch, sequence, attempt, part, sent) at an even pace; a row whose outcome
-//!   is unknown is sent again with the next attempt, so it may be there twice, and that is counted
-//!   apart.
+//! - `writer` sends rows (epoch, sequence, attempt, part, sent) at an even pace; a row whose outcome is unknown is sent
+//!   again with the next attempt, so it may be there twice, and that is counted apart. Each storage engine that the
+//!   site's data is in has a table and a writer of its own, and they share the rows a second that an order wants.
 //! - [`journal`] is its durable memory, one for each epoch and engine: it survives a restart of the host agent, and
 //!   each host keeps the journals of the epochs that it wrote.
-//! - `check` reads every acknowledged row back and tells verified, lost and repeated ones.
-//! - [`tally`] keeps the figures; gaps of the cluster and outages of the writer are told apart.
+//! - `table` reads every acknowledged row back and tells verified, lost and repeated ones.
+//! - This file keeps the figures; gaps of the cluster and outages of the writer are told apart.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use grayfin_proto::{document, v1};
-use grayfin_types::{
-    ClusterId, HostId, RolloutId,
-    facts::{NodeRole, NodeSpec},
-    plan::{CanaryOrder, CanarySpec},
-    status::{CanaryStatus, EngineRows},
-};
-use tokio::sync::{Mutex, Notify, mpsc, watch};
-use tokio::task::JoinHandle;
-
-mod check;
-mod engines;
 pub mod journal;
-pub mod ranges;
-mod schedule;
 mod table;
-pub mod tally;
 mod writer;
 
-#[cfg(test)]
-mod tests;
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use crate::files::chain;
-use crate::link;
-use crate::probe::{OLAP, Prober};
-use engines::{Writers, name_of};
-use journal::{Journal, Told};
-use table::{Target, column_epoch};
-use tally::Tally;
-use writer::{Writer, pulse};
+use grayfin_proto::{calling::chain, documents, v1};
+use grayfin_types::{
+    ClusterId, HostId, RolloutId,
+    host::NodeSpec,
+    ids::NodeRole,
+    plan::{CanaryOrder, CanarySpec},
+    rollout::{CanaryStatus, EngineRows},
+    rule::broken,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{Mutex, Notify, mpsc, watch},
+    task::JoinHandle,
+};
+
+use self::{
+    journal::{Journal, Told},
+    table::{Target, column_epoch},
+    writer::{Writer, Writers, name_of, pulse},
+};
+use crate::{
+    coordinators,
+    probe::{OLAP, Prober},
+};
 
 /// The writer reports this often: well below the age at which facts count as old.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
@@ -163,7 +160,7 @@ impl Canaries {
     }
 }
 
-impl link::Canary for Canaries {
+impl coordinators::Canary for Canaries {
     /// Starts the writer of an order, or goes on with it. Starting one that runs changes nothing;
     /// another one is stopped first.
     async fn start(&self, cluster: &ClusterId, order: &CanaryOrder) {
@@ -238,7 +235,7 @@ impl link::Canary for Canaries {
                     let status = said(&told);
                     let what = (&told.order, name_of(&told.order, &told.engine));
                     let status = read_one(site, what, &told.tally, status, until).await;
-                    tally::add(&mut sum, &status);
+                    add(&mut sum, &status);
                 }
                 Ok(None) => {}
                 Err(error) => {
@@ -253,7 +250,7 @@ impl link::Canary for Canaries {
                 let status = CanaryStatus { problem: None, ..shown.status() };
                 let tally = shown.tally();
                 let status = read_one(site, (&order, engine), &tally, status, until).await;
-                tally::add(&mut sum, &status);
+                add(&mut sum, &status);
             }
         }
         sum
@@ -277,7 +274,7 @@ impl Canaries {
         Target::of(&order.spec, "")?;
         let site = self.sites.get(cluster);
         let site = site.ok_or_else(|| format!("this host has no installation of `{cluster}`"))?;
-        let mut wanted = engines::wanted(site, &order.spec).await;
+        let mut wanted = writer::wanted(site, &order.spec).await;
         if matches!(order.spec, CanarySpec::New { .. }) {
             // Whoever began with an engine goes on with it after a restart, also if nobody can be asked now.
             let begun = self.journals(cluster, &order.rollout).unwrap_or_default();
@@ -368,8 +365,8 @@ impl Canaries {
         match told {
             Ok(told) => {
                 for told in told.iter().flatten() {
-                    let status = tally::of_engine(said(told), name_of(&told.order, &told.engine));
-                    tally::add(&mut sum, &status);
+                    let status = of_engine(said(told), name_of(&told.order, &told.engine));
+                    add(&mut sum, &status);
                 }
             }
             Err(why) => {
@@ -430,7 +427,7 @@ async fn read_one(
 ) -> CanaryStatus {
     if let Ok(Some(target)) = Target::of(&order.spec, engine) {
         let column = column_epoch(&order.rollout, order.epoch);
-        let found = check::read_back(site, &target, order.epoch, column, tally, until).await;
+        let found = table::read_back(site, &target, order.epoch, column, tally, until).await;
         found.into_status(&mut status);
         // A live writer may have been told of more rows since the tally was taken.
         status.acknowledged = tally.acked.count();
@@ -441,7 +438,7 @@ async fn read_one(
                 .for_each(|rows| rows.push_str(&format!(" in {engine}")));
         }
     }
-    tally::of_engine(status, engine)
+    of_engine(status, engine)
 }
 
 /// Reports again and again how the writers stand.
@@ -465,7 +462,240 @@ fn report(cluster: &ClusterId, order: &CanaryOrder, status: &CanaryStatus) -> v1
         cluster: cluster.to_string(),
         rollout: order.rollout.to_string(),
         epoch: order.epoch,
-        status: Some(document::wrap(status)),
+        status: Some(documents::wrap(status)),
         order: 0,
     }
 }
+
+// ----
+// What a writer has done so far. Pure: time is an input.
+
+/// Latencies below this many milliseconds have a class each; above it there are eight classes per
+/// doubling, so a class is never off by more than an eighth.
+const EXACT_MS: u64 = 16;
+
+/// Numbers that are written to the journal now and then, so that a restart keeps them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Figures {
+    /// Rows that were handed to a node at least once.
+    pub sent: u64,
+    /// Rows that were sent, surely not taken, and given up when the writer stopped.
+    #[serde(default)]
+    pub refused: u64,
+    /// Rows sent again after an unknown outcome.
+    pub retries: u64,
+    /// Longest time between two acknowledgements, the writer's own outages apart.
+    pub longest_gap_ms: u64,
+    /// Longest time that the writer itself did not run.
+    pub writer_outage_ms: u64,
+    /// Acknowledged rows by class of latency.
+    pub latency: BTreeMap<u32, u64>,
+}
+
+/// Everything about one epoch of a writer.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Tally {
+    /// Rows below this number may have been sent.
+    pub planned: u64,
+    /// Rows that were acknowledged.
+    pub acked: Ranges,
+    /// The rest.
+    pub figures: Figures,
+}
+
+impl Tally {
+    /// A batch of rows is handed to a node, for the first time or again. `unknown` says that an
+    /// earlier attempt may have been applied.
+    pub fn sending(&mut self, rows: u64, first: bool, unknown: bool) {
+        if first {
+            self.figures.sent += rows;
+        }
+        if unknown && !broken("retries-counted") {
+            self.figures.retries += rows;
+        }
+    }
+
+    /// A batch was acknowledged after `latency_ms`; the acknowledgement before it was `gap_ms` ago,
+    /// the writer's own outages taken off.
+    pub fn acknowledged(&mut self, from: u64, to: u64, latency_ms: u64, gap_ms: Option<u64>) {
+        self.acked.add(from, to);
+        *self.figures.latency.entry(class_of(latency_ms)).or_default() += to.saturating_sub(from);
+        self.gap(gap_ms.unwrap_or(0));
+    }
+
+    /// A time without acknowledgements.
+    pub fn gap(&mut self, gap_ms: u64) {
+        let gap_ms = if broken("gaps-counted") { 0 } else { gap_ms };
+        self.figures.longest_gap_ms = self.figures.longest_gap_ms.max(gap_ms);
+    }
+
+    /// A time in which the writer itself did not run.
+    pub fn outage(&mut self, ms: u64) {
+        let ms = if broken("outages-counted") { 0 } else { ms };
+        self.figures.writer_outage_ms = self.figures.writer_outage_ms.max(ms);
+    }
+
+    /// A latency that this share (per thousand) of the acknowledged rows did not exceed.
+    pub fn latency_ms(&self, per_mille: u64) -> u64 {
+        let all = self.figures.latency.values().fold(0_u64, |all, rows| all.saturating_add(*rows));
+        let wanted = (all.saturating_mul(per_mille)).div_ceil(1000).max(1);
+        let mut seen = 0_u64;
+        for (class, rows) in &self.figures.latency {
+            seen = seen.saturating_add(*rows);
+            if seen >= wanted {
+                return upper_ms(*class);
+            }
+        }
+        0
+    }
+
+    /// The status of this writer, without what a check finds.
+    pub fn status(&self, state: &str) -> CanaryStatus {
+        let acknowledged = self.acked.count();
+        CanaryStatus {
+            state: state.to_owned(),
+            sent: self.figures.sent,
+            acknowledged,
+            unknown: self
+                .figures
+                .sent
+                .saturating_sub(acknowledged)
+                .saturating_sub(self.figures.refused),
+            retries: self.figures.retries,
+            longest_gap_ms: self.figures.longest_gap_ms,
+            writer_outage_ms: self.figures.writer_outage_ms,
+            p50_ms: self.latency_ms(500),
+            p99_ms: self.latency_ms(990),
+            ..CanaryStatus::default()
+        }
+    }
+}
+
+/// Says which engine a writer's figures are of. An empty name is one that is not known.
+pub fn of_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
+    if engine.is_empty() {
+        return status;
+    }
+    let rows = EngineRows {
+        engine: engine.to_owned(),
+        acknowledged: status.acknowledged,
+        verified: status.verified,
+        lost: status.lost,
+        duplicates: status.duplicates,
+        longest_gap_ms: status.longest_gap_ms,
+        problem: status.problem.clone(),
+    };
+    status.engines = vec![rows];
+    status
+}
+
+/// Adds the figures of several writers up, and those of each storage engine.
+pub fn add(sum: &mut CanaryStatus, one: &CanaryStatus) {
+    for one in &one.engines {
+        let sum = EngineRows::of(&mut sum.engines, &one.engine);
+        sum.acknowledged += one.acknowledged;
+        sum.verified += one.verified;
+        sum.lost += one.lost;
+        sum.duplicates += one.duplicates;
+        sum.longest_gap_ms = sum.longest_gap_ms.max(one.longest_gap_ms);
+        if sum.problem.is_none() {
+            sum.problem.clone_from(&one.problem);
+        }
+    }
+    sum.sent += one.sent;
+    sum.acknowledged += one.acknowledged;
+    sum.unknown += one.unknown;
+    sum.verified += one.verified;
+    sum.lost += one.lost;
+    sum.duplicates += one.duplicates;
+    sum.retries += one.retries;
+    sum.longest_gap_ms = sum.longest_gap_ms.max(one.longest_gap_ms);
+    sum.writer_outage_ms = sum.writer_outage_ms.max(one.writer_outage_ms);
+    sum.p50_ms = sum.p50_ms.max(one.p50_ms);
+    sum.p99_ms = sum.p99_ms.max(one.p99_ms);
+    sum.lost_examples.extend(one.lost_examples.iter().cloned());
+    if sum.problem.is_none() {
+        sum.problem.clone_from(&one.problem);
+    }
+}
+
+/// The class of a latency.
+fn class_of(ms: u64) -> u32 {
+    let exact = u32::try_from(EXACT_MS).unwrap_or(u32::MAX);
+    if ms < EXACT_MS {
+        return u32::try_from(ms).unwrap_or(0);
+    }
+    let doublings = ms.ilog2() - EXACT_MS.ilog2();
+    let eighth = u32::try_from((ms >> (ms.ilog2() - 3)) & 7).unwrap_or(0);
+    exact + doublings * 8 + eighth
+}
+
+/// The largest latency of a class.
+fn upper_ms(class: u32) -> u64 {
+    let exact = u32::try_from(EXACT_MS).unwrap_or(u32::MAX);
+    if class < exact {
+        return u64::from(class);
+    }
+    let (doublings, eighth) = ((class - exact) / 8, u64::from((class - exact) % 8));
+    let shift = (doublings + EXACT_MS.ilog2()).saturating_sub(3).min(59);
+    ((8 + eighth + 1) << shift) - 1
+}
+
+// ----
+// Sets of numbers, kept as ranges: millions of acknowledged rows are a handful of ranges.
+
+/// A set of numbers. Ranges are `from..to`, sorted, apart from each other.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Ranges {
+    ranges: Vec<(u64, u64)>,
+    count: u64,
+}
+
+impl Ranges {
+    /// Adds `from..to`. Adding what is there changes nothing.
+    pub fn add(&mut self, from: u64, to: u64) {
+        if from >= to {
+            return;
+        }
+        // The first range that ends at or after `from`, and the first that begins after `to`.
+        let first = self.ranges.partition_point(|(_, end)| *end < from);
+        let after = self.ranges.partition_point(|(begin, _)| *begin <= to);
+        let (mut begin, mut end) = (from, to);
+        let mut replaced = 0;
+        for (old_begin, old_end) in self.ranges.get(first..after).unwrap_or_default() {
+            begin = begin.min(*old_begin);
+            end = end.max(*old_end);
+            replaced += old_end - old_begin;
+        }
+        self.ranges.splice(first..after.max(first), [(begin, end)]);
+        self.count = self.count - replaced + (end - begin);
+    }
+
+    /// How many numbers there are.
+    pub const fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Tells whether a number is there.
+    pub fn contains(&self, number: u64) -> bool {
+        let at = self.ranges.partition_point(|(_, end)| *end <= number);
+        self.ranges.get(at).is_some_and(|(begin, _)| *begin <= number)
+    }
+
+    /// Returns the ranges in order.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.ranges.iter().copied()
+    }
+
+    /// Returns the part within `from..to`.
+    pub fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
+        let first = self.ranges.partition_point(move |(_, end)| *end <= from);
+        let rest = self.ranges.get(first..).unwrap_or_default();
+        rest.iter()
+            .take_while(move |(begin, _)| *begin < to)
+            .map(move |(begin, end)| ((*begin).max(from), (*end).min(to)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

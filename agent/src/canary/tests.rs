@@ -1,16 +1,22 @@
 //! The canary against fake nodes that share one table.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
-use grayfin_types::plan::CanarySpec;
 use standin_lang::value::{Cell, Table};
 
 use super::*;
-use crate::link::Canary as _;
-use crate::probe::Options;
-use crate::probe::fake::{Act, Fake, Inserts, PASSWORD, Store};
-use crate::probe::tests::write_credentials;
-use crate::steps::testing::installation;
+use crate::{
+    coordinators::Canary as _,
+    probe::{
+        Options,
+        fake::{Act, Fake, Inserts, PASSWORD, Store},
+        tests::write_credentials,
+    },
+    testing::installation,
+};
 
 const PATH: &str = "dfs://grayfin_canary/rows";
 const TSDB: &str = "dfs://grayfin_canary_tsdb/rows";
@@ -141,7 +147,7 @@ async fn rows_are_written_and_read_back() {
     assert!(bench.nodes.iter().all(|node| node.unmodelled.lock().unwrap().is_empty()));
     // All partitions of the rotation were touched.
     let rows = bench.rows();
-    let parts: std::collections::BTreeSet<String> =
+    let parts: BTreeSet<String> =
         (0..rows.rows()).map(|row| format!("{:?}", rows.cell(row, "part"))).collect();
     assert_eq!(parts.len(), 8, "{parts:?}");
     let report = bench.reports.recv().await.unwrap();
@@ -266,8 +272,8 @@ async fn a_restarted_host_agent_goes_on_with_new_numbers() {
         }
     }
     // Nobody writes for a moment.
-    let ended = grayfin_proto::clock::wall_ms();
-    while grayfin_proto::clock::wall_ms() < ended + 20 {
+    let ended = grayfin_proto::running::wall_ms();
+    while grayfin_proto::running::wall_ms() < ended + 20 {
         tokio::task::yield_now().await;
     }
     bench.restart();
@@ -340,7 +346,7 @@ async fn the_rows_of_a_day_are_read_back_with_few_questions() {
     let asked = || bench.nodes.iter().map(|node| node.count("loadTable")).sum::<usize>();
     let before = asked();
     let until = Instant::now() + Duration::from_secs(60);
-    let found = check::read_back(site, &target.unwrap().unwrap(), 1, 1, &tally, until).await;
+    let found = table::read_back(site, &target.unwrap().unwrap(), 1, 1, &tally, until).await;
     assert_eq!(found.problem, None);
     let asked = asked() - before;
     assert!((1..=20).contains(&asked), "{asked} questions");
@@ -474,4 +480,61 @@ async fn an_engine_that_fails_later_is_a_problem() {
     bench.store.tables.lock().unwrap().remove(TSDB);
     let status = bench.until("a problem", |status| status.problem.is_some()).await;
     assert!(status.problem.unwrap().starts_with("TSDB: "));
+}
+
+#[test]
+fn classes_of_latency_are_never_off_by_more_than_an_eighth() {
+    for ms in (0..5000).chain([60_000, 123_456, 3_600_000]) {
+        let upper = upper_ms(class_of(ms));
+        assert!(upper >= ms && upper - ms <= ms / 8, "{ms} {upper}");
+    }
+}
+
+#[test]
+fn figures_become_a_status() {
+    let mut tally = Tally { planned: 200, ..Tally::default() };
+    for batch in 0..100 {
+        tally.sending(1, true, false);
+        let latency = if batch == 98 { 500 } else { 3 };
+        if batch != 99 {
+            tally.acknowledged(batch, batch + 1, latency, Some(20));
+        }
+    }
+    tally.sending(1, false, true);
+    tally.outage(700);
+    let status = tally.status("writing");
+    assert_eq!((status.sent, status.acknowledged, status.unknown), (100, 99, 1));
+    assert_eq!((status.retries, status.longest_gap_ms, status.writer_outage_ms), (1, 20, 700));
+    assert_eq!(status.p50_ms, 3);
+    assert!(status.p99_ms >= 500 && status.p99_ms < 570, "{status:?}");
+    assert_eq!(Tally::default().latency_ms(990), 0);
+}
+
+#[test]
+fn it_is_the_set_that_it_should_be() {
+    // A linear congruential generator: the same cases each time.
+    let mut state = 7_u64;
+    let mut next = |below: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) % below
+    };
+    for _ in 0..200 {
+        let (mut ranges, mut set) = (Ranges::default(), BTreeSet::new());
+        for _ in 0..30 {
+            let from = next(60);
+            let to = from + next(9);
+            ranges.add(from, to);
+            set.extend(from..to);
+        }
+        let listed: Vec<u64> = ranges.iter().flat_map(|(from, to)| from..to).collect();
+        assert_eq!(listed, set.iter().copied().collect::<Vec<_>>());
+        assert_eq!(ranges.count(), set.len() as u64);
+        assert!((0..80).all(|n| ranges.contains(n) == set.contains(&n)));
+        let apart = ranges.ranges.windows(2).all(|pair| pair[0].1 < pair[1].0);
+        assert!(apart, "{ranges:?}");
+        let (from, to) = (next(40), next(70));
+        let part: Vec<u64> = ranges.within(from, to).flat_map(|(a, b)| a..b).collect();
+        let expected: Vec<u64> = set.iter().copied().filter(|n| *n >= from && *n < to).collect();
+        assert_eq!(part, expected);
+    }
 }

@@ -1,22 +1,36 @@
 //! The writer: sends rows at an even pace, to one data node at a time, and moves on when that one
 //! fails. What may be sent is durable before it is sent.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
 
-use grayfin_types::{NodeAlias, facts::NodeSpec, status::CanaryStatus, time::millis};
+use grayfin_proto::{calling::chain, running::wall_ms};
+use grayfin_types::{
+    HostId, NodeAlias,
+    host::NodeSpec,
+    plan::{CanaryOrder, CanarySpec},
+    rollout::{CanaryStatus, EngineRows},
+    text::millis,
+    why::Probe,
+};
 use tokio::sync::{Notify, watch};
 
-use super::journal::{Entry, Journal, Told};
-use super::schedule::{Pace, Parts};
-use super::table::{Batch, Target, Unusable, column_epoch};
-use super::{Site, tally::Tally};
-use crate::ddb::{Call, Error, Tag, Value};
-use crate::files::chain;
-use crate::probe::{Account, Lease};
-use grayfin_proto::clock::wall_ms;
+use crate::{
+    canary::{
+        Site, Tally, add,
+        journal::{Entry, Journal, Told},
+        of_engine,
+        table::{Batch, PARTS, Target, Unusable, column_epoch},
+    },
+    ddb::{Call, Error, Tag, Value, catalogue::Account, pool::Lease},
+    probe::OLAP,
+};
 
 /// Groups of rows are planned and acknowledgements made durable this often: four syncs a second.
 const GROUP: Duration = Duration::from_millis(250);
@@ -123,7 +137,7 @@ impl Shown {
     }
 
     /// Tells whether it has no table, and none can be made.
-    pub(super) fn is_without_table(&self) -> bool {
+    fn is_without_table(&self) -> bool {
         self.state().without_table
     }
 
@@ -190,7 +204,7 @@ enum Left {
 
 /// The writer of one epoch.
 pub(super) struct Writer {
-    pub(super) site: Arc<Site>,
+    site: Arc<Site>,
     pub(super) target: Target,
     pub(super) shown: Arc<Shown>,
     pub(super) stop: watch::Receiver<bool>,
@@ -199,7 +213,7 @@ pub(super) struct Writer {
     next_seq: u64,
     planned: u64,
     /// Acknowledged, not yet in the journal.
-    acked: super::ranges::Ranges,
+    acked: crate::canary::Ranges,
     last_group: Instant,
     groups: u32,
     parts: Parts,
@@ -229,7 +243,7 @@ impl Writer {
             // Numbers that may have been sent are never used again.
             next_seq: planned,
             planned,
-            acked: super::ranges::Ranges::default(),
+            acked: crate::canary::Ranges::default(),
             last_group: Instant::now(),
             groups: 0,
             pending: None,
@@ -452,6 +466,190 @@ fn turns_away(error: &Error) -> bool {
     error.is_shutting_down() || matches!(error.tag(), Some(Tag::NotLeader | Tag::NotReady))
 }
 
+// ----
+// When the next rows are due, and which partition they go to.
+
+/// The most rows in one batch. After a pause the writer does not make up for all that it missed.
+const BATCH_MAX: u64 = 1000;
+/// A new partition this often.
+const FRESH_EVERY: Duration = Duration::from_secs(10);
+/// Partitions made lately that are still written.
+const FRESH_KEPT: usize = 4;
+/// The shortest time between two batches.
+const BEAT: Duration = Duration::from_millis(20);
+
+/// Which partition a batch goes to.
+#[derive(Debug)]
+pub(super) struct Parts {
+    base: u32,
+    turn: u32,
+    fresh: Vec<u32>,
+    last_fresh: Instant,
+    own: bool,
+}
+
+impl Parts {
+    pub(super) fn new(base: u32, own: bool) -> Self {
+        Self { base, turn: 0, fresh: Vec::new(), last_fresh: Instant::now(), own }
+    }
+
+    /// Takes turns among so many partitions from now on, beside the new ones.
+    fn spread(&mut self, base: u32) {
+        self.base = base;
+    }
+
+    /// The next partition in turn; now and then one that is new.
+    pub(super) fn next(&mut self) -> u32 {
+        if self.own && self.last_fresh.elapsed() >= FRESH_EVERY {
+            self.last_fresh = Instant::now();
+            let slot = wall_ms() / millis(FRESH_EVERY);
+            let room = u64::from(PARTS.saturating_sub(self.base).max(1));
+            let part = self.base + u32::try_from(slot % room).unwrap_or(0);
+            if self.fresh.len() >= FRESH_KEPT {
+                self.fresh.remove(0);
+            }
+            self.fresh.push(part);
+            return part;
+        }
+        self.turn = self.turn.wrapping_add(1);
+        let all = self.base + u32::try_from(self.fresh.len()).unwrap_or(0);
+        let at = self.turn % all.max(1);
+        let fresh = at.checked_sub(self.base).and_then(|at| self.fresh.get(at as usize).copied());
+        fresh.unwrap_or(at)
+    }
+
+    /// Another one after a refusal: a new partition needs as many data nodes as there are replicas,
+    /// and there may be too few just now.
+    fn instead_of(&mut self, refused: u32) -> u32 {
+        self.fresh.retain(|part| *part != refused);
+        self.next()
+    }
+}
+
+/// When the next rows are due. After a slow node the writer catches up, but by a second's worth of rows at
+/// most.
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// Rows a second of all writers.
+    rate: u64,
+    /// How many writers share them.
+    writers: u64,
+    began: Instant,
+    taken: u64,
+    last: Instant,
+}
+
+impl Pace {
+    pub(super) fn new(rows_per_second: u32, writers: u32) -> Self {
+        let now = Instant::now();
+        let (rate, writers) = (u64::from(rows_per_second.max(1)), u64::from(writers.max(1)));
+        Self { rate, writers, began: now, taken: 0, last: now }
+    }
+
+    /// When the next batch may be sent.
+    pub(super) fn next(&self) -> Instant {
+        let due =
+            self.began + Duration::from_micros(self.taken * self.writers * 1_000_000 / self.rate);
+        due.max(self.last + BEAT)
+    }
+
+    /// Takes what is due now: one row at least.
+    pub(super) fn take(&mut self) -> u64 {
+        self.last = Instant::now();
+        let due =
+            millis(self.began.elapsed()).saturating_mul(self.rate) / (1000 * self.writers) + 1;
+        let arrears = due.saturating_sub(self.taken);
+        let second = (self.rate / self.writers).max(1);
+        if arrears > second {
+            // Begun anew, with a second's worth.
+            self.began = self.last;
+            self.taken = 0;
+            return second.min(BATCH_MAX);
+        }
+        let rows = arrears.clamp(1, BATCH_MAX);
+        self.taken += rows;
+        rows
+    }
+}
+
+// ----
+// One writer for each storage engine that the site's data is in, shown to others as one canary.
+
+/// The engine that an order's rows go to, if nobody says another one: none for a table of the site.
+pub(super) fn name_of<'a>(order: &CanaryOrder, engine: &'a str) -> &'a str {
+    if engine.is_empty() && matches!(order.spec, CanarySpec::New { .. }) { OLAP } else { engine }
+}
+
+/// In which engines an order is to write. For a table of the site there is one, empty if it is not known.
+pub(super) async fn wanted(site: &Site, spec: &CanarySpec) -> Vec<String> {
+    if *spec == CanarySpec::Off {
+        return Vec::new();
+    }
+    let engines = site.prober.engines_now().await;
+    if let CanarySpec::Table { database, .. } = spec {
+        return vec![site.prober.engine_of(database).unwrap_or_default()];
+    }
+    match engines {
+        Probe::Known(engines) if !engines.is_empty() => engines.into_iter().collect(),
+        // A cluster without data yet.
+        Probe::Known(_) => vec![OLAP.to_owned()],
+        Probe::Unknown(reason) => {
+            tracing::warn!(%reason, "the canary writes to the engine {OLAP} alone: which engines the cluster uses is unknown");
+            vec![OLAP.to_owned()]
+        }
+    }
+}
+
+/// Writers of one order, one for each engine.
+#[derive(Debug)]
+pub(super) struct Writers {
+    pub(super) host: HostId,
+    /// With the engines that they write to.
+    pub(super) all: Vec<(String, Arc<Shown>)>,
+    /// Engines in use that the canary cannot write to.
+    pub(super) others: Vec<EngineRows>,
+    /// Fires when one of them has news.
+    pub(super) news: Arc<Notify>,
+}
+
+impl Writers {
+    /// How they stand together.
+    pub(super) fn status(&self) -> CanaryStatus {
+        let one = |(engine, shown): &(String, Arc<Shown>)| {
+            (of_engine(shown.status(), engine), shown.is_without_table())
+        };
+        let mut sum = together(self.all.iter().map(one).collect());
+        sum.engines.extend(self.others.iter().cloned());
+        sum.host = Some(self.host.clone());
+        sum
+    }
+}
+
+/// Adds up how writers stand. An engine in which no table can be made is named, and stops nobody as long as rows go to
+/// another one: what the canary proved before it knew of engines, it proves still.
+fn together(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
+    let some_write = writers.iter().any(|(_, without_table)| !without_table);
+    let several = writers.len() > 1;
+    let mut sum = CanaryStatus::default();
+    let mut words = Vec::new();
+    for (mut status, without_table) in writers {
+        if without_table && some_write {
+            status.problem = None;
+        } else {
+            words.push(std::mem::take(&mut status.state));
+        }
+        if let (Some(problem), Some(rows), true) =
+            (&mut status.problem, status.engines.first(), several)
+        {
+            *problem = format!("{}: {problem}", rows.engine);
+        }
+        add(&mut sum, &status);
+    }
+    let word = ["failed", "starting"].into_iter().find(|word| words.iter().any(|it| it == word));
+    word.unwrap_or("writing").clone_into(&mut sum.state);
+    sum
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -459,12 +657,9 @@ mod tests {
     #[tokio::test]
     async fn only_the_first_row_and_the_first_after_a_problem_are_news() {
         let dir = tempfile::tempdir().unwrap();
-        let spec = grayfin_types::plan::CanarySpec::New { rows_per_second: 50 };
-        let order = grayfin_types::plan::CanaryOrder {
-            rollout: grayfin_types::RolloutId::new("r1").unwrap(),
-            epoch: 1,
-            spec,
-        };
+        let spec = CanarySpec::New { rows_per_second: 50 };
+        let order =
+            CanaryOrder { rollout: grayfin_types::RolloutId::new("r1").unwrap(), epoch: 1, spec };
         let (_, told) = Journal::open(&dir.path().join("j"), &order, "").unwrap();
         let shown = Shown::new(&told, Arc::default());
         let news = async || tokio::time::timeout(Duration::ZERO, shown.news.notified()).await;
@@ -478,5 +673,83 @@ mod tests {
         shown.problem("for a moment".to_owned());
         row(2);
         assert!(news().await.is_ok());
+    }
+
+    #[test]
+    fn the_pace_is_kept_whatever_the_batches_take() {
+        let at = |ms: u64| Instant::now().checked_sub(Duration::from_millis(ms)).unwrap();
+        // The test itself may take a moment between any two lines: nothing more is due before this.
+        let later = Instant::now() + Duration::from_secs(60);
+        let mut pace = Pace { began: later, ..Pace::new(50, 1) };
+        assert_eq!(pace.take(), 1);
+        pace.began = at(200);
+        // Eleven are due after 200 ms, one was taken.
+        let taken = pace.take();
+        assert!((10..=49).contains(&taken), "{taken}");
+        assert_eq!(pace.taken, taken + 1);
+        assert!(pace.next() <= Instant::now() + BEAT);
+        pace.began = at(60_000);
+        assert_eq!(pace.take(), 50, "an outage is not made up for");
+        pace.began = later;
+        assert_eq!(pace.take(), 1);
+        let mut slow = Pace::new(1, 1);
+        assert_eq!(slow.take(), 1);
+        assert!(slow.next() > Instant::now() + Duration::from_millis(500));
+        // One of three that write a row a second together.
+        let mut third = Pace::new(1, 3);
+        assert_eq!(third.take(), 1);
+        assert!(third.next() > Instant::now() + Duration::from_millis(2500));
+    }
+
+    #[test]
+    fn partitions_take_turns_and_a_refused_new_one_is_left() {
+        let mut parts = Parts::new(8, true);
+        let seen: std::collections::BTreeSet<u32> = (0..16).map(|_| parts.next()).collect();
+        assert_eq!(seen, (0..8).collect());
+        parts.last_fresh = Instant::now().checked_sub(FRESH_EVERY).unwrap();
+        let fresh = parts.next();
+        assert!((8..PARTS).contains(&fresh));
+        let seen: std::collections::BTreeSet<u32> = (0..9).map(|_| parts.next()).collect();
+        assert!(seen.contains(&fresh));
+        assert!((0..20).all(|_| parts.instead_of(fresh) < 8));
+    }
+
+    fn writer(engine: &str, state: &str, rows: u64, problem: Option<&str>) -> CanaryStatus {
+        let problem = problem.map(str::to_owned);
+        let state = state.to_owned();
+        let longest_gap_ms = rows;
+        let acknowledged = rows;
+        let status = CanaryStatus {
+            state,
+            acknowledged,
+            longest_gap_ms,
+            problem,
+            ..CanaryStatus::default()
+        };
+        of_engine(status, engine)
+    }
+
+    #[test]
+    fn an_engine_without_a_table_is_named_and_stops_nobody() {
+        let olap = writer("OLAP", "writing", 9, None);
+        let tsdb = writer("TSDB", "failed", 0, Some("no table"));
+        let sum = together(vec![(olap, false), (tsdb.clone(), true)]);
+        assert_eq!((sum.state.as_str(), &sum.problem, sum.acknowledged), ("writing", &None, 9));
+        assert_eq!(sum.engines[1].problem.as_deref(), Some("no table"));
+        // It is the only one that there is.
+        let sum = together(vec![(tsdb, true)]);
+        assert_eq!((sum.state.as_str(), sum.problem.as_deref()), ("failed", Some("no table")));
+    }
+
+    #[test]
+    fn an_engine_that_takes_no_rows_any_more_is_a_problem_of_the_canary() {
+        let olap = writer("OLAP", "writing", 9, None);
+        let tsdb = writer("TSDB", "failed", 4, Some("gone"));
+        let sum = together(vec![(olap, false), (tsdb, false)]);
+        assert_eq!((sum.state.as_str(), sum.problem.as_deref()), ("failed", Some("TSDB: gone")));
+        assert_eq!((sum.acknowledged, sum.longest_gap_ms), (13, 9));
+        let rows: Vec<_> =
+            sum.engines.iter().map(|it| (it.engine.as_str(), it.acknowledged)).collect();
+        assert_eq!(rows, [("OLAP", 9), ("TSDB", 4)]);
     }
 }

@@ -1,19 +1,32 @@
 //! `grayfin-agent backup list|verify|restore|move`.
 
-mod moving;
-mod restoring;
+use std::{
+    io::{self, Write},
+    ops::Range,
+    path::{Path, PathBuf},
+};
 
-use std::io::Write;
-
-use clap::Subcommand;
-use grayfin_types::{Code, amount};
+use clap::{Args, Subcommand};
+use grayfin_agent_core::host_sequence::Phase;
+use grayfin_proto::{calling::chain, command_line};
+use grayfin_types::{
+    Code,
+    text::{self, some},
+};
+use serde::Deserialize;
 use serde_json::json;
+use toml::{Spanned, Value};
 
-use self::{moving::Move, restoring::Restore};
-use super::{Chosen, Failure, choose, plain_output, print_document};
 use crate::{
-    backup::{Error, Store, store::Listed},
-    files::{Control, RealDisk},
+    backup::{Backup, CATCH_UP, Error, Listed, Store},
+    cli::print_document,
+    config::{Installation, Settings},
+    files::{self, Control, LookAt, RealDisk, changeable_folder, create_dirs_durably},
+    joining::{Written, anywhere, request, roomiest, start_again},
+    ledger,
+    process::{Owner, how::user_name, installation::HELD},
+    steps::{Restoring, restore_in_place},
+    terminal::{CONFIG, Chosen, Failure, Person, SERVICE, Terminal, choose, insists, plain_output},
 };
 
 /// What to do with backups.
@@ -45,8 +58,8 @@ pub(super) fn run(verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List { chosen, json } => list(chosen, *json),
         Verb::Verify { names, chosen } => verify(names, chosen),
-        Verb::Restore(what) => restoring::run(what),
-        Verb::Move(asked) => moving::run(asked),
+        Verb::Restore(what) => restore(what),
+        Verb::Move(asked) => move_backups(asked),
     }
 }
 
@@ -74,10 +87,10 @@ fn list(chosen: &Chosen, as_json: bool) -> Result<(), Failure> {
                     one.name,
                     header.to,
                     header.rollout,
-                    amount::bytes(bytes)
+                    text::bytes(bytes)
                 )?;
             }
-            Err(e) => writeln!(out, "{}  NOT GOOD: {}", one.name, crate::files::chain(e))?,
+            Err(e) => writeln!(out, "{}  NOT GOOD: {}", one.name, chain(e))?,
         }
     }
     Ok(())
@@ -86,7 +99,7 @@ fn list(chosen: &Chosen, as_json: bool) -> Result<(), Failure> {
 fn as_document(one: &Listed) -> serde_json::Value {
     match &one.state {
         Ok(header) => json!({ "name": one.name, "good": true, "backup": header }),
-        Err(e) => json!({ "name": one.name, "good": false, "why": crate::files::chain(e) }),
+        Err(e) => json!({ "name": one.name, "good": false, "why": chain(e) }),
     }
 }
 
@@ -104,11 +117,11 @@ fn verify(names: &[String], chosen: &Chosen) -> Result<(), Failure> {
     for name in &names {
         match store.verify(name, &Control::default()) {
             Ok(seen) => {
-                let size = amount::bytes(seen.bytes);
+                let size = text::bytes(seen.bytes);
                 writeln!(out, "{name}  good: {} files, {size}", seen.files)?;
             }
             Err(e) => {
-                writeln!(out, "{name}  NOT GOOD: {}", crate::files::chain(&e))?;
+                writeln!(out, "{name}  NOT GOOD: {}", chain(&e))?;
                 first_bad.get_or_insert_with(|| failed(&e));
             }
         }
@@ -120,5 +133,329 @@ fn verify(names: &[String], chosen: &Chosen) -> Result<(), Failure> {
             Err(Failure { exit: 1, code: Some(Code::BackupIncomplete), words })
         }
         None => Ok(()),
+    }
+}
+
+// ----
+// `grayfin-agent backup restore`. What somebody else may have written is shown, and restored only after a yes.
+
+/// What is restored, and where to.
+#[derive(Debug, Args)]
+pub(super) struct Restore {
+    /// The backup
+    name: String,
+    #[command(flatten)]
+    chosen: Chosen,
+    /// Only these parts, as `backup list --json` names them
+    #[arg(long = "part", value_name = "PART")]
+    parts: Vec<String>,
+    /// An empty folder to restore to
+    #[arg(long, value_name = "FOLDER", required_unless_present = "in_place")]
+    to: Option<PathBuf>,
+    /// Restore where it belongs: needs an open lock and no running process
+    #[arg(long, conflicts_with = "to")]
+    in_place: bool,
+    /// Restore it without a question, even if accounts other than root may have changed it
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Restores, and prints where to.
+fn restore(what: &Restore) -> Result<(), Failure> {
+    let (settings, installation) = choose(&what.chosen)?;
+    let store = Store { disk: &RealDisk, folder: &installation.backup_dir };
+    let control = Control::default();
+    let open = |store: &Store<'_>, name: &str| {
+        let mut person = Terminal { asks: !what.yes && command_line::is_somebody_there() };
+        what.settle(store.open(name)?, &settings, &installation, &mut person)
+    };
+    let restored = if let Some(folder) = &what.to {
+        let backup = open(&store, &what.name).map_err(|e| failed(&e))?;
+        let restored = store.restore_to(&backup, &what.parts, folder, &control);
+        restored.map_err(|e| failed(&e))?
+    } else {
+        let state =
+            ledger::peek(&settings.state_dir).map_err(|e| Failure::refused(e.code(), &e))?;
+        let lock = state.lock.filter(|lock| lock.cluster == installation.cluster);
+        let how = Restoring {
+            disk: &RealDisk,
+            control: &control,
+            installation: &installation,
+            lock: lock.as_ref().map(|lock| lock.token),
+            at_work: lock.is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_))),
+            open: &open,
+        };
+        restore_in_place(&how, &what.name, &what.parts).map_err(|e| Failure {
+            exit: 1,
+            code: Some(e.code),
+            words: e.message,
+        })?
+    };
+    let mut out = plain_output();
+    for path in restored {
+        writeln!(out, "{}", path.display())?;
+    }
+    if what.in_place {
+        writeln!(io::stderr(), "note: {CATCH_UP}")?;
+    }
+    Ok(())
+}
+
+impl Restore {
+    /// Returns a backup as it may be restored. One that only we can have written needs no question.
+    fn settle(
+        &self,
+        backup: Backup,
+        settings: &Settings,
+        installation: &Installation,
+        person: &mut impl Person,
+    ) -> Result<Backup, Error> {
+        // A ledger that cannot be read knows nothing.
+        let is_ours = ledger::has_taken(&settings.state_dir, &backup.digest).unwrap_or(false);
+        let Some(doubt) = (!is_ours).then(|| backup.doubt()).flatten() else {
+            return Ok(backup.disarmed());
+        };
+        let name = &self.name;
+        let refused = |why: String| Error::Doubtful { name: name.clone(), why };
+        let owner = account(installation).map_err(|why| {
+            refused(format!(
+                "as whom it would be written is unknown: {why}. Name the account with `user` in agent.toml"
+            ))
+        })?;
+        let writes = backup.would_write(&self.parts, self.in_place)?;
+        if self.in_place {
+            backup.stays_at_home(&writes, owner.uid, &installation.server_dir)?;
+        }
+        let whose = user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid));
+        person.tell(&format!(
+            "Somebody else may have made or changed `{name}`: {doubt}, and the ledger does not know this backup. It \
+             would write, as {whose}:"
+        ));
+        for one in &writes {
+            let place = self.to.as_ref().map_or_else(|| one.place.clone(), |to| to.join(&one.id));
+            let (files, size) = (some(one.files, "file"), text::bytes(one.bytes));
+            person.tell(&format!("  {}  {files}, {size}", place.display()));
+        }
+        if !self.yes {
+            if !person.is_there() {
+                return Err(refused(format!(
+                    "{doubt}, and the ledger does not know this backup. Nobody can be asked here: add `--yes` if you \
+                     know that it is good"
+                )));
+            }
+            let answer = insists(person, "Do you know that it is good, and want it written?");
+            if !answer.map_err(|failure| refused(failure.words))? {
+                return Err(refused("nothing was changed".to_owned()));
+            }
+        }
+        Ok(backup.given_to((owner.uid, owner.gid)))
+    }
+}
+
+/// DolphinDB's account: the configured one, or the owner of the executable, wherever it is now.
+fn account(installation: &Installation) -> Result<Owner, String> {
+    if let Some(name) = &installation.user {
+        return Owner::named(name).map_err(|e| chain(&e));
+    }
+    let held = installation.server_dir.join(HELD).join(&installation.executable);
+    let owner = Owner::of_file(&installation.executable_path()).or_else(|_| Owner::of_file(&held));
+    owner.map_err(|e| chain(&e))
+}
+
+// ----
+// `grayfin-agent backup move`: backups go to another folder from now on.
+
+/// Where backups are to go.
+#[derive(Debug, Args)]
+pub(super) struct Move {
+    /// The new folder; without one, it is made on the disk with the most room
+    #[arg(value_name = "FOLDER")]
+    to: Option<PathBuf>,
+    #[command(flatten)]
+    chosen: Chosen,
+}
+
+/// Changes `backup_dir`, and starts the host agent again if it runs as a service.
+fn move_backups(asked: &Move) -> Result<(), Failure> {
+    let (settings, installation) = choose(&asked.chosen)?;
+    request::ensure_nothing_open(&settings)?;
+    let new = anywhere(asked.to.as_deref())?.unwrap_or_else(|| usual(&settings, &installation));
+    let old = &installation.backup_dir;
+    let refused = |words: String| Failure { exit: 1, code: Some(Code::BackupsExposed), words };
+    if new == *old {
+        return Err(refused(format!(
+            "backups go to `{}` already: name another folder",
+            new.display()
+        )));
+    }
+    let part = changeable_folder(&new)
+        .map_err(|e| Failure::usage(None, format!("look at `{}`: {e}", new.display())))?;
+    if let Some(part) = part {
+        let words = format!(
+            "accounts other than root can change `{}`: name a folder that only root can change",
+            part.display()
+        );
+        return Err(refused(words));
+    }
+    let text = files::read(&settings.file, u64::MAX).ok().flatten().map(|read| read.text);
+    let text = text.and_then(|text| with_backup_dir(&text, &installation, &new));
+    let text = text.ok_or_else(|| {
+        let words = format!("`{}` cannot be changed here", settings.file.display());
+        Failure::usage(Some(Code::ConfigUnreadable), words)
+    })?;
+    Settings::parse(&settings.file, &text)
+        .map_err(|e| Failure::usage(Some(e.code()), chain(&e)))?;
+    create_dirs_durably(&RealDisk, &new, 0o700).map_err(|e| Failure::usage(None, chain(&e)))?;
+
+    let running = Some(SERVICE).filter(|it| settings.file == Path::new(CONFIG) && it.is_active());
+    let stopped = running.map_or(Ok(()), |service| service.stop());
+    stopped
+        .map_err(|e| Failure::internal(chain(&e)))
+        // A rollout may have begun meanwhile: its backup is in the old folder.
+        .and_then(|()| request::ensure_nothing_open(&settings))
+        .and_then(|()| {
+            let mut written = Written::default();
+            written.secret(&settings.file, &text)?;
+            written.keep();
+            Ok(())
+        })
+        .map_err(|failure| start_again(running, failure))?;
+    if let Some(service) = running {
+        service.start().map_err(|e| Failure::internal(chain(&e)))?;
+    }
+
+    let mut out = plain_output();
+    writeln!(out, "Backups of `{}` go to {} now.", installation.cluster, new.display())?;
+    if running.is_none() {
+        writeln!(out, "Restart the host agent: it uses the old folder until then.")?;
+    }
+    if old.is_there() {
+        writeln!(
+            out,
+            "Those that exist stay in {}: remove it when nobody needs them.",
+            old.display()
+        )?;
+    }
+    Ok(())
+}
+
+/// Where `join` would let them go.
+fn usual(settings: &Settings, installation: &Installation) -> PathBuf {
+    let data = settings.state_dir.parent().unwrap_or(&settings.state_dir);
+    roomiest(data, &installation.server_dir).join(installation.cluster.as_str())
+}
+
+#[derive(Debug, Deserialize)]
+struct Named {
+    installation: Vec<One>,
+}
+
+#[derive(Debug, Deserialize)]
+struct One {
+    cluster: String,
+    backup_dir: Spanned<String>,
+}
+
+/// Names another folder in a configuration, and leaves the rest as somebody wrote it.
+fn with_backup_dir(text: &str, installation: &Installation, new: &Path) -> Option<String> {
+    let named: Named = toml::from_str(text).ok()?;
+    let ours = named.installation.iter().find(|it| it.cluster == installation.cluster.as_str())?;
+    let Range { start, end } = ours.backup_dir.span();
+    let (before, after) = (text.get(..start)?, text.get(end..)?);
+    Some(format!("{before}{}{after}", Value::from(new.to_str()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt};
+
+    use super::*;
+    use crate::{
+        backup::{Header, Taking, take},
+        cli::tests::configuration,
+        host::state_folders::{InstallationSource, select},
+        terminal::{Config, played::Played},
+    };
+
+    /// Takes a backup of an installation without nodes.
+    fn take_one(installation: &Installation) {
+        fs::create_dir_all(installation.work_dir.join("config")).unwrap();
+        fs::create_dir(&installation.backup_dir).unwrap();
+        fs::write(installation.executable_path(), "old").unwrap();
+        let source = InstallationSource {
+            server_dir: installation.server_dir.clone(),
+            executable: installation.executable.clone(),
+            work_dir: installation.work_dir.clone(),
+            apart: Vec::new(),
+            unit_files: Vec::new(),
+        };
+        let header = Header {
+            name: "b1".to_owned(),
+            cluster: installation.cluster.clone(),
+            host: "db1".parse().unwrap(),
+            rollout: "r1".parse().unwrap(),
+            token: grayfin_types::Token(5),
+            created_ms: 1,
+            from: None,
+            to: "2.00.8.12".parse().unwrap(),
+            parts: Vec::new(),
+        };
+        let parts = select(&source, &[]);
+        take(&Taking {
+            disk: &RealDisk,
+            control: &Control::default(),
+            backup_dir: &installation.backup_dir,
+            header,
+            parts: &parts,
+            moved: &[],
+            expect: &|_| (),
+        })
+        .unwrap();
+    }
+
+    #[test]
+    fn whoever_restores_a_doubtful_backup_sees_first_what_it_would_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = crate::testing::installation(dir.path());
+        take_one(&installation);
+        let text = configuration(dir.path());
+        let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
+        let store = Store { disk: &RealDisk, folder: &installation.backup_dir };
+        let what = Restore {
+            name: "b1".to_owned(),
+            chosen: Chosen { config: Config { config: "agent.toml".into() }, cluster: None },
+            parts: vec!["executable".to_owned()],
+            to: Some("/scratch".into()),
+            in_place: false,
+            yes: false,
+        };
+        let settle = |person: &mut Played| {
+            what.settle(store.open("b1").unwrap(), &settings, &installation, person)
+        };
+        let mut person = Played::with(&[]);
+        settle(&mut person).unwrap();
+        assert!(person.heard.is_empty(), "only root can have made it: {:?}", person.heard);
+
+        let open = fs::Permissions::from_mode(0o777);
+        fs::set_permissions(&installation.backup_dir, open).unwrap();
+        for (answers, restored) in
+            [(&[][..], false), (&[""], false), (&["no"], false), (&["yes"], true)]
+        {
+            let mut person = Played::with(answers);
+            assert_eq!(settle(&mut person).is_ok(), restored, "{answers:?}");
+            let heard = person.heard.join("\n");
+            assert!(heard.contains("/scratch/executable  1 file, 3 B"), "{heard}");
+        }
+    }
+
+    #[test]
+    fn only_the_folder_of_one_cluster_changes() {
+        let text = configuration(Path::new("/s"));
+        let (_, one) = text.split_once("[[installation]]").unwrap();
+        let other = one.replace("\"trade\"", "\"risk\"").replace("= \"/s\"", "= \"/r\"");
+        let both = format!("{text}# ours\n[[installation]]{other}");
+        let installation = crate::testing::installation(Path::new("/s"));
+        let changed = with_backup_dir(&both, &installation, Path::new("/new")).unwrap();
+        assert_eq!(changed, both.replacen("backup_dir = \"/s\"", "backup_dir = \"/new\"", 1));
     }
 }

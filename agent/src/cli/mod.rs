@@ -1,36 +1,48 @@
 //! The command line. Data go to stdout, everything else to stderr.
 
 mod backup;
-mod canary;
-mod check;
-mod coordinators;
-mod doctor;
-mod earlier;
-mod join;
-mod leave;
-mod run;
+mod look;
 
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     io::{self, Write},
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
+    time::Duration,
 };
 
-use clap::{Args, Parser, Subcommand};
-use grayfin_proto::terminal;
+use clap::{Parser, Subcommand};
+use grayfin_proto::{
+    calling::{self, chain},
+    command_line::{self, for_stderr},
+    running::{self, system_ms},
+};
 use grayfin_types::{ClusterId, Code};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    config::{Error, Installation, Settings},
-    failpoint, files,
+    canary::{Canaries, Limits, Site},
+    config::{Appearance, Error, Installation, Settings},
+    ddb::accounts::Credentials,
+    joining::{
+        self, leave,
+        request::{self, Caller, new_certificate},
+    },
+    ledger::{self, Ledger},
+    probe::{Looks, ProbedNodes, Prober, exposed_backups, for_steps::Nodes},
+    process::Owner,
+    serve::{self, Hands},
+    steps::HostSteps,
+    terminal::{Config, Failure, SERVICE, load, misfit, plain_output, probers, runtime},
+    threads,
 };
 
 /// Grayfin's host agent: watches the DolphinDB nodes on this host, and upgrades them when a rollout says so.
 #[derive(Debug, Parser)]
 #[command(name = "grayfin-agent", version, after_help = EXIT_CODES)]
-struct Cli {
+pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
 }
@@ -43,19 +55,19 @@ enum Command {
     /// Run the host agent.
     Run(Config),
     /// Join the coordinators: finds DolphinDB on this machine, and restarts nothing.
-    Join(Box<join::Join>),
+    Join(Box<joining::Join>),
     /// Undo `join`: DolphinDB stays as it is.
     Leave(leave::Leave),
     /// Check that the configuration, the certificate and the connection to the coordinators work.
     CheckConfig(Config),
     /// Check whether DolphinDB answers as a rollout needs it; changes nothing.
-    Doctor(doctor::Ask),
+    Doctor(look::Ask),
     /// List, verify and restore backups of this host.
     #[command(subcommand)]
     Backup(backup::Verb),
     /// Check that no row of the canary was lost.
     #[command(subcommand)]
-    Canary(canary::Verb),
+    Canary(look::CanaryVerb),
     /// List the fail points of this build.
     #[command(hide = true)]
     FailPoints,
@@ -68,83 +80,6 @@ enum Command {
     /// Fail while a rollout works on this host; asked before Grayfin is removed.
     #[command(hide = true)]
     Idle(Config),
-}
-
-/// Where the configuration is, unless somebody chooses.
-const CONFIG: &str = "/etc/grayfin/agent.toml";
-
-/// The configuration file.
-#[derive(Debug, Args)]
-struct Config {
-    /// The configuration file
-    #[arg(long, value_name = "FILE", default_value = CONFIG)]
-    config: PathBuf,
-}
-
-impl Config {
-    /// Returns the file; where there is none in the usual place, the one that `join` made without root.
-    fn file(&self) -> PathBuf {
-        let usual = self.config == Path::new(CONFIG) && !self.config.exists();
-        let own = usual.then(join::own_config).flatten().filter(|file| file.exists());
-        own.unwrap_or_else(|| self.config.clone())
-    }
-}
-
-/// The configuration file, and which installation of it.
-#[derive(Debug, Args)]
-struct Chosen {
-    #[command(flatten)]
-    config: Config,
-    /// The cluster; needed only if this host has installations of several
-    #[arg(long)]
-    cluster: Option<ClusterId>,
-}
-
-/// Why a verb failed: what it exits with and what it says.
-#[derive(Debug)]
-struct Failure {
-    exit: u8,
-    code: Option<Code>,
-    words: String,
-}
-
-impl Failure {
-    /// Refused, or failed for a reason that a person can act on.
-    fn refused(code: Code, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self { exit: 1, code: Some(code), words: files::chain(error) }
-    }
-
-    /// Bad command line or configuration.
-    fn usage(code: Option<Code>, words: String) -> Self {
-        Self { exit: 2, code, words }
-    }
-
-    /// Our own fault, or the machine's.
-    fn internal(words: String) -> Self {
-        Self { exit: 70, code: None, words }
-    }
-
-    /// Returns what a person reads. The page of a code is printed by the other program, which lies beside this one.
-    fn text(&self) -> String {
-        let words = &self.words;
-        self.code.map_or_else(
-            || format!("error: {words}"),
-            |code| {
-                let title = code.title();
-                format!("error: {code} {words}\nhint: `grayfin help {code}` explains: {title}")
-            },
-        )
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        // Whoever reads has seen enough (`grayfin-agent backup list | head`): an end like any other.
-        if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self { exit: 0, code: None, words: String::new() };
-        }
-        Self::internal(format!("write to standard output: {error}"))
-    }
 }
 
 /// Runs the program with its arguments, the program's name first.
@@ -162,7 +97,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) if failure.words.is_empty() => failure.exit.into(),
         Err(failure) => {
-            drop(writeln!(io::stderr(), "{}", terminal::for_stderr(&failure.text())));
+            drop(writeln!(io::stderr(), "{}", for_stderr(&failure.text())));
             failure.exit.into()
         }
     }
@@ -186,95 +121,235 @@ fn in_our_words(mut refused: clap::Error) -> clap::Error {
 }
 
 fn dispatch(command: &Command) -> Result<(), Failure> {
-    grayfin_proto::tls::install_provider();
+    grayfin_proto::certificate_files::install_provider();
     match command {
-        Command::Run(config) => run::run(&config.file()),
-        Command::Join(join) => join::run(join),
+        Command::Run(config) => run_agent(&config.file()),
+        Command::Join(join) => joining::run(join),
         Command::Leave(leave) => leave::run(leave),
-        Command::CheckConfig(config) => check::run(&config.file()),
-        Command::Doctor(ask) => doctor::run(ask),
+        Command::CheckConfig(config) => check_config(&config.file()),
+        Command::Doctor(ask) => look::doctor(ask),
         Command::Backup(verb) => backup::run(verb),
-        Command::Canary(verb) => canary::run(verb),
+        Command::Canary(verb) => look::canary(verb),
         Command::FailPoints => {
             let mut out = io::stdout().lock();
-            for name in failpoint::all() {
+            for name in ledger::all() {
                 writeln!(out, "{name}")?;
             }
             Ok(())
         }
         Command::Generate { share } => {
             let command = <Cli as clap::CommandFactory>::command();
-            grayfin_proto::manual::write(&command, share).map_err(|e| {
+            command_line::write(&command, share).map_err(|e| {
                 Failure::usage(None, format!("write below `{}`: {e}", share.display()))
             })
         }
-        Command::Idle(config) => earlier::ensure_idle(&config.config),
+        Command::Idle(config) => request::ensure_idle(&config.config),
     }
-}
-
-/// Standard output for text that people read: a terminal obeys nothing in it.
-fn plain_output() -> impl Write {
-    terminal::Harmless(io::stdout().lock())
 }
 
 /// Prints a document for programs.
 fn print_document(document: &serde_json::Value) -> Result<(), Failure> {
     let line = document.to_string();
-    Ok(writeln!(io::stdout(), "{}", terminal::harmless_json(&line))?)
+    Ok(writeln!(io::stdout(), "{}", command_line::harmless_json(&line))?)
 }
 
-/// Prints text for people, in lines that fit.
-fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), Failure> {
-    let mut text = Vec::new();
-    write(&mut text)?;
-    let text = terminal::for_stdout(&String::from_utf8_lossy(&text));
-    Ok(io::stdout().write_all(text.as_bytes())?)
+// ----
+// `grayfin-agent run`.
+
+/// What runs when the program is told to end gets this long; then it ends all the same. Whatever it
+/// was doing, the next start goes on from the ledger.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
+
+/// Runs the host agent until a signal or an error ends it.
+fn run_agent(config: &Path) -> Result<(), Failure> {
+    running::init();
+    let usage = |e: Error| Failure::usage(Some(e.code()), chain(&e));
+    Appearance::own().check().map_err(usage)?;
+    let settings = load(config)?;
+    settings.tls.check().map_err(|e| misfit(config, &e))?;
+    let generation = settings.check_identity().map_err(usage)?;
+    let runtime = threads::for_service().map_err(|e| crate::terminal::no_runtime(&e))?;
+    let settings = Arc::new(settings);
+    let probers = probers(&settings)?;
+    let ended = runtime.block_on(async {
+        let mut terminate = signal(SignalKind::terminate())
+            .map_err(|e| Failure::internal(format!("wait for signals: {e}")))?;
+        let mut interrupt = signal(SignalKind::interrupt())
+            .map_err(|e| Failure::internal(format!("wait for signals: {e}")))?;
+        tokio::select! {
+            ended = serve::serve(Arc::clone(&settings), generation, hands(&settings, probers)) => {
+                ended.map_err(|e| Failure::refused(e.code(), &e))
+            }
+            _ = terminate.recv() => told_to_end(),
+            _ = interrupt.recv() => told_to_end(),
+        }
+    });
+    threads::end_service(runtime, SHUTDOWN_MAX);
+    ended
 }
 
-/// Makes the runtime of a verb that ends again.
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    crate::threads::for_command().map_err(|e| no_runtime(&e))
+fn told_to_end() -> Result<(), Failure> {
+    tracing::info!(
+        "the host agent stops, as a signal asked; DolphinDB's nodes and an open lock stay as they are"
+    );
+    Ok(())
 }
 
-fn no_runtime(error: &io::Error) -> Failure {
-    Failure::internal(format!("start the runtime: {error}"))
+/// What observes and acts on this host.
+fn hands(
+    settings: &Arc<Settings>,
+    probers: BTreeMap<ClusterId, Prober>,
+) -> Hands<
+    HostSteps,
+    Looks,
+    impl FnOnce(&Arc<Ledger>, tokio::sync::mpsc::Sender<grayfin_proto::v1::CanaryReport>) -> Canaries
+    + use<>,
+> {
+    let nodes = probers.iter().map(|(cluster, prober)| {
+        let nodes: Arc<dyn Nodes> = Arc::new(ProbedNodes::new(prober.clone()));
+        (cluster.clone(), nodes)
+    });
+    let look = Looks::new(probers.clone());
+    let (host, state_dir) = (settings.host.clone(), settings.state_dir.clone());
+    Hands {
+        executor: Arc::new(HostSteps::new(nodes.collect())),
+        look: Arc::new(look),
+        canary: move |ledger: &Arc<Ledger>, reports| {
+            let sites = probers.into_iter().map(|(cluster, prober)| {
+                let ledger = Arc::clone(ledger);
+                let held = move || ledger.state(|state| state.lock.is_some());
+                (cluster, Site::new(prober, Limits::default(), held))
+            });
+            Canaries::new(host, &state_dir, sites.collect(), reports)
+        },
+    }
 }
 
-fn load(file: &Path) -> Result<Settings, Failure> {
-    Settings::load(file).map_err(|e| {
-        let is = |wanted: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == wanted);
-        let remedy = match (is(io::ErrorKind::NotFound), is(io::ErrorKind::PermissionDenied)) {
-            (true, _) => ". `grayfin-agent join` makes it; `--config` names another one",
-            (false, true) => ". Only its owner may: use `sudo`",
-            (false, false) => "",
-        };
-        Failure::usage(Some(e.code()), files::chain(&e) + remedy)
-    })
+// ----
+// `grayfin-agent check-config`: whether the file can be read, and whether what it says works.
+
+/// Prints what holds, warns of what is not there yet, and fails for what cannot work.
+fn check_config(file: &Path) -> Result<(), Failure> {
+    let bad = |e: Error| Failure::usage(Some(e.code()), chain(&e));
+    let settings = load(file)?;
+    Appearance::own().check().map_err(bad)?;
+    settings.tls.check().map_err(|e| misfit(file, &e))?;
+    let generation = settings.check_identity().map_err(bad)?;
+    let mut out = plain_output();
+    writeln!(out, "host {} generation {generation}", settings.host)?;
+    writeln!(out, "state_dir {}", settings.state_dir.display())?;
+    writeln!(out, "coordinators {}", settings.coordinators.join(" "))?;
+    for one in &settings.installations {
+        show(&mut out, one)?;
+    }
+    out.flush()?;
+    // Told, but no error: a host may be checked before DolphinDB is there.
+    for one in &settings.installations {
+        for path in [one.executable_path(), one.work_dir.clone()] {
+            if !path.exists() {
+                warn(&format!("`{}` does not exist", path.display()));
+            }
+        }
+        if let Some(exposed) = exposed_backups(one) {
+            warn(&format!("`backup_dir` of `{}`: {}", one.cluster, exposed.detail));
+        }
+        if let Some(Err(unknown)) = one.user.as_deref().map(Owner::named) {
+            warn(&format!("`user` of `{}`: {}", one.cluster, chain(&unknown)));
+        }
+        let credentials = Credentials::new(one.credentials_file.clone());
+        credentials.refresh();
+        if let Some(complaint) = credentials.complaint() {
+            warn(&format!("the accounts of `{}` cannot be used: {complaint}", one.cluster));
+        }
+    }
+    let (life, now_ms) = (settings.tls.lifetime(), system_ms());
+    if let Some(life) = life.ok().filter(|life| life.is_late(now_ms)) {
+        let cert = settings.tls.cert.display();
+        warn(&if life.until_ms <= now_ms {
+            format!(
+                "`{cert}` has expired: no coordinator accepts it any more. {} gets a new one",
+                new_certificate()
+            )
+        } else {
+            format!("`{cert}` expires in {} days", life.days_left(now_ms))
+        });
+    }
+    call(&settings, &mut out)
 }
 
-/// Loads the configuration and picks the installation.
-fn choose(chosen: &Chosen) -> Result<(Settings, Arc<Installation>), Failure> {
-    let settings = load(&chosen.config.file())?;
-    let found = match (&chosen.cluster, settings.installations.as_slice()) {
-        (None, [only]) => Some(Arc::clone(only)),
-        (None, _) => None,
-        (Some(cluster), _) => settings.installation(cluster).map(Arc::clone),
-    };
-    let installation = found.ok_or_else(|| {
-        let known: Vec<_> = settings.installations.iter().map(|i| i.cluster.as_str()).collect();
-        Failure::usage(None, format!("name a cluster with `--cluster`: {}", known.join(", ")))
-    })?;
-    Ok((settings, installation))
+fn show(out: &mut impl Write, one: &Installation) -> io::Result<()> {
+    writeln!(out, "installation of {}:", one.cluster)?;
+    writeln!(out, "  executable {}", one.executable_path().display())?;
+    writeln!(out, "  work_dir {}", one.work_dir.display())?;
+    writeln!(out, "  package_dir {}", one.package_dir.display())?;
+    writeln!(out, "  backup_dir {}", one.backup_dir.display())?;
+    writeln!(out, "  credentials_file {}", one.credentials_file.display())?;
+    writeln!(out, "  upgrade_script {}", one.upgrade_script.display())?;
+    writeln!(out, "  start_controller {}", one.start_controller.join(" "))?;
+    writeln!(out, "  start_ddb_agent {}", one.start_ddb_agent.join(" "))?;
+    writeln!(out, "  stop {:?}", one.stop)?;
+    for (whose, unit) in &one.units.names {
+        writeln!(out, "  unit of {whose}: {unit}")?;
+    }
+    Ok(())
+}
+
+fn warn(words: &str) {
+    // Nobody can be told that stderr is gone.
+    writeln!(io::stderr(), "{}", for_stderr(&format!("warning: {words}"))).ok();
+}
+
+/// Calls each coordinator. One that is away is no mistake in the file; one that refuses this host is.
+fn call(settings: &Settings, out: &mut impl Write) -> Result<(), Failure> {
+    if let Some(bad) = settings.coordinators.iter().find_map(|it| calling::read(it).err()) {
+        let words = format!("`coordinators` of `{}`: {bad}", settings.file.display());
+        return Err(Failure::usage(Some(Code::ConfigUnreadable), words));
+    }
+    let (runtime, caller) = (runtime()?, Caller::new(settings));
+    let (mut accepted, mut refused) = (false, Vec::new());
+    for address in &settings.coordinators {
+        match runtime.block_on(caller.greet(address)) {
+            Ok(greeting) => {
+                accepted = true;
+                writeln!(out, "coordinator {address} answers")?;
+                if !greeting.refused.is_empty() {
+                    refused.push(format!("`{address}`: {}", greeting.refused));
+                }
+            }
+            Err(unheard) if unheard.refusal => refused.push(unheard.why),
+            Err(unheard) => warn(&unheard.why),
+        }
+    }
+    if !accepted {
+        // While one CA takes the place of another, coordinators take certificates of both.
+        settings.tls.check_issuer().map_err(|e| misfit(&settings.file, &e))?;
+    }
+    if refused.is_empty() {
+        let restart = SERVICE.how_to_restart();
+        writeln!(
+            out,
+            "The host agent can use this file. After a change it has to restart: `{restart}`"
+        )?;
+        return Ok(());
+    }
+    Err(Failure::usage(Some(Code::BadIdentity), refused.join("; ")))
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use std::fs::{self, File};
+
     use clap::CommandFactory;
+    use grayfin_proto::{
+        certificate_files::{self, Revoked},
+        certificates::{self, Identity},
+    };
+    use grayfin_types::Generation;
 
     use super::*;
 
     /// The configuration of `db1` in cluster `trade`, with everything below a folder.
-    pub(super) fn configuration(folder: &Path) -> String {
+    pub(crate) fn configuration(folder: &Path) -> String {
         format!(
             "host = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = [\"c:1\"]\n[tls]\nca = \"\"\ncert = \"\"\nkey = \"\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"{0}\"\npackage_dir = \"{0}\"\nbackup_dir = \"{0}\"\ncredentials_file = \"{0}/credentials.toml\"\n",
             folder.display()
@@ -309,5 +384,48 @@ mod tests {
             let read = Cli::try_parse_from(line.split_whitespace());
             assert!(read.is_ok(), "{line}: {}", read.unwrap_err());
         }
+    }
+
+    #[test]
+    fn a_login_that_leaves_the_host_in_clear_text_is_warned_of() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = folder.path().display();
+        certificates::make_ca(folder.path()).unwrap();
+        let plain = configuration(folder.path());
+        let with_tls = format!("{plain}[installation.database_tls]\nca = \"{at}/ca.pem\"\n");
+        let in_part = format!("{with_tls}controllers_only = true\n");
+        for (text, warns) in [(plain, true), (with_tls, false), (in_part, true)] {
+            let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
+            let log = folder.path().join("log");
+            let file = File::create(&log).unwrap();
+            let logger = tracing_subscriber::fmt().with_ansi(false).with_writer(file).finish();
+            let made = tracing::subscriber::with_default(logger, || probers(&settings));
+            assert_eq!(made.unwrap().len(), 1);
+            let said = fs::read_to_string(&log).unwrap();
+            assert_eq!(said.contains("cross the network in clear text"), warns, "{said}");
+        }
+    }
+
+    #[test]
+    fn a_coordinator_whose_name_leads_nowhere_is_told_at_once() {
+        certificate_files::install_provider();
+        let folder = tempfile::tempdir().unwrap();
+        let identity =
+            Identity::HostAgent { host: "db1".parse().unwrap(), generation: Generation(1) };
+        certificates::make_ca(folder.path()).unwrap();
+        certificates::issue(folder.path(), &identity, &folder.path().join("agent")).unwrap();
+        let file = |name: &str| folder.path().join(name);
+        let files = certificate_files::Files {
+            ca: file("ca.pem"),
+            cert: file("agent.pem"),
+            key: file("agent.key"),
+        };
+        // No name has so long a part, so that nobody else is asked for it.
+        let address = format!("{}:7430", "x".repeat(64));
+        let caller = Caller { files: &files, revoked: Revoked::new(file("revoked")) };
+        let asked = runtime().unwrap().block_on(caller.greet(&address));
+        let unheard = asked.unwrap_err();
+        assert!(unheard.why.contains("does not know the name"), "{}", unheard.why);
+        assert!(!unheard.refusal, "it may be known later");
     }
 }

@@ -1,5 +1,3 @@
-use grayfin_types::Code;
-
 use super::*;
 
 const GOOD: &str = r#"
@@ -26,8 +24,8 @@ fn parse(text: &str) -> Result<Settings, Error> {
     Settings::parse(Path::new("/etc/agent.toml"), text)
 }
 
-fn spec(alias: &str, role: grayfin_types::facts::NodeRole) -> grayfin_types::facts::NodeSpec {
-    grayfin_types::facts::NodeSpec {
+fn spec(alias: &str, role: grayfin_types::ids::NodeRole) -> grayfin_types::host::NodeSpec {
+    grayfin_types::host::NodeSpec {
         alias: alias.parse().unwrap(),
         role,
         address: "db1".to_owned(),
@@ -49,7 +47,7 @@ fn a_short_file_gets_the_documented_defaults() {
     assert_eq!(one.stop, StopBy::Signal);
     assert_eq!(one.upgrade_mode, UpgradeMode::Native);
     assert_eq!(one.units.systemctl, "/lab/systemctl");
-    use grayfin_types::facts::NodeRole::{Controller, DataNode, DdbAgent};
+    use grayfin_types::ids::NodeRole::{Controller, DataNode, DdbAgent};
     assert_eq!(one.units.of(&spec("HActl43", Controller)), Some("ddbcontroller.service"));
     assert_eq!(one.units.of(&spec("node43", DataNode)), Some("ddb-node43.service"));
     assert_eq!(one.units.of(&spec("agent43", DdbAgent)), None);
@@ -171,8 +169,8 @@ fn the_word_that_the_stop_script_kills_by_is_refused_where_it_is_ours() {
 fn who_has_another_hosts_certificate_reads_how_to_get_the_right_one() {
     let folder = tempfile::tempdir().unwrap();
     let identity = Identity::HostAgent { host: "db2".parse().unwrap(), generation: Generation(1) };
-    grayfin_proto::pki::make_ca(folder.path()).unwrap();
-    grayfin_proto::pki::issue(folder.path(), &identity, &folder.path().join("a")).unwrap();
+    grayfin_proto::certificates::make_ca(folder.path()).unwrap();
+    grayfin_proto::certificates::issue(folder.path(), &identity, &folder.path().join("a")).unwrap();
     let text = GOOD.replace("/c/", &format!("{}/", folder.path().display()));
     let refused = parse(&text).unwrap().check_identity().unwrap_err().to_string();
     let command = "`grayfin pki issue --dir CA --out FILE agent host43`";
@@ -223,7 +221,7 @@ fn a_configuration_of_the_first_builds_is_read() {
     let settings = parse(include_str!("../../tests/earlier/agent.toml")).unwrap();
     let one = settings.installation(&"trade".parse().unwrap()).unwrap();
     assert_eq!(
-        one.units.of(&spec("c1", grayfin_types::facts::NodeRole::Controller)),
+        one.units.of(&spec("c1", grayfin_types::ids::NodeRole::Controller)),
         Some("ddbcontroller.service")
     );
     assert_eq!((&one.stop, one.upgrade_mode), (&StopBy::Signal, UpgradeMode::Native));

@@ -1,20 +1,19 @@
 //! One connection to a node.
 
-use std::fmt;
-use std::io;
-use std::time::Duration;
+use std::{fmt, io, time::Duration};
 
 use grayfin_proto::outgoing;
 use tokio::io::{
     AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadHalf, WriteHalf,
 };
 
-use super::catalogue::{Form, Function, Partial, Script};
-use super::decode::{Decoder, Fault};
-use super::encode;
-use super::error::{Endpoint, Error, Tag, means_wrong_credentials};
-use super::tls::Tls;
-use super::value::Value;
+use crate::ddb::{
+    Endpoint, Error, Limits, Tag, Tls,
+    catalogue::{Form, Function, Partial, Script},
+    codec::{self, Decoder, Fault},
+    means_wrong_credentials,
+    values::Value,
+};
 
 /// The longest session id that is accepted; servers send decimal numbers.
 const SESSION_BYTES: usize = 64;
@@ -24,34 +23,6 @@ const MESSAGES: usize = 10_000;
 const FLAG_CLIENT: u32 = 32;
 /// Urgent: goes past busy workers.
 const FLAG_URGENT: u32 = 1;
-
-/// What a reply may cost.
-#[derive(Debug, Clone)]
-pub struct Limits {
-    /// Bytes of a header line.
-    pub header_bytes: usize,
-    /// Bytes of an error line.
-    pub error_bytes: usize,
-    /// Bytes of memory for one reply's objects.
-    pub reply_bytes: usize,
-    /// Nested objects.
-    pub depth: usize,
-    /// Columns of a table.
-    pub columns: usize,
-}
-
-impl Default for Limits {
-    /// A look at 10,000 nodes, or a page of 50,000 chunk groups, is below 16 MiB.
-    fn default() -> Self {
-        Self {
-            header_bytes: 4096,
-            error_bytes: 64 * 1024,
-            reply_bytes: 16 << 20,
-            depth: 16,
-            columns: 4096,
-        }
-    }
-}
 
 /// A user name with its password.
 #[derive(Clone, PartialEq, Eq)]
@@ -279,7 +250,7 @@ impl Connection {
     ) -> Result<Value, Error> {
         let mut encoded = Vec::new();
         for argument in arguments {
-            encode::value(&mut encoded, argument)
+            codec::value(&mut encoded, argument)
                 .map_err(|what| Error::Request { endpoint: self.endpoint.clone(), what })?;
         }
         let body = format!("function\n{name}\n{}\n1", arguments.len());

@@ -14,22 +14,358 @@
 //!
 //! The stand-in has a codec of its own on purpose: two ends with one codec hide symmetric faults.
 
+pub mod accounts;
 pub mod catalogue;
+mod codec;
 mod connection;
-mod decode;
-mod encode;
-mod error;
-mod kind;
-mod tls;
-mod value;
+pub mod pool;
+mod values;
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use grayfin_types::text::{duration, millis};
+use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
+use tokio_rustls::TlsConnector;
+
+use self::catalogue::Form;
+
+pub use codec::decode;
+pub use connection::{Call, Connection, Login};
+pub use values::{Data, Dictionary, Kind, Table, Value, Vector};
+
+/// What a reply may cost.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// Bytes of a header line.
+    pub header_bytes: usize,
+    /// Bytes of an error line.
+    pub error_bytes: usize,
+    /// Bytes of memory for one reply's objects.
+    pub reply_bytes: usize,
+    /// Nested objects.
+    pub depth: usize,
+    /// Columns of a table.
+    pub columns: usize,
+}
+
+impl Default for Limits {
+    /// A look at 10,000 nodes, or a page of 50,000 chunk groups, is below 16 MiB.
+    fn default() -> Self {
+        Self {
+            header_bytes: 4096,
+            error_bytes: 64 * 1024,
+            reply_bytes: 16 << 20,
+            depth: 16,
+            columns: 4096,
+        }
+    }
+}
+
+// ----
+// What can go wrong in a call, and whose fault it is.
+
+/// Where a node listens.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Endpoint {
+    /// Host name or address.
+    pub host: String,
+    /// TCP port.
+    pub port: u16,
+}
+
+impl Endpoint {
+    /// Names a place.
+    pub fn new(host: impl Into<String>, port: u16) -> Self {
+        Self { host: host.into(), port }
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
+/// The words in angle brackets with which a node tells clients where to turn. This client only reports
+/// them, and does not follow them by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tag {
+    /// `<NotLeader>`: another controller leads.
+    NotLeader,
+    /// A data node or a controller is not there, or has not started up.
+    NotReady,
+    /// Another word in brackets.
+    Other,
+}
+
+impl Tag {
+    /// Reads the tag that a text starts with, or that follows the last ` => ` of an expression.
+    fn parse(text: &str) -> Option<Self> {
+        let message = text.rsplit_once(" => ").map_or(text, |(_, message)| message).trim_start();
+        let (word, _) = message.strip_prefix('<')?.split_once('>')?;
+        let known = word.len() <= 40 && word.chars().all(|c| c.is_ascii_alphanumeric());
+        if !known || word.is_empty() {
+            return None;
+        }
+        Some(match word {
+            "NotLeader" => Self::NotLeader,
+            "DataNodeNotAvail" | "DataNodeNotReady" | "ControllerNotReady"
+            | "ControllerNotAvail" => Self::NotReady,
+            _ => Self::Other,
+        })
+    }
+}
+
+/// Why a call has no answer. After anything but [`Error::Server`] the connection is closed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The connection could not be made, or it broke.
+    #[error("{what} `{endpoint}`")]
+    Io {
+        /// The node.
+        endpoint: Endpoint,
+        /// `connect to`, `write to`, `read from`.
+        what: &'static str,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The deadline passed.
+    #[error("`{endpoint}` did not {what} within {}", duration(millis(*after)))]
+    Timeout {
+        /// The node.
+        endpoint: Endpoint,
+        /// `accept a connection`, `answer`.
+        what: &'static str,
+        /// The deadline.
+        after: Duration,
+    },
+    /// The user name or the password is wrong, or the account is locked.
+    #[error("`{endpoint}` refused the login of `{user}`: {text}")]
+    Refused {
+        /// The node.
+        endpoint: Endpoint,
+        /// The user name.
+        user: String,
+        /// The node's words.
+        text: String,
+    },
+    /// The node answered with an error. The connection stays good.
+    #[error("`{endpoint}` answered: {text}")]
+    Server {
+        /// The node.
+        endpoint: Endpoint,
+        /// Its words.
+        text: String,
+        /// The tag they start with.
+        tag: Option<Tag>,
+    },
+    /// The reply is not of the protocol, or beyond the limits.
+    #[error("reply of `{endpoint}`: {what}")]
+    Protocol {
+        /// The node.
+        endpoint: Endpoint,
+        /// What is wrong with it.
+        what: String,
+    },
+    /// The answer of a function lacks something that is read from it. The connection stays good.
+    #[error(
+        "`{endpoint}` answers `{function}` in a form that Grayfin does not know ({lacks}): see `grayfin-agent doctor`"
+    )]
+    Form {
+        /// The node.
+        endpoint: Endpoint,
+        /// The function.
+        function: &'static str,
+        /// What was looked for and is not there.
+        lacks: String,
+        /// What came instead.
+        form: Box<Form>,
+    },
+    /// The connection was closed by an earlier error or a cancelled call.
+    #[error("the connection to `{endpoint}` was closed after an earlier error")]
+    Closed {
+        /// The node.
+        endpoint: Endpoint,
+    },
+    /// The call itself can't be written down: the fault is ours.
+    #[error("the request to `{endpoint}` cannot be sent: {what}")]
+    Request {
+        /// The node.
+        endpoint: Endpoint,
+        /// What cannot be written down.
+        what: &'static str,
+    },
+}
+
+impl Error {
+    /// Tells whether the node itself answered with an error, so that the connection is still good.
+    pub const fn is_server(&self) -> bool {
+        matches!(self, Self::Server { .. })
+    }
+
+    /// Tells whether the request may have been carried out although no answer came.
+    pub const fn outcome_unknown(&self) -> bool {
+        match self {
+            Self::Io { what, .. } | Self::Timeout { what, .. } => !matches!(
+                what.as_bytes(),
+                b"connect to" | b"accept a connection" | b"start TLS with"
+            ),
+            Self::Protocol { .. } | Self::Form { .. } => true,
+            Self::Refused { .. }
+            | Self::Server { .. }
+            | Self::Closed { .. }
+            | Self::Request { .. } => false,
+        }
+    }
+
+    /// Returns the server's words.
+    pub fn server_text(&self) -> Option<&str> {
+        match self {
+            Self::Server { text, .. } | Self::Refused { text, .. } => Some(text),
+            Self::Io { .. }
+            | Self::Timeout { .. }
+            | Self::Protocol { .. }
+            | Self::Form { .. }
+            | Self::Closed { .. }
+            | Self::Request { .. } => None,
+        }
+    }
+
+    /// Returns the failover tag.
+    pub const fn tag(&self) -> Option<Tag> {
+        if let Self::Server { tag, .. } = self { *tag } else { None }
+    }
+
+    /// Tells whether the server does not have the function: older and newer versions differ.
+    pub fn is_unknown_function(&self) -> bool {
+        /// In function requests, in scripts, and for functions that come from another node.
+        const UNKNOWN_FUNCTION: [&str; 4] = [
+            "can't recognize function",
+            "cannot recognize function",
+            "cannot recognize the token",
+            "can't find the function",
+        ];
+        self.is_server()
+            && self.server_text().is_some_and(|text| {
+                let text = text.to_ascii_lowercase();
+                UNKNOWN_FUNCTION.iter().any(|part| text.contains(part))
+                    || (text.contains("function") && text.contains("is not defined"))
+            })
+    }
+
+    /// Tells whether the node is shutting down: it takes no new task until it is gone.
+    pub fn is_shutting_down(&self) -> bool {
+        self.is_server() && self.server_text().is_some_and(means_shutdown)
+    }
+
+    /// Tells whether the node neither publishes stream tables nor says anything about streaming.
+    pub fn is_streaming_off(&self) -> bool {
+        self.is_server() && self.server_text().is_some_and(|text| text.contains("S00001"))
+    }
+
+    /// Tells whether a Raft group of data nodes has no leader now.
+    pub fn is_without_leader(&self) -> bool {
+        self.is_server() && self.server_text().is_some_and(|text| text.contains("S03020"))
+    }
+
+    /// Tells whether the session may have expired: then the node takes who asks for a guest, or says so.
+    pub fn may_be_logged_out(&self) -> bool {
+        let text = self.server_text().filter(|_| self.is_server()).unwrap_or_default();
+        self.is_missing_right() || text.to_ascii_lowercase().contains("session")
+    }
+
+    /// Tells whether the account lacks a right, or a login is required.
+    pub fn is_missing_right(&self) -> bool {
+        /// Wordings vary between versions; these are parts of the documented ones.
+        const PARTS: [&str; 9] = [
+            "no permission",
+            "not granted",
+            "permission denied",
+            "access denied",
+            "no access",
+            "not authorized",
+            "privilege",
+            "login is required",
+            "administrator",
+        ];
+        matches!(self, Self::Server { .. })
+            && self.server_text().is_some_and(|text| {
+                let text = text.to_ascii_lowercase();
+                PARTS.iter().any(|part| text.contains(part))
+            })
+    }
+}
+
+/// Words of a node that is shutting down; newer ones name the error S00005.
+fn means_shutdown(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    lower.contains("s00005") || lower.contains("shutdown") || lower.contains("shutting down")
+}
+
+/// Tells whether the words with which a node answered a login mean that the credentials are wrong.
+/// Anything else (not ready, too many connections) may be over in a moment.
+fn means_wrong_credentials(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    Tag::parse(text).is_none()
+        && (lower.contains("password")
+            || lower.contains("locked")
+            || lower.contains("user name")
+            || lower.contains("doesn't exist")
+            || lower.contains("authenticat"))
+}
+
+// ----
+// TLS towards nodes that have it on (`enableHTTPS`), always with verification.
+
+/// How to trust nodes.
+#[derive(Clone)]
+pub struct Tls {
+    connector: TlsConnector,
+    /// The name in the nodes' certificates, where it is not the address.
+    name: Option<ServerName<'static>>,
+    /// Only controllers have it on.
+    pub controllers_only: bool,
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Tls {
+    /// Trusts exactly the authorities in a PEM text; `name` is what the nodes' certificates say
+    /// where they do not name the address. Fails with a text for people.
+    pub fn new(ca_pem: &[u8], name: Option<&str>) -> Result<Self, String> {
+        let mut roots = rustls::RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(ca_pem) {
+            let certificate =
+                certificate.map_err(|error| format!("a certificate cannot be read: {error}"))?;
+            roots.add(certificate).map_err(|error| format!("a certificate is refused: {error}"))?;
+        }
+        if roots.is_empty() {
+            return Err("there is no certificate in it".to_owned());
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let name = name
+            .map(|name| ServerName::try_from(name.to_owned()))
+            .transpose()
+            .map_err(|error| error.to_string())?;
+        let connector = TlsConnector::from(Arc::new(config));
+        Ok(Self { connector, name, controllers_only: false })
+    }
+
+    /// Returns the name that the node at `host` must prove.
+    fn name_of(&self, host: &str) -> Option<ServerName<'static>> {
+        self.name.clone().or_else(|| ServerName::try_from(host.to_owned()).ok())
+    }
+}
 
 #[cfg(test)]
 mod tests;
-
-pub use connection::{Call, Connection, Limits, Login};
-pub use decode::decode;
-pub(crate) use error::means_shutdown;
-pub use error::{Endpoint, Error, Tag};
-pub use kind::Kind;
-pub use tls::Tls;
-pub use value::{Data, Dictionary, Table, Value, Vector};

@@ -1,8 +1,14 @@
 //! The byte examples of the protocol, and replies that a broken or hostile node could send.
 
-use std::time::Duration;
+use std::path::Path;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use grayfin_proto::certificates::{self, Identity};
+use rustls::pki_types::PrivateKeyDer;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
+    net::TcpListener,
+};
+use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
@@ -90,7 +96,7 @@ async fn a_table_is_sent_as_the_official_client_sends_it() {
         ("time".to_owned(), Vector::timestamp(vec![1_795_000_000_000])),
         ("id".to_owned(), Vector::int(vec![1])),
     ];
-    encode::value(&mut out, &Value::Table(Table { rows: 1, columns })).unwrap();
+    codec::value(&mut out, &Value::Table(Table { rows: 1, columns })).unwrap();
     let expected = "00 06 01 00 00 00 02 00 00 00 00 74 69 6d 65 00 69 64 00 \
         0c 01 01 00 00 00 01 00 00 00 00 4e a3 ed a1 01 00 00 04 01 01 00 00 00 01 00 00 00 \
         01 00 00 00";
@@ -99,7 +105,7 @@ async fn a_table_is_sent_as_the_official_client_sends_it() {
     expected[29..37].copy_from_slice(&time);
     assert_eq!(out, expected);
     let uneven = Table { rows: 2, columns: vec![("a".to_owned(), Vector::int(vec![1]))] };
-    assert!(encode::value(&mut Vec::new(), &Value::Table(uneven)).is_err());
+    assert!(codec::value(&mut Vec::new(), &Value::Table(uneven)).is_err());
 }
 
 #[tokio::test]
@@ -384,7 +390,7 @@ async fn a_node_that_never_answers_costs_the_deadline() {
 
 #[tokio::test]
 async fn a_listener_that_never_accepts_costs_the_deadline() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     // The kernel accepts for it; nobody answers.
     let here = Endpoint::new("127.0.0.1", port);
@@ -423,4 +429,84 @@ async fn logins_are_told_apart_and_passwords_never_show() {
     let bad = Login::new("probe", "a\nb");
     let error = Connection::greet(&endpoint(), Box::new(ours), Some(&bad)).await.unwrap_err();
     assert!(matches!(error, Error::Request { .. }));
+}
+
+fn refused_with(text: &str) -> Error {
+    Error::Server { endpoint: Endpoint::new("h", 1), text: text.to_owned(), tag: None }
+}
+
+#[test]
+fn versions_have_their_own_words_for_an_unknown_function() {
+    for text in [
+        "Can't recognize function name getLoadedPlugins",
+        "Syntax Error: [line #1] Cannot recognize the token getLoadedPlugins",
+        "Cannot recognize function: getLoadedPlugins. RefId: S00015",
+        "The function or procedure 'getLoadedPlugins' is not defined. RefId: S06004",
+    ] {
+        assert!(refused_with(text).is_unknown_function(), "{text}");
+    }
+    for text in ["The variable x is not defined.", "Out of memory", "<NotLeader>h:1:c1"] {
+        assert!(!refused_with(text).is_unknown_function(), "{text}");
+    }
+}
+
+#[test]
+fn a_node_that_shuts_down_says_so() {
+    let text =
+        "Cannot accept new task <version> during a graceful shutdown of the server.RefId: S00005";
+    assert!(refused_with(text).is_shutting_down());
+    assert!(
+        !refused_with("The feature of publish is not enabled. RefId: S00001").is_shutting_down()
+    );
+}
+
+/// What a node with `enableHTTPS` does with its certificate, whose name is `coordinator`.
+fn acceptor(ca: &Path) -> TlsAcceptor {
+    certificates::make_ca(ca).unwrap();
+    certificates::issue(ca, &Identity::Coordinator(1), &ca.join("node")).unwrap();
+    let certificate = CertificateDer::from_pem_file(ca.join("node.pem")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(ca.join("node.key")).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key)
+        .unwrap();
+    TlsAcceptor::from(Arc::new(config))
+}
+
+#[tokio::test]
+async fn a_login_is_sent_only_to_whom_the_authorities_know_and_in_no_clear_text() {
+    let dir = tempfile::tempdir().unwrap();
+    let (ours, other) = (dir.path().join("ours"), dir.path().join("other"));
+    let acceptor = acceptor(&ours);
+    certificates::make_ca(&other).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint::new("127.0.0.1", listener.local_addr().unwrap().port());
+    let login = Login::new("operate", "hunter2");
+    for (ca, name, known) in [
+        (&ours, Some("coordinator"), true),
+        (&ours, None, false),
+        (&other, Some("coordinator"), false),
+    ] {
+        let tls = Tls::new(&std::fs::read(ca.join("ca.pem")).unwrap(), name).unwrap();
+        let node = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut first = [0];
+            stream.peek(&mut first).await.unwrap();
+            assert_eq!(first, [22], "the first byte of a TLS handshake");
+            let mut stream = acceptor.accept(stream).await.ok()?;
+            let mut request = vec![0; 4_096];
+            let length = stream.read(&mut request).await.ok().filter(|length| *length > 0)?;
+            stream.write_all(b"606069726 0 1\nOK\n").await.unwrap();
+            stream.flush().await.unwrap();
+            Some(String::from_utf8_lossy(&request[..length]).into_owned())
+        };
+        let limit = Duration::from_secs(30);
+        let open = Connection::open(&endpoint, Some(&login), Some(&tls), limit);
+        let (heard, opened) = tokio::join!(node, open);
+        assert_eq!((heard.is_some(), opened.is_ok()), (known, known), "{name:?}: {opened:?}");
+        assert!(heard.is_none_or(|heard| heard.contains("operate")));
+    }
 }

@@ -6,16 +6,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_types::facts::{NodeRole, NodeSpec, Problem};
+use grayfin_types::{
+    host::{NodeSpec, Problem},
+    ids::NodeRole,
+    why::Probe,
+};
 use serde::Serialize;
 
-use super::{remarks, words};
 use crate::{
-    packages::plugin::{self, Plugin},
-    probe::files::{
+    doctor, files,
+    host::config_files::{
         BadLine, Configured, FILE_MAX, Places, Properties, Seen, is_here, is_secret, shared_host,
     },
-    text,
+    packages::{self, Plugin},
 };
 
 /// Where the configuration lies below the folder that a person names: the vendor's own place, and those
@@ -124,7 +127,7 @@ pub fn read(folder: &Path) -> Result<Found, Error> {
     if nothing && problems.is_empty() {
         return Err(Error::Nothing(folder.to_owned()));
     }
-    let remarks = remarks::list(&configured, &nodes, &settings);
+    let remarks = list(&configured, &nodes, &settings);
     let nodes = nodes.iter().map(|spec| Node::of(spec, is_own(spec))).collect();
     let unused = configured.unused.iter().map(|path| name(path)).collect();
     Ok(Found { nodes, settings, plugins, problems, unused, remarks })
@@ -150,7 +153,7 @@ fn cfg_files(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn values(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
-    let text = text::read(path, FILE_MAX).ok().flatten().unwrap_or_default();
+    let text = files::read(path, FILE_MAX).ok().flatten().unwrap_or_default();
     let (properties, bad) = Properties::read(&path.display().to_string(), &text);
     let shown = properties.pairs().into_iter().map(|(key, value)| {
         let value = if is_secret(&key) { "(hidden)".to_owned() } else { value };
@@ -162,8 +165,8 @@ fn values(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
 fn plugins(folder: &Path) -> (Vec<Plugin>, Vec<Wrong>) {
     let (mut found, mut unread) = (Vec::new(), Vec::new());
     for place in PLUGINS.iter().map(|place| folder.join(place)) {
-        let several = if place == folder { Ok(Vec::new()) } else { plugin::installed_in(&place) };
-        for plugins in [plugin::described_in(&place), several] {
+        let several = if place == folder { Ok(Vec::new()) } else { packages::installed_in(&place) };
+        for plugins in [packages::described_in(&place), several] {
             match plugins {
                 Ok(plugins) => found.extend(plugins),
                 Err(text) => {
@@ -210,13 +213,13 @@ impl Found {
             [node.alias.clone(), role, node.address.clone(), node.port.to_string(), own.to_owned()]
         }));
         if rows.len() > 1 {
-            words::whole_table(out, &rows)?;
+            doctor::whole_table(out, &rows)?;
         }
         for (file, values) in &self.settings {
             writeln!(out, "\n{file}")?;
             let rows: Vec<[String; 2]> =
                 values.iter().map(|(key, value)| [format!("  {key}"), value.clone()]).collect();
-            words::whole_table(out, &rows)?;
+            doctor::whole_table(out, &rows)?;
         }
         if !self.plugins.is_empty() {
             writeln!(out, "\nplugins")?;
@@ -228,7 +231,7 @@ impl Found {
                     [format!("  {}", it.name), version.unwrap_or_else(|| "version unknown".into())]
                 })
                 .collect();
-            words::whole_table(out, &rows)?;
+            doctor::whole_table(out, &rows)?;
         }
         if !self.unused.is_empty() {
             let names = self.unused.join(", ");
@@ -250,6 +253,67 @@ impl Found {
         }
         Ok(())
     }
+}
+
+// ----
+// What a person should know of a cluster's files although each line of them can be read.
+
+/// Lists it. `nodes` are all that the files name, `files` all settings by file.
+fn list(
+    configured: &Configured,
+    nodes: &[NodeSpec],
+    files: &BTreeMap<String, BTreeMap<String, String>>,
+) -> Vec<String> {
+    let copied = configured.copied.as_ref().map(|copied| format!("{copied}. It is not used here"));
+    let all = [&configured.controller_cfg, &configured.agent_cfg, &configured.cluster_cfg];
+    let joined = all.into_iter().flat_map(joined_volumes);
+    // Without it the files may not name all controllers.
+    let is_listed = matches!(configured.nodes, Probe::Known(Some(_)));
+    copied.into_iter().chain(joined).chain(shape(nodes, files, is_listed)).collect()
+}
+
+/// `volumes` that look as if a colon stood between folders, as in `PATH`.
+fn joined_volumes(cfg: &Properties) -> Vec<String> {
+    let is_joined = |folder: &&str| folder.starts_with('/') && folder.contains(":/");
+    let folders = cfg.all("volumes").flat_map(|value| value.split(',').map(str::trim));
+    let remark = |folder| {
+        format!(
+            "`volumes` has `{folder}`: DolphinDB takes this for one folder. Commas stand between several, not colons"
+        )
+    };
+    folders.filter(is_joined).map(remark).collect()
+}
+
+/// A cluster that cannot be upgraded host by host, whatever its files say otherwise.
+fn shape(
+    nodes: &[NodeSpec],
+    files: &BTreeMap<String, BTreeMap<String, String>>,
+    is_listed: bool,
+) -> Option<String> {
+    let count = |role| nodes.iter().filter(|node| node.role == role).count();
+    let mut modes = files.values().flat_map(|it| it.iter()).filter(|(key, _)| *key == "mode");
+    if nodes.is_empty() {
+        let is_single = modes.any(|(_, mode)| mode == "single");
+        return is_single.then(|| {
+            "this is a single node, not a cluster: Grayfin does not upgrade it".to_owned()
+        });
+    }
+    if !is_listed {
+        return None;
+    }
+    if count(NodeRole::Controller) == 1 && nodes.len() > 1 {
+        return Some(
+            "this cluster has one DolphinDB controller, and stands still while that is down: Grayfin upgrades clusters \
+             with three or more"
+                .to_owned(),
+        );
+    }
+    let works = count(NodeRole::DataNode) + count(NodeRole::ComputeNode) > 0;
+    (works && count(NodeRole::DdbAgent) == 0).then(|| {
+        "this cluster has no DolphinDB agents, which start data and compute nodes again: each of these needs a systemd \
+         unit, named under `[installation.units]` in agent.toml"
+            .to_owned()
+    })
 }
 
 #[cfg(test)]

@@ -2,23 +2,355 @@
 //!
 //! - [`files`] reads a server folder. It needs neither a configuration of ours nor a node that runs, so that
 //!   a site can look before it installs anything.
-//! - [`Record`] looks at a cluster that runs, with the readers of a rollout. [`evaluate`] says what a rollout can
-//!   rely on, [`Findings`] shows it.
-//! - [`report`] writes a record without names, to be sent to somebody else, and reads one.
+//! - A [`Record`] is a look at a cluster that runs, with the readers of a rollout. [`evaluate`] says what a rollout can
+//!   rely on.
+//! - A report is a record without names, to be sent to somebody else: `mask` takes them out.
 
-mod evaluate;
 pub mod files;
 mod mask;
-mod record;
-mod remarks;
-pub mod report;
-mod show;
-mod words;
+mod rows;
+
+use std::{
+    collections::BTreeMap,
+    fs::OpenOptions,
+    io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::{
+    DdbVersion, Generation, LedgerId, NodeAlias, Token,
+    cluster::ClusterFacts,
+    host::{AgentStanding, HostFacts, NodeSpec},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::probe::{Prober, Tried};
+
+pub use mask::masked;
+pub use rows::{Part, Row, evaluate};
+
+// ----
+// What a look at a cluster found: everything that is judged, in one document.
+
+/// The form of this document; one with a higher number is refused.
+const FORM: u32 = 1;
+
+/// Everything that was found.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// The form of this document.
+    pub form: u32,
+    /// The version of the program that looked.
+    pub grayfin: String,
+    /// When it looked.
+    pub made: String,
+    /// Names and addresses are replaced.
+    pub masked: bool,
+    /// Every question by itself.
+    pub tried: Vec<Tried>,
+    /// What a coordinator would be told of this host.
+    pub host: HostFacts,
+    /// What it would be told of the cluster.
+    pub cluster: ClusterFacts,
+}
+
+impl Record {
+    /// Looks at a cluster from this host.
+    pub async fn look(prober: &Prober) -> Self {
+        // Nobody is connected to a coordinator here, and no ledger is opened.
+        let standing = AgentStanding {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            generation: Generation(0),
+            ledger_id: LedgerId::new("none").expect("it is a valid id"),
+            ledger_position: 0,
+            floor: Token(0),
+            open_lock: None,
+        };
+        let (host, cluster) = prober.whole_look(standing).await;
+        let live = cluster.nodes.known();
+        let nodes: Vec<NodeSpec> = live.map_or_else(
+            || host.configured.clone(),
+            |nodes| nodes.iter().map(|node| node.spec.clone()).collect(),
+        );
+        let groups = cluster.raft_groups.known().map_or(&[][..], Vec::as_slice);
+        let tried = prober.try_all(&nodes, cluster.leader.known(), groups).await;
+        Self {
+            form: FORM,
+            grayfin: env!("CARGO_PKG_VERSION").to_owned(),
+            made: jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+            masked: false,
+            tried,
+            host,
+            cluster,
+        }
+    }
+
+    /// The version of every node that told one.
+    pub fn versions(&self) -> BTreeMap<&NodeAlias, &DdbVersion> {
+        let own = self.host.nodes.iter().map(|node| (&node.spec.alias, &node.version));
+        let live = self.cluster.nodes.known().into_iter().flatten();
+        let live = live.map(|node| (&node.spec.alias, &node.version));
+        own.chain(live).filter_map(|(alias, version)| Some((alias, version.known()?))).collect()
+    }
+}
+
+// ----
+// Reports: records without names in a file.
+
+/// A report of the largest clusters has a few megabytes.
+const FILE_MAX: u64 = 64 << 20;
+
+/// Why a report was not written or read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Nothing is overwritten.
+    #[error("`{}` exists already: name a new file", .0.display())]
+    Exists(PathBuf),
+    /// The file system says no.
+    #[error("{what} `{}`", file.display())]
+    Io {
+        /// `write`, `read`.
+        what: &'static str,
+        /// The file.
+        file: PathBuf,
+        /// What the operating system says.
+        #[source]
+        source: io::Error,
+    },
+    /// Names could not be taken out, so nothing was written.
+    #[error("no report was written, for the names in it could not be masked")]
+    Unmasked(#[source] serde_json::Error),
+    /// It is something else.
+    #[error("`{}` is not a report of `grayfin-agent doctor --report`", file.display())]
+    Other {
+        /// The file.
+        file: PathBuf,
+        /// Where it stops being one.
+        #[source]
+        source: serde_json::Error,
+    },
+    /// It comes from a newer build.
+    #[error("`{}` was written by grayfin-agent {grayfin}: read it with that one", file.display())]
+    Newer {
+        /// The file.
+        file: PathBuf,
+        /// The version that wrote it.
+        grayfin: String,
+    },
+}
+
+/// Refuses a file that exists or has no folder: to be asked before a long look.
+pub fn ensure_new(file: &Path) -> Result<(), Error> {
+    if file.symlink_metadata().is_ok() {
+        return Err(Error::Exists(file.to_owned()));
+    }
+    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let found = folder.map_or(Ok(()), |folder| folder.read_dir().map(drop));
+    found.map_err(|source| Error::Io { what: "write", file: file.to_owned(), source })
+}
+
+/// Writes a record without names into a new file that only its owner reads.
+pub fn write(file: &Path, record: &Record, users: &[String]) -> Result<(), Error> {
+    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let masked = masked(record, users, &machine).map_err(Error::Unmasked)?;
+    let mut text = serde_json::to_vec_pretty(&masked).map_err(Error::Unmasked)?;
+    text.push(b'\n');
+    let failed = |source: io::Error| {
+        if source.kind() == io::ErrorKind::AlreadyExists {
+            return Error::Exists(file.to_owned());
+        }
+        Error::Io { what: "write", file: file.to_owned(), source }
+    };
+    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
+    let mut opened = opened.map_err(failed)?;
+    opened.write_all(&text).and_then(|()| opened.sync_all()).map_err(|source| {
+        // Half a report is of no use to anybody.
+        drop(std::fs::remove_file(file));
+        failed(source)
+    })
+}
+
+/// Reads a report.
+pub fn read(file: &Path) -> Result<Record, Error> {
+    let failed = |source| Error::Io { what: "read", file: file.to_owned(), source };
+    let mut bytes = Vec::new();
+    let opened = std::fs::File::open(file).map_err(failed)?;
+    opened.take(FILE_MAX).read_to_end(&mut bytes).map_err(failed)?;
+    parse(file, &bytes)
+}
+
+/// The form comes first: what a newer build writes may differ in anything else.
+#[derive(serde::Deserialize)]
+struct Head {
+    form: u32,
+    grayfin: String,
+}
+
+/// Reads the text of a report; `file` is only named in errors.
+pub fn parse(file: &Path, bytes: &[u8]) -> Result<Record, Error> {
+    let other = |source| Error::Other { file: file.to_owned(), source };
+    let Head { form, grayfin } = serde_json::from_slice(bytes).map_err(other)?;
+    if form > FORM {
+        return Err(Error::Newer { file: file.to_owned(), grayfin });
+    }
+    serde_json::from_slice(bytes).map_err(other)
+}
+
+// ----
+// Findings for people and for programs.
+
+/// Widths of the columns: together they fit 80 characters.
+const WIDTHS: [usize; 4] = [2, 26, 22, 24];
+/// Where the details of a row begin.
+const INDENT: &str = "        ";
+/// How wide they are.
+const DETAIL: usize = 72;
+
+/// What was found, judged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Findings {
+    /// A rollout can rely on everything.
+    pub well: bool,
+    /// The cluster.
+    pub cluster: String,
+    /// The host that looked.
+    pub host: String,
+    /// When the host was looked at, in UTC.
+    pub made: String,
+    /// One for each thing that was looked at.
+    pub rows: Vec<Row>,
+}
+
+impl Findings {
+    /// Judges a record.
+    pub fn of(record: &Record) -> Self {
+        let rows = evaluate(record);
+        Self {
+            well: rows.iter().all(|row| row.rely),
+            cluster: record.host.cluster.to_string(),
+            host: record.host.host.to_string(),
+            made: record.made.clone(),
+            rows,
+        }
+    }
+
+    /// The rows that a rollout cannot rely on.
+    pub fn bad(&self) -> impl Iterator<Item = &Row> {
+        self.rows.iter().filter(|row| !row.rely)
+    }
+
+    /// Prints a table, and what to do about each bad row.
+    pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
+        let Self { cluster, host, made, .. } = self;
+        writeln!(out, "Cluster {cluster} as seen from {host}, {made}")?;
+        for (part, title) in
+            [(Part::Call, "DOLPHINDB"), (Part::Host, "THIS HOST"), (Part::Cluster, "THE CLUSTER")]
+        {
+            let head = ["", title, "EXPECTED", "ANSWER"].map(str::to_owned);
+            let rows = self.rows.iter().filter(|row| row.part == part).map(|row| {
+                let mark = if row.rely { "ok" } else { "NO" };
+                [mark.to_owned(), row.about.clone(), row.expected.clone(), row.came.clone()]
+            });
+            let table: Vec<[String; 4]> = std::iter::once(head).chain(rows).collect();
+            writeln!(out)?;
+            crate::doctor::table(out, &table, WIDTHS)?;
+        }
+        writeln!(out)?;
+        if self.well {
+            return writeln!(out, "A rollout can rely on all of this.");
+        }
+        writeln!(out, "A rollout cannot rely on these:")?;
+        for row in self.bad() {
+            writeln!(out, "\n{}", row.about)?;
+            let more = [
+                ("came", Some(&row.came)),
+                ("so", row.effect.as_ref()),
+                ("do", row.remedy.as_ref()),
+            ];
+            for (what, text) in more {
+                for (at, line) in
+                    text.map(|text| fold(text, DETAIL)).into_iter().flatten().enumerate()
+                {
+                    let front = if at == 0 { format!("  {what:4}  ") } else { INDENT.to_owned() };
+                    writeln!(out, "{front}{line}")?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+// ----
+// Lists as people read them, and tables that fit a terminal.
+
+/// Names that a list has; more are counted.
+const LISTED_MAX: usize = 4;
+
+/// Writes names with commas; the rest of a long list is counted.
+fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names: Vec<&str> = names.collect();
+    let shown = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
+    match names.len().checked_sub(LISTED_MAX) {
+        Some(more) if more > 0 => format!("{shown} and {more} more"),
+        Some(_) | None => shown,
+    }
+}
+
+/// Prints rows with columns below each other, however wide they are.
+fn whole_table<const N: usize>(out: &mut impl Write, rows: &[[String; N]]) -> io::Result<()> {
+    table(out, rows, [usize::MAX; N])
+}
+
+/// Prints rows with columns below each other. No column is wider than its limit: what is longer goes on in
+/// the next line.
+fn table<const N: usize>(
+    out: &mut impl Write,
+    rows: &[[String; N]],
+    limits: [usize; N],
+) -> io::Result<()> {
+    let folded: Vec<[Vec<String>; N]> = rows
+        .iter()
+        .map(|row| {
+            let mut cells = row.iter().zip(limits).map(|(cell, limit)| fold(cell, limit));
+            std::array::from_fn(|_| cells.next().unwrap_or_default())
+        })
+        .collect();
+    let widest = |column: usize| {
+        let cells = folded.iter().filter_map(|row| row.get(column)).flatten();
+        cells.map(|line| line.chars().count()).max().unwrap_or(0)
+    };
+    let widths: [usize; N] = std::array::from_fn(widest);
+    for row in &folded {
+        for at in 0..row.iter().map(Vec::len).max().unwrap_or(0) {
+            let cell = |(cell, width): (&Vec<String>, usize)| {
+                let text = cell.get(at).map_or("", String::as_str);
+                format!("{text:width$}")
+            };
+            let line = row.iter().zip(widths).map(cell).collect::<Vec<_>>().join("  ");
+            writeln!(out, "{}", line.trim_end())?;
+        }
+    }
+    Ok(())
+}
+
+/// Breaks a text between words; a word that is too long keeps a line for itself. A line that fits stays as it is.
+fn fold(text: &str, limit: usize) -> Vec<String> {
+    if text.chars().count() <= limit && !text.contains(char::is_control) {
+        return vec![text.to_owned()];
+    }
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= limit => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            Some(_) | None => lines.push(word.to_owned()),
+        }
+    }
+    lines
+}
 
 #[cfg(test)]
 mod tests;
-
-pub use evaluate::{Part, Row, evaluate};
-pub use mask::masked;
-pub use record::Record;
-pub use show::Findings;

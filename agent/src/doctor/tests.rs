@@ -168,7 +168,7 @@ async fn a_report_has_no_name_and_is_judged_alike() {
     let file = folder.path().join("report.json");
     let users = cluster.prober.pool().credentials().users();
     assert_eq!(users, ["probe", "operate"]);
-    report::write(&file, &record, &users).unwrap();
+    write(&file, &record, &users).unwrap();
     let text = std::fs::read_to_string(&file).unwrap();
     for name in ["hush", "Hush", "127.0.0.1", "trade", "host1", "\"n1\"", "\"c2\""] {
         assert!(!text.contains(name), "`{name}` is in the report: {text}");
@@ -176,15 +176,38 @@ async fn a_report_has_no_name_and_is_judged_alike() {
     let temporary = cluster.prober.installation().server_dir.display().to_string();
     assert!(!text.contains(&temporary) && text.contains("jobName"), "{text}");
 
-    let (live, replayed) = (Findings::of(&record), Findings::of(&report::read(&file).unwrap()));
+    let (live, replayed) = (Findings::of(&record), Findings::of(&read(&file).unwrap()));
     assert_eq!(live.rows.len(), replayed.rows.len());
     for (live, replayed) in live.rows.iter().zip(&replayed.rows) {
         assert_eq!((live.part, live.rely), (replayed.part, replayed.rely), "{live:?} {replayed:?}");
         assert_eq!(live.expected, replayed.expected);
     }
-    assert!(report::ensure_new(&folder.path().join("none/report.json")).is_err());
-    assert!(report::ensure_new(&folder.path().join("new.json")).is_ok());
-    let again = report::write(&file, &record, &users).unwrap_err();
+    assert!(ensure_new(&folder.path().join("none/report.json")).is_err());
+    assert!(ensure_new(&folder.path().join("new.json")).is_ok());
+    let again = write(&file, &record, &users).unwrap_err();
     assert!(again.to_string().contains("exists already"), "{again}");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
+}
+
+#[test]
+fn long_cells_go_on_in_the_next_line() {
+    let rows = [["ok", "one two three", "x"], ["", "four", "y"]];
+    let rows = rows.map(|row| row.map(str::to_owned));
+    let mut out = Vec::new();
+    table(&mut out, &rows, [4, 8, 4]).unwrap();
+    let text = String::from_utf8(out).unwrap();
+    assert_eq!(text, "ok  one two  x\n    three\n    four     y\n");
+    let mut out = Vec::new();
+    whole_table(
+        &mut out,
+        &[["  key", "a  long value"], ["", "b"]].map(|row| row.map(str::to_owned)),
+    )
+    .unwrap();
+    assert_eq!(String::from_utf8(out).unwrap(), "  key  a  long value\n       b\n");
+}
+
+#[test]
+fn long_lists_are_cut() {
+    assert_eq!(list(["a", "b", "c", "d", "e", "f"].into_iter()), "a, b, c, d and 2 more");
+    assert_eq!(list(["a"].into_iter()), "a");
 }

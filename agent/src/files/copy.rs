@@ -10,12 +10,11 @@ use std::{
 
 use rustix::{fs::SeekFrom, io::Errno};
 
-use super::{
-    Attributes, Control, Disk, Error, Hasher, Kind, Owners, Stamp, WORKERS,
-    attributes::modified_ns,
-    hand::Hand,
-    hash::{Quick, quick_open},
+use crate::files::{
+    Attributes, Control, Disk, Error, Hand, Hasher, Kind, Owners, Stamp, WORKERS,
+    folder::modified_ns,
     in_parallel,
+    manifest::{Quick, quick_open},
 };
 
 /// Up to this many names are flushed one by one, many at a time, so that the file system's journal

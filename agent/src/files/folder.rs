@@ -7,23 +7,31 @@
 //! shown to people who are not root, so a link to a file must lead to one that its maker may read.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     ffi::{OsStr, OsString},
-    fs::File,
+    fs::{self, File, Metadata, ReadDir},
     io,
     os::{
-        fd::{AsRawFd, OwnedFd},
-        unix::ffi::OsStringExt,
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        unix::{
+            ffi::{OsStrExt, OsStringExt},
+            fs::MetadataExt,
+        },
     },
     path::{Component, Path, PathBuf},
 };
 
+use data_encoding::HEXLOWER;
 use rustix::{
-    fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat},
+    fs::{
+        AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
+        XattrFlags,
+    },
     io::Errno,
 };
+use serde::{Deserialize, Serialize};
 
-use crate::threads::blocks;
+use crate::{files::Error, threads::blocks};
 
 /// As many links as the kernel itself follows.
 const LINKS_MAX: usize = 40;
@@ -182,136 +190,482 @@ fn names(path: &Path) -> impl Iterator<Item = OsString> {
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use std::{
-        fs,
-        os::unix::fs::{PermissionsExt, symlink},
-    };
+// ----
+// Paths as text, without loss: file names are bytes, documents are UTF-8.
 
-    use rustix::fs::{AtFlags, Uid};
-
-    use super::*;
-    use crate::files::{Attributes, Disk, Owners, RealDisk};
-
-    /// The database's account.
-    const THEIRS: u32 = 4321;
-
-    fn give_away(path: &Path) {
-        let user = Some(Uid::from_raw(THEIRS));
-        rustix::fs::chownat(CWD, path, user, None, AtFlags::SYMLINK_NOFOLLOW).unwrap();
+/// Writes a path as text: what is not UTF-8, control characters and `%` become `%XX`.
+pub fn encode_path(path: &Path) -> String {
+    // Nearly all: letter by letter would take longer than the look at the file.
+    if let Some(text) = path.to_str().filter(|text| text.bytes().all(is_plain)) {
+        return text.to_owned();
     }
-
-    #[test]
-    fn links_of_ours_are_followed_and_paths_end_where_they_do_for_everybody() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().canonicalize().unwrap();
-        fs::create_dir_all(root.join("real/deep")).unwrap();
-        fs::write(root.join("real/deep/file"), "here").unwrap();
-        symlink("real", root.join("near")).unwrap();
-        symlink(root.join("near/deep/../deep"), root.join("real/far")).unwrap();
-        symlink("loop", root.join("loop")).unwrap();
-        for path in ["real/deep", "near/deep", "near/far", "near/./far/../deep"] {
-            let path = root.join(path);
-            for folder in [open(&path), name_by_name(&path, For::Change)] {
-                let folder = folder.unwrap();
-                let found = rustix::fs::statat(folder, "file", AtFlags::SYMLINK_NOFOLLOW);
-                assert_eq!(found.unwrap().st_size, 4, "{}", path.display());
+    let mut out = String::new();
+    for chunk in path.as_os_str().as_bytes().utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c == '%' || c.is_control() {
+                let mut buffer = [0; 4];
+                c.encode_utf8(&mut buffer).bytes().for_each(|b| escape(&mut out, b));
+            } else {
+                out.push(c);
             }
-            let text = io::read_to_string(open_file(&path.join("file")).unwrap());
-            assert_eq!(text.unwrap(), "here");
         }
-        let error = |path: &str| open(&root.join(path)).unwrap_err().raw_os_error();
-        assert_eq!(error("loop"), Some(Errno::LOOP.raw_os_error()));
-        assert_eq!(error("none"), Some(Errno::NOENT.raw_os_error()));
-        assert_eq!(error("real/deep/file"), Some(Errno::NOTDIR.raw_os_error()));
+        chunk.invalid().iter().for_each(|b| escape(&mut out, *b));
     }
+    out
+}
 
-    /// Only root can be led anywhere, and only root can play somebody else.
-    #[test]
-    #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-    fn nobody_leads_root_into_folders_that_are_not_his_own() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path();
-        for folder in ["server/plugins", "etc", "other"] {
-            fs::create_dir_all(root.join(folder)).unwrap();
-        }
-        fs::write(root.join("etc/shadow"), "secret").unwrap();
-        ["server", "server/plugins", "other"].iter().for_each(|it| give_away(&root.join(it)));
-        fs::remove_dir(root.join("server/plugins")).unwrap();
-        let plugins = root.join("server/plugins");
-        let lead_to = |target: &Path| {
-            drop(fs::remove_file(&plugins));
-            symlink(target, &plugins).unwrap();
-            give_away(&plugins);
-        };
-
-        let attributes = Attributes { mode: 0o666, uid: THEIRS, ..Attributes::default() };
-        for target in [root.join("etc"), PathBuf::from("../etc"), PathBuf::from("../other/../etc")]
-        {
-            lead_to(&target);
-            let (new, old) = (plugins.join("new"), plugins.join("shadow"));
-            let tried = [
-                ("read", RealDisk.open_read(&old).map(drop)),
-                ("create", RealDisk.create_file(&new, 0o644).map(drop)),
-                ("make a folder", RealDisk.create_dir(&new, 0o755)),
-                ("link", RealDisk.symlink(Path::new("x"), &new)),
-                ("rename from", RealDisk.rename(&old, &root.join("server/taken"))),
-                ("rename to", RealDisk.rename_over(&root.join("etc/shadow"), &new)),
-                ("remove", RealDisk.remove_file(&old)),
-                ("give away", RealDisk.set_attributes(&old, &attributes, Owners::Exact)),
-            ];
-            for (what, outcome) in tried {
-                let error = outcome.expect_err(what);
-                assert_eq!(error.kind(), io::ErrorKind::PermissionDenied, "{what}: {error}");
-                assert!(error.to_string().contains("`chown -h root`"), "{what}: {error}");
-            }
-            assert_eq!(fs::read_to_string(root.join("etc/shadow")).unwrap(), "secret");
-            assert_eq!(fs::read_dir(root.join("etc")).unwrap().count(), 1);
-        }
-
-        lead_to(&root.join("other"));
-        RealDisk.create_dir(&plugins.join("own"), 0o755).unwrap();
-        assert!(root.join("other/own").is_dir(), "to his own folder he may lead");
+/// Reads what [`encode_path`] wrote; none if the text has a bad escape or a NUL.
+pub fn decode_path(text: &str) -> Option<PathBuf> {
+    if !text.as_bytes().contains(&b'%') && !text.as_bytes().contains(&0) {
+        return Some(PathBuf::from(text));
     }
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.bytes();
+    while let Some(b) = rest.next() {
+        if b == b'%' {
+            let high = char::from(rest.next()?).to_digit(16)?;
+            let low = char::from(rest.next()?).to_digit(16)?;
+            bytes.push(u8::try_from(high * 16 + low).ok()?);
+        } else {
+            bytes.push(b);
+        }
+    }
+    (!bytes.contains(&0)).then(|| PathBuf::from(OsString::from_vec(bytes)))
+}
 
-    #[test]
-    #[ignore = "needs root: `cargo lab suite --part root` runs it"]
-    fn nobody_has_root_read_to_him_what_he_may_not_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path();
-        let permit = |name: &str, mode: u32| {
-            fs::set_permissions(root.join(name), fs::Permissions::from_mode(mode)).unwrap();
-        };
-        permit("", 0o755);
-        for (folder, mode) in [("config", 0o700), ("etc", 0o755), ("home", 0o700)] {
-            fs::create_dir(root.join(folder)).unwrap();
-            permit(folder, mode);
-        }
-        for (file, mode) in [
-            ("etc/shadow", 0o600),
-            ("etc/hosts", 0o644),
-            ("home/notes", 0o644),
-            ("config/own", 0o600),
-        ] {
-            fs::write(root.join(file), "secret").unwrap();
-            permit(file, mode);
-        }
-        ["config", "config/own"].iter().for_each(|it| give_away(&root.join(it)));
-        let link = root.join("config/cluster.cfg");
-        for (target, fine) in [
-            ("../etc/shadow", false),
-            ("../home/notes", false),
-            ("../etc/hosts", true),
-            ("own", true),
-            // Whatever it is, it is not opened.
-            ("/dev/null", false),
-        ] {
-            symlink(target, &link).unwrap();
-            give_away(&link);
-            let read = open_file(&link).and_then(io::read_to_string);
-            assert_eq!(read.is_ok(), fine, "{target}: {read:?}");
-            fs::remove_file(&link).unwrap();
+/// Tells whether a byte of a path stands for itself: printable ASCII but for `%`.
+const fn is_plain(byte: u8) -> bool {
+    matches!(byte, b' '..=b'~') && byte != b'%'
+}
+
+fn escape(out: &mut String, byte: u8) {
+    out.push('%');
+    for digit in [byte >> 4, byte & 15] {
+        out.push(char::from_digit(u32::from(digit), 16).unwrap_or('0'));
+    }
+}
+
+// ----
+// Listing a tree without following links.
+
+/// More entries than this in one tree are not ours to handle: 10 million names would need gigabytes
+/// of memory, and metadata trees have thousands.
+const ENTRIES_MAX: usize = 5_000_000;
+/// Deeper than any folder of DolphinDB's; a loop made of bind mounts ends here.
+const LEVELS_MAX: usize = 64;
+
+/// One name in a tree with everything that belongs to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Path below the tree's root, written by [`encode_path`]; empty for the root itself.
+    pub path: String,
+    /// What it is.
+    #[serde(flatten)]
+    pub kind: Kind,
+    /// What belongs to it.
+    #[serde(flatten)]
+    pub attributes: Attributes,
+}
+
+/// What kind of thing has a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Kind {
+    /// A folder.
+    Folder,
+    /// A regular file.
+    File {
+        /// Its size in bytes.
+        size: u64,
+        /// SHA-256 in hex.
+        sha256: String,
+    },
+    /// A symbolic link.
+    Link {
+        /// Where it points, written by [`encode_path`].
+        target: String,
+    },
+    /// A socket, pipe or device: noted, never copied.
+    Special,
+}
+
+impl Entry {
+    /// Returns the path below the root; none if the text is damaged or leaves the root.
+    pub fn relative(&self) -> Option<PathBuf> {
+        let path = decode_path(&self.path)?;
+        let inside = path.components().all(|c| matches!(c, Component::Normal(_)));
+        inside.then_some(path)
+    }
+}
+
+/// What tells that a file is still the same: the kernel changes the status-change time with every
+/// write, and nobody can set it back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Numbers", into = "Numbers")]
+pub struct Stamp {
+    device: u64,
+    inode: u64,
+    size: u64,
+    modified: (i64, i64),
+    changed: (i64, i64),
+}
+
+/// A stamp in a file: there are as many as there are files in a backup.
+type Numbers = (u64, u64, u64, (i64, i64), (i64, i64));
+
+impl From<Numbers> for Stamp {
+    fn from((device, inode, size, modified, changed): Numbers) -> Self {
+        Self { device, inode, size, modified, changed }
+    }
+}
+
+impl From<Stamp> for Numbers {
+    fn from(stamp: Stamp) -> Self {
+        let Stamp { device, inode, size, modified, changed } = stamp;
+        (device, inode, size, modified, changed)
+    }
+}
+
+impl Stamp {
+    /// Takes it from what `stat` said.
+    pub fn of(metadata: &Metadata) -> Self {
+        Self {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size: metadata.len(),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
         }
     }
 }
+
+/// A name found by [`walk`].
+#[derive(Debug, Clone)]
+pub struct Found {
+    /// Path below the root; empty for the root itself.
+    pub relative: PathBuf,
+    /// What `lstat` said.
+    pub metadata: Metadata,
+}
+
+impl Found {
+    /// Returns the encoded relative path.
+    pub fn encoded(&self) -> String {
+        encode_path(&self.relative)
+    }
+
+    /// Returns its place below a root.
+    pub fn below(&self, root: &Path) -> PathBuf {
+        crate::files::below(root, &self.relative)
+    }
+
+    /// Returns what tells whether it is still the same.
+    pub fn stamp(&self) -> Stamp {
+        Stamp::of(&self.metadata)
+    }
+}
+
+/// Lists everything below `root` (and the root itself, first), parents before children, names in
+/// order, leaving out every path for which `skip` says yes together with what is below it.
+pub fn walk(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<Found>, Error> {
+    list(root, skip, &|_| false)
+}
+
+/// The same of a tree that is worked in: names that go meanwhile are not there.
+pub(super) fn walk_alive(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<Found>, Error> {
+    list(root, skip, &|error| error.kind() == io::ErrorKind::NotFound)
+}
+
+fn list(
+    root: &Path,
+    skip: &dyn Fn(&Path) -> bool,
+    passes: &dyn Fn(&io::Error) -> bool,
+) -> Result<Vec<Found>, Error> {
+    let metadata = root.look().map_err(Error::at("look at", root))?;
+    let is_dir = metadata.is_dir();
+    let mut all = vec![Found { relative: PathBuf::new(), metadata }];
+    let mut folders = if is_dir { vec![PathBuf::new()] } else { Vec::new() };
+    while let Some(folder) = folders.pop() {
+        if folder.components().count() >= LEVELS_MAX {
+            let path = root.join(folder);
+            return Err(Error::TooMuch { path, limit: LEVELS_MAX, what: "levels" });
+        }
+        let full = root.join(&folder);
+        let mut names = Vec::new();
+        let entries = match fs::read_dir(&full) {
+            Err(e) if passes(&e) => continue,
+            entries => entries.map_err(Error::at("list", &full))?,
+        };
+        for entry in entries {
+            let entry = entry.map_err(Error::at("list", &full))?;
+            names.push((entry.file_name(), entry));
+        }
+        names.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        let mut below = Vec::new();
+        for (name, entry) in names {
+            let relative = folder.join(name);
+            if skip(&relative) {
+                continue;
+            }
+            // In the open folder: the way there is not looked at again for each name.
+            let metadata = match entry.metadata() {
+                Err(e) if passes(&e) => continue,
+                metadata => metadata.map_err(Error::at("look at", root.join(&relative)))?,
+            };
+            if metadata.is_dir() {
+                below.push(relative.clone());
+            }
+            all.push(Found { relative, metadata });
+            if all.len() > ENTRIES_MAX {
+                let path = root.to_path_buf();
+                return Err(Error::TooMuch { path, limit: ENTRIES_MAX, what: "entries" });
+            }
+        }
+        folders.extend(below.into_iter().rev());
+    }
+    Ok(all)
+}
+
+// ----
+// What belongs to a file besides its bytes: owner, mode, time, extended attributes.
+
+/// The largest value of one extended attribute (the kernel's own limit).
+const XATTR_BYTES_MAX: usize = 1 << 16;
+
+/// Most files have none or one, a security module's label. A buffer of the full size costs more than the call.
+const XATTR_BYTES: usize = 256;
+
+/// What a program may do although its user may not.
+const CAPABILITIES: &str = "security.capability";
+
+/// What to do where the owner cannot be set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owners {
+    /// That is an error: the file would be useless to its owner.
+    Exact,
+    /// Go on: the manifest keeps the owner, and the copy is not used in place.
+    WhereAllowed,
+}
+
+/// Owner, mode, modification time and extended attributes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Attributes {
+    /// Permission bits with set-uid and the like, `0o7777`.
+    pub mode: u32,
+    /// User id.
+    pub uid: u32,
+    /// Group id.
+    pub gid: u32,
+    /// Modification time, nanoseconds since 1970 (until the year 2262).
+    pub mtime_ns: i64,
+    /// Extended attributes: name to value in hex. The kernel's own security labels are included.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub xattrs: BTreeMap<String, String>,
+}
+
+impl Attributes {
+    /// Reads them, without following a link.
+    pub fn read(path: &Path, metadata: &Metadata) -> io::Result<Self> {
+        let list = |names: &mut [u8]| rustix::fs::llistxattr(path, names);
+        let value = |name: &OsStr, value: &mut [u8]| rustix::fs::lgetxattr(path, name, value);
+        Ok(Self::new(metadata, read_xattrs(&list, &value)?))
+    }
+
+    /// Reads those of an open file.
+    pub fn read_of(file: &File, metadata: &Metadata) -> io::Result<Self> {
+        let list = |names: &mut [u8]| rustix::fs::flistxattr(file, names);
+        let value = |name: &OsStr, value: &mut [u8]| rustix::fs::fgetxattr(file, name, value);
+        Ok(Self::new(metadata, read_xattrs(&list, &value)?))
+    }
+
+    fn new(metadata: &Metadata, xattrs: BTreeMap<String, String>) -> Self {
+        Self {
+            mode: metadata.mode() & 0o7777,
+            uid: metadata.uid(),
+            gid: metadata.gid(),
+            mtime_ns: modified_ns(metadata),
+            xattrs,
+        }
+    }
+
+    /// Sets them on a name in an open folder, without following a link. Attributes that the file
+    /// system does not support stay in the manifest alone.
+    pub(super) fn apply(&self, folder: &OwnedFd, name: &OsStr, owners: Owners) -> io::Result<()> {
+        let found = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        if FileType::from_raw_mode(found.st_mode) != FileType::Symlink {
+            let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            let file = rustix::fs::openat(folder, name, flags, Mode::empty())?;
+            return self.apply_to(file.as_fd(), owners);
+        }
+        let (owner, group) = self.owner();
+        let flags = AtFlags::SYMLINK_NOFOLLOW;
+        is_given(owners, rustix::fs::chownat(folder, name, owner, group, flags))?;
+        Ok(rustix::fs::utimensat(folder, name, &self.times(), flags)?)
+    }
+
+    /// The same on something open that is no link.
+    pub(super) fn apply_to(&self, file: BorrowedFd<'_>, owners: Owners) -> io::Result<()> {
+        let (owner, group) = self.owner();
+        // Another owner takes rights away, and labels with them.
+        let is_given = is_given(owners, rustix::fs::fchown(file, owner, group))?;
+        self.apply_xattrs(file, is_given)?;
+        // It is still ours: others would run it with our rights.
+        let mode = if is_given { self.mode } else { self.mode & !0o6000 };
+        rustix::fs::fchmod(file, Mode::from_raw_mode(mode))?;
+        Ok(rustix::fs::futimens(file, &self.times())?)
+    }
+
+    fn owner(&self) -> (Option<Uid>, Option<Gid>) {
+        (Some(Uid::from_raw(self.uid)), Some(Gid::from_raw(self.gid)))
+    }
+
+    fn times(&self) -> Timestamps {
+        let time = Timespec {
+            tv_sec: self.mtime_ns.div_euclid(1_000_000_000),
+            tv_nsec: self.mtime_ns.rem_euclid(1_000_000_000),
+        };
+        Timestamps { last_access: time, last_modification: time }
+    }
+
+    fn apply_xattrs(&self, file: BorrowedFd<'_>, is_given: bool) -> io::Result<()> {
+        for (name, value) in self.xattrs.iter().filter(|it| is_given || it.0 != CAPABILITIES) {
+            let value =
+                HEXLOWER.decode(value.as_bytes()).map_err(|_| io::ErrorKind::InvalidData)?;
+            match rustix::fs::fsetxattr(file, name.as_str(), &value, XattrFlags::empty()) {
+                Err(Errno::OPNOTSUPP | Errno::PERM | Errno::ACCESS) => {}
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Says what differs, but for the time; none if nothing does.
+    pub fn difference(&self, other: &Self) -> Option<String> {
+        if self.mode != other.mode {
+            return Some(format!("mode {:o}, expected {:o}", other.mode, self.mode));
+        }
+        if (self.uid, self.gid) != (other.uid, other.gid) {
+            let (uid, gid) = (other.uid, other.gid);
+            return Some(format!("owner {uid}:{gid}, expected {}:{}", self.uid, self.gid));
+        }
+        (self.xattrs != other.xattrs).then(|| "extended attributes differ".to_owned())
+    }
+}
+
+/// Returns the modification time in nanoseconds since 1970.
+pub fn modified_ns(metadata: &Metadata) -> i64 {
+    metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec())
+}
+
+/// Tells whether a file has its owner, or may do without. A server of NFSv4 that does not know the account says that
+/// the argument is invalid, not that it is forbidden.
+fn is_given(owners: Owners, chowned: Result<(), Errno>) -> Result<bool, Errno> {
+    match chowned {
+        Err(Errno::PERM | Errno::INVAL) if owners == Owners::WhereAllowed => Ok(false),
+        other => other.map(|()| true),
+    }
+}
+
+type Lists<'a> = &'a dyn Fn(&mut [u8]) -> Result<usize, Errno>;
+type Reads<'a> = &'a dyn Fn(&OsStr, &mut [u8]) -> Result<usize, Errno>;
+
+fn read_xattrs(list: Lists<'_>, read: Reads<'_>) -> io::Result<BTreeMap<String, String>> {
+    let names = match whole(list) {
+        Ok(names) => names,
+        Err(Errno::OPNOTSUPP) => Vec::new(),
+        Err(e) => return Err(e.into()),
+    };
+    let mut all = BTreeMap::new();
+    for name in names.split(|b| *b == 0).filter(|name| !name.is_empty()) {
+        let Ok(text) = std::str::from_utf8(name) else { continue };
+        match whole(&|value| read(OsStr::from_bytes(name), value)) {
+            Ok(value) => drop(all.insert(text.to_owned(), HEXLOWER.encode(&value))),
+            // Removed in between, or for the security module's eyes only.
+            Err(Errno::NODATA | Errno::PERM | Errno::ACCESS) => {}
+            Err(e) => return Err(e.into()),
+        }
+    }
+    Ok(all)
+}
+
+/// Reads into a buffer that is big enough.
+fn whole(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
+    let mut small = [0; XATTR_BYTES];
+    match read(&mut small) {
+        Err(Errno::RANGE) => {
+            let mut large = vec![0; XATTR_BYTES_MAX];
+            let length = read(&mut large)?;
+            large.truncate(length);
+            Ok(large)
+        }
+        length => Ok(small.get(..length?).unwrap_or_default().to_vec()),
+    }
+}
+
+// ----
+// Looks at names.
+//
+// A look says what was there a moment ago. Where others can change a folder it may be another thing by now, so nothing
+// is opened or changed because of a look alone: `Disk` looks again at what it has opened.
+
+/// What can be asked of a path. Each question blocks for as long as its volume is silent.
+pub trait LookAt {
+    /// Tells whether anything has this name, be it a link that leads nowhere.
+    fn is_there(&self) -> bool;
+    /// Tells whether it is a folder, or a link to one.
+    fn is_folder(&self) -> bool;
+    /// Tells whether it is a regular file, or a link to one.
+    fn is_plain_file(&self) -> bool;
+    /// Says what has this name.
+    fn look(&self) -> io::Result<Metadata>;
+    /// Says what is there behind all links.
+    fn look_behind(&self) -> io::Result<Metadata>;
+    /// Returns the path without links.
+    fn real(&self) -> io::Result<PathBuf>;
+    /// Says where a link leads.
+    fn points_to(&self) -> io::Result<PathBuf>;
+    /// Lists a folder.
+    fn names(&self) -> io::Result<ReadDir>;
+}
+
+impl LookAt for Path {
+    fn is_there(&self) -> bool {
+        self.look().is_ok()
+    }
+
+    fn is_folder(&self) -> bool {
+        self.look_behind().is_ok_and(|found| found.is_dir())
+    }
+
+    fn is_plain_file(&self) -> bool {
+        self.look_behind().is_ok_and(|found| found.is_file())
+    }
+
+    fn look(&self) -> io::Result<Metadata> {
+        blocks();
+        fs::symlink_metadata(self)
+    }
+
+    fn look_behind(&self) -> io::Result<Metadata> {
+        blocks();
+        fs::metadata(self)
+    }
+
+    fn real(&self) -> io::Result<PathBuf> {
+        blocks();
+        fs::canonicalize(self)
+    }
+
+    fn points_to(&self) -> io::Result<PathBuf> {
+        blocks();
+        fs::read_link(self)
+    }
+
+    fn names(&self) -> io::Result<ReadDir> {
+        blocks();
+        fs::read_dir(self)
+    }
+}
+
+#[cfg(test)]
+mod tests;

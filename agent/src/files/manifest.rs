@@ -5,14 +5,22 @@
 //! whose last line is missing or does not fit is damaged and never used.
 
 use std::{
-    fs::File,
+    collections::BTreeSet,
+    fs::{self, File},
     io::{BufRead, BufReader, Read},
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
+use data_encoding::HEXLOWER;
+use grayfin_proto::calling::chain;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use sha2::{Digest as _, Sha256};
 
-use super::{Disk, Error, Hasher, write_durably};
+use crate::files::{
+    Attributes, Control, Disk, Entry, Error, Hand, Kind, WORKERS, encode_path, in_parallel_with,
+    walk, write_durably,
+};
 
 /// The form of the lines; a reader refuses another one.
 const FORM: u32 = 1;
@@ -153,9 +161,309 @@ impl<'a> Lines<'a> {
         ManifestError::Damaged {
             path,
             line: self.number,
-            why: grayfin_types::cut(why).into_owned(),
+            why: grayfin_types::text::cut(why).into_owned(),
         }
     }
+}
+
+// ----
+// Comparing a tree with what a manifest says about it.
+
+/// More differences than this say nothing that these do not.
+const DIFFERENCES_MAX: usize = 1000;
+
+/// How to compare.
+pub struct Comparison<'a> {
+    /// Where the tree is.
+    pub disk: &'a dyn Disk,
+    /// Stop flag and progress.
+    pub control: &'a Control,
+    /// Compare owner, mode and extended attributes too.
+    pub attributes: bool,
+    /// Drop what the kernel has cached first, so that the device is read.
+    pub from_disk: bool,
+    /// Also find names that the manifest does not have, except where this says yes.
+    pub extra: Option<&'a (dyn Fn(&Path) -> bool + Sync)>,
+}
+
+/// One thing that is not as the manifest says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Difference {
+    /// The full path.
+    pub path: PathBuf,
+    /// What differs.
+    pub what: String,
+}
+
+impl std::fmt::Display for Difference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "`{}`: {}", encode_path(&self.path), self.what)
+    }
+}
+
+/// The outcome.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Compared {
+    /// What differs, in order; at most a thousand.
+    pub differences: Vec<Difference>,
+    /// Files whose content was hashed.
+    pub files: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+impl std::fmt::Debug for Comparison<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Comparison").field("attributes", &self.attributes).finish_non_exhaustive()
+    }
+}
+
+impl<'a> Comparison<'a> {
+    /// Content and attributes of what the manifest names.
+    pub fn new(disk: &'a dyn Disk, control: &'a Control) -> Self {
+        Self { disk, control, attributes: true, from_disk: false, extra: None }
+    }
+
+    /// Compares. What cannot be read is a difference; only a request to stop is an error.
+    pub fn run(&self, root: &Path, entries: &[Entry]) -> Result<Compared, Error> {
+        let result = Mutex::new(Compared::default());
+        // Memory has no device behind it, and would look for one at length.
+        let from_disk = self.from_disk && !is_in_memory(root);
+        in_parallel_with(entries, WORKERS, Hand::default, |hand, _, entry| {
+            self.control.check()?;
+            let (difference, bytes) = self.one(hand, root, entry, from_disk)?;
+            let mut all = result.lock().unwrap_or_else(PoisonError::into_inner);
+            if matches!(entry.kind, Kind::File { .. }) {
+                all.files += 1;
+                all.bytes += bytes;
+            }
+            all.differences.extend(difference);
+            Ok(())
+        })?;
+        let mut compared = result.into_inner().unwrap_or_else(PoisonError::into_inner);
+        if let Some(skip) = self.extra {
+            compared.differences.extend(surplus(root, entries, skip));
+        }
+        compared.differences.sort_by(|a, b| a.path.cmp(&b.path));
+        compared.differences.truncate(DIFFERENCES_MAX);
+        Ok(compared)
+    }
+
+    fn one(
+        &self,
+        hand: &mut Hand,
+        root: &Path,
+        entry: &Entry,
+        from_disk: bool,
+    ) -> Result<(Option<Difference>, u64), Error> {
+        let Some(relative) = entry.relative() else {
+            let path = root.join(&entry.path);
+            return Ok((Some(Difference { path, what: "is no path inside".into() }), 0));
+        };
+        let path = crate::files::below(root, &relative);
+        let (what, bytes) = self.difference(hand, &path, entry, from_disk)?;
+        Ok((what.map(|what| Difference { path, what }), bytes))
+    }
+
+    fn difference(
+        &self,
+        hand: &mut Hand,
+        path: &Path,
+        entry: &Entry,
+        from_disk: bool,
+    ) -> Result<(Option<String>, u64), Error> {
+        let metadata = match fs::symlink_metadata(path) {
+            Ok(metadata) => metadata,
+            Err(_) if entry.kind == Kind::Special => return Ok((None, 0)),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+                return Ok((Some("is missing".to_owned()), 0));
+            }
+            Err(e) => return Ok((Some(format!("cannot be looked at: {e}")), 0)),
+        };
+        let file_type = metadata.file_type();
+        let mut bytes = 0;
+        let wrong = match &entry.kind {
+            Kind::Folder => (!file_type.is_dir()).then(|| "is not a folder".to_owned()),
+            Kind::Special => None,
+            Kind::Link { target } => match fs::read_link(path) {
+                Ok(found) if &encode_path(&found) == target => None,
+                Ok(found) => Some(format!("points to `{}`", encode_path(&found))),
+                Err(_) => Some("is not a link".to_owned()),
+            },
+            Kind::File { .. } if !file_type.is_file() => Some("is not a regular file".to_owned()),
+            Kind::File { size, .. } if metadata.len() != *size => {
+                Some(format!("has {} bytes, expected {size}", metadata.len()))
+            }
+            Kind::File { sha256, .. } => {
+                let file = open_again(self.disk, hand, path, from_disk);
+                let hashed = file.and_then(|file| {
+                    hash_open(self.disk, (&file, path), &mut hand.buffer, self.control)
+                });
+                match hashed {
+                    Ok((digest, length)) => {
+                        bytes = length;
+                        (&digest != sha256)
+                            .then(|| "has another content (SHA-256 differs)".to_owned())
+                    }
+                    Err(Error::Stopped) => return Err(Error::Stopped),
+                    Err(e) => Some(format!("cannot be read: {}", chain(&e))),
+                }
+            }
+        };
+        if wrong.is_some() || !self.attributes || entry.kind == Kind::Special {
+            return Ok((wrong, bytes));
+        }
+        let found = match Attributes::read(path, &metadata) {
+            Ok(found) => found,
+            Err(e) => return Ok((Some(format!("attributes cannot be read: {e}")), bytes)),
+        };
+        Ok((entry.attributes.difference(&found), bytes))
+    }
+}
+
+/// Reads a file of a tree for the quicker digest; with `from_disk`, what the kernel has cached of it is dropped first.
+pub(super) fn quick_again(
+    disk: &dyn Disk,
+    hand: &mut Hand,
+    path: &Path,
+    control: &Control,
+    from_disk: bool,
+) -> Result<(String, u64), Error> {
+    let file = open_again(disk, hand, path, from_disk)?;
+    quick_open(disk, (&file, path), &mut hand.buffer, control)
+}
+
+fn open_again(
+    disk: &dyn Disk,
+    hand: &mut Hand,
+    path: &Path,
+    from_disk: bool,
+) -> Result<File, Error> {
+    let folder = hand.source(path).map_err(Error::at("open the folder of", path))?;
+    let file = disk.open_read_in(folder, path).map_err(Error::at("open", path))?;
+    if from_disk {
+        // Advice only: what it cannot do makes the proof weaker, not wrong.
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap_or_default();
+    }
+    Ok(file)
+}
+
+/// Tells whether files there are kept in memory alone.
+pub(super) fn is_in_memory(path: &Path) -> bool {
+    const TMPFS: i64 = 0x0102_1994;
+    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == TMPFS)
+}
+
+/// Names in the tree that the manifest does not have.
+fn surplus(
+    root: &Path,
+    entries: &[Entry],
+    skip: &(dyn Fn(&Path) -> bool + Sync),
+) -> Vec<Difference> {
+    let known: BTreeSet<&str> = entries.iter().map(|e| e.path.as_str()).collect();
+    match walk(root, &|path| skip(path)) {
+        Ok(found) => found
+            .into_iter()
+            .filter(|f| !known.contains(f.encoded().as_str()))
+            .map(|f| Difference {
+                path: root.join(&f.relative),
+                what: "was not there before".to_owned(),
+            })
+            .collect(),
+        Err(e) => vec![Difference { path: root.to_path_buf(), what: chain(&e) }],
+    }
+}
+
+// ----
+// Digests of files, computed while they are read: SHA-256 for manifests, and a quicker one that tells whether a
+// file still has what it had.
+
+/// Bytes per read: large enough that system calls do not matter, small enough to stay in cache. Less
+/// than the 128 KiB from which glibc asks the kernel for memory of its own: having done so once, it
+/// keeps twice as much in each thread's arena for ever, some 15 MiB in an idle host agent.
+pub(crate) const BLOCK: usize = 64 << 10;
+
+/// A running SHA-256.
+#[derive(Debug, Clone, Default)]
+pub struct Hasher(Sha256);
+
+impl Hasher {
+    /// Adds bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// Returns the digest in hex.
+    pub fn finish(self) -> String {
+        HEXLOWER.encode(&self.0.finalize())
+    }
+}
+
+/// A running BLAKE3. Where the processor has no instructions for SHA-256, this takes a tenth of the time, and a host is
+/// down while its files are hashed.
+#[derive(Debug, Clone, Default)]
+pub struct Quick(blake3::Hasher);
+
+impl Quick {
+    /// Adds bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// Returns the digest in hex.
+    pub fn finish(self) -> String {
+        HEXLOWER.encode(self.0.finalize().as_bytes())
+    }
+}
+
+/// Hashes a regular file without following a link at its name. Returns digest and length.
+pub fn hash_file(disk: &dyn Disk, path: &Path, control: &Control) -> Result<(String, u64), Error> {
+    let file = disk.open_read(path).map_err(Error::at("open", path))?;
+    hash_open(disk, (&file, path), &mut vec![0; BLOCK], control)
+}
+
+/// The same of an open file.
+fn hash_open(
+    disk: &dyn Disk,
+    file: (&File, &Path),
+    buffer: &mut [u8],
+    control: &Control,
+) -> Result<(String, u64), Error> {
+    let mut hasher = Hasher::default();
+    let length = read_open(disk, file, buffer, control, &mut |bytes| hasher.update(bytes))?;
+    Ok((hasher.finish(), length))
+}
+
+/// The same with the quicker digest.
+pub(super) fn quick_open(
+    disk: &dyn Disk,
+    file: (&File, &Path),
+    buffer: &mut [u8],
+    control: &Control,
+) -> Result<(String, u64), Error> {
+    let mut quick = Quick::default();
+    let length = read_open(disk, file, buffer, control, &mut |bytes| quick.update(bytes))?;
+    Ok((quick.finish(), length))
+}
+
+/// Reads an open file to its end; returns its length.
+fn read_open(
+    disk: &dyn Disk,
+    (file, path): (&File, &Path),
+    buffer: &mut [u8],
+    control: &Control,
+    take: &mut dyn FnMut(&[u8]),
+) -> Result<u64, Error> {
+    let mut length = 0_u64;
+    loop {
+        control.check()?;
+        let count = disk.read(file, path, buffer).map_err(Error::at("read", path))?;
+        let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
+        take(bytes);
+        length += bytes.len() as u64;
+        control.advance(bytes.len() as u64)?;
+    }
+    Ok(length)
 }
 
 #[cfg(test)]
@@ -173,17 +481,27 @@ mod tests {
         let (header, back, again) = read(&path).unwrap();
         assert_eq!((header, &back, &again), (7, &entries, &digest));
 
-        let good = std::fs::read(&path).unwrap();
+        let good = fs::read(&path).unwrap();
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 1;
-            std::fs::write(&path, &bad).unwrap();
+            fs::write(&path, &bad).unwrap();
             // A flipped bit in white space or a key's case would still be caught by the hash.
             assert!(read(&path).is_err() || at >= good.len() - 1, "byte {at}");
-            std::fs::write(&path, &good[..at]).unwrap();
+            fs::write(&path, &good[..at]).unwrap();
             assert!(read(&path).is_err(), "cut at {at}");
         }
-        std::fs::write(&path, [&good[..], b"\"more\"\n"].concat()).unwrap();
+        fs::write(&path, [&good[..], b"\"more\"\n"].concat()).unwrap();
         assert!(read(&path).is_err());
+    }
+
+    #[test]
+    fn the_digest_is_sha256() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x");
+        fs::write(&path, b"abc").unwrap();
+        let (digest, length) = hash_file(&RealDisk, &path, &Control::default()).unwrap();
+        assert_eq!(length, 3);
+        assert_eq!(digest, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
     }
 }

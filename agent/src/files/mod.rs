@@ -3,7 +3,7 @@
 //! more of a volume used than was agreed.
 //!
 //! Everything that changes a disk goes through [`Disk`], so that tests can make it fail at any
-//! single operation ([`fault::FaultyDisk`]). Nothing here knows what DolphinDB is.
+//! single operation ([`crate::testing::FaultyDisk`]). Nothing here knows what DolphinDB is.
 //!
 //! **This is the one door for root's work in folders that others can change**: nobody is led elsewhere by a link, and
 //! what is not ours is not taken for ours. Steps, backups, the ledger's marks and `join` use no `std::fs` beside it;
@@ -12,57 +12,53 @@
 //! **Everything here blocks**, a look like a write, and for hours if a volume is silent. So it is called only from
 //! threads that may block: steps, `spawn_blocking`, the command line. Debug builds check that (`crate::threads`).
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
-
-mod atomic;
-mod attributes;
-mod compare;
-mod control;
 mod copy;
-mod early;
-pub mod fault;
+mod disk;
 mod folder;
-mod given;
-mod hand;
-mod hash;
-mod look;
 mod manifest;
 mod mirror;
-mod name;
-mod patience;
-mod port;
-mod space;
-mod walk;
-mod way;
+pub mod volumes;
+mod ways;
 
-pub use atomic::{
-    create_dir_durably, create_dirs_durably, fresh_name, remove_tree, rename_durably,
-    replace_durably, settle_rename, write_durably,
+use std::{
+    fmt,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Condvar, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
 };
-pub use attributes::{Attributes, Owners, modified_ns};
-pub use compare::{Compared, Comparison, Difference};
-pub use control::{Control, Stop};
+
+use grayfin_proto::documents::{Text, decode};
+
+use self::folder::parent;
+
 pub use copy::{Content, Copier, make_names_durable};
-pub use early::{Early, copy_early};
-pub use folder::Folder;
+pub use disk::{
+    Disk, New, RealDisk, create_dir_durably, create_dirs_durably, fresh_name, remove_tree,
+    rename_durably, replace_durably, settle_rename, shortages, write_durably,
+};
 pub(crate) use folder::open_file;
-pub use given::New;
-pub use grayfin_proto::trouble::chain;
-pub(crate) use hash::BLOCK;
-pub use hash::{Hasher, Quick, hash_file};
-pub use look::LookAt;
-pub use manifest::{ManifestError, read_manifest, write_manifest};
-pub use mirror::{Copied, Known, Tree, mirror};
-pub use name::{decode_path, encode_path};
-pub(crate) use patience::Patient;
-pub use patience::answers;
-pub use port::{Disk, RealDisk};
-pub use space::{Need, Shortage, Space, shortages, volume_root};
-pub use walk::{Entry, Found, Kind, Stamp, walk};
-pub use way::{belongs_to, changeable, changeable_folder, read_own};
+pub use folder::{
+    Attributes, Entry, Folder, Found, Kind, LookAt, Owners, Stamp, decode_path, encode_path,
+    modified_ns, walk,
+};
+pub(crate) use manifest::BLOCK;
+pub use manifest::{
+    Compared, Comparison, Difference, Hasher, ManifestError, Quick, hash_file, read_manifest,
+    write_manifest,
+};
+pub use mirror::{Copied, Early, Known, Tree, copy_early, mirror};
+pub(crate) use volumes::Patient;
+pub use volumes::{Need, Shortage, Space, answers, volume_root};
+pub use ways::{belongs_to, changeable, changeable_folder, read_own};
+
+/// Shows a path in a message.
+pub(crate) fn shown(path: &Path) -> String {
+    format!("`{}`", path.display())
+}
 
 /// Why something with files did not work.
 #[derive(Debug, thiserror::Error)]
@@ -153,7 +149,7 @@ pub(crate) fn in_parallel<T: Sync, E: Send>(
 }
 
 /// The same with something that each thread makes for itself and keeps.
-pub(crate) fn in_parallel_with<T: Sync, S, E: Send>(
+fn in_parallel_with<T: Sync, S, E: Send>(
     items: &[T],
     workers: usize,
     own: impl Fn() -> S + Sync,
@@ -186,6 +182,218 @@ pub(crate) fn in_parallel_with<T: Sync, S, E: Send>(
         }
     });
     error.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
+}
+
+// ----
+// Stopping, watching and slowing down work with files.
+
+/// How long a paced wait lasts before it is looked whether to stop.
+const PIECE: Duration = Duration::from_millis(50);
+
+/// A flag that asks blocking work to stop, and wakes it where it waits.
+#[derive(Debug, Clone, Default)]
+pub struct Stop(Arc<(Mutex<bool>, Condvar)>);
+
+impl Stop {
+    /// Asks to stop. It cannot be taken back.
+    pub fn request(&self) {
+        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.0.1.notify_all();
+    }
+
+    /// Tells whether somebody asked.
+    pub fn is_requested(&self) -> bool {
+        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for this long or until somebody asks; returns whether somebody did.
+    pub fn wait(&self, time: Duration) -> bool {
+        let flag = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (flag, _) = self
+            .0
+            .1
+            .wait_timeout_while(flag, time, |asked| !*asked)
+            .unwrap_or_else(PoisonError::into_inner);
+        *flag
+    }
+}
+
+/// What accompanies a long piece of work: the stop flag, who wants to see progress, and how many
+/// bytes a second it may move.
+#[derive(Default)]
+pub struct Control {
+    stop: Stop,
+    done: AtomicU64,
+    must_stop: Option<Box<dyn Fn() -> bool + Send + Sync>>,
+    watcher: Option<Box<dyn Fn(u64) + Send + Sync>>,
+    pace: Option<Pace>,
+}
+
+struct Pace {
+    bytes_per_second: u64,
+    /// So many bytes cost nothing.
+    free_bytes: u64,
+    /// When the bytes that were moved so far are paid for.
+    paid_until: Mutex<Option<Instant>>,
+}
+
+impl fmt::Debug for Control {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Control").field("stop", &self.stop).finish_non_exhaustive()
+    }
+}
+
+impl Control {
+    /// Makes one with a stop flag that somebody else holds too.
+    pub fn new(stop: Stop) -> Self {
+        Self { stop, ..Self::default() }
+    }
+
+    /// Also asks `must_stop`, before and after each block.
+    #[must_use]
+    pub fn stopped_by(mut self, must_stop: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        self.must_stop = Some(Box::new(must_stop));
+        self
+    }
+
+    /// Calls `watcher` with the bytes moved so far, after each block.
+    #[must_use]
+    pub fn watched(mut self, watcher: impl Fn(u64) + Send + Sync + 'static) -> Self {
+        self.watcher = Some(Box::new(watcher));
+        self
+    }
+
+    /// Limits the bytes per second, for work beside nodes that still serve.
+    #[must_use]
+    pub fn paced(mut self, bytes_per_second: u64) -> Self {
+        let pace = || Pace { bytes_per_second, free_bytes: 0, paid_until: Mutex::new(None) };
+        self.pace = (bytes_per_second > 0).then(pace);
+        self
+    }
+
+    /// Does not slow down the first so many bytes: little work is over before anybody feels it.
+    #[must_use]
+    pub fn but_the_first(mut self, free_bytes: u64) -> Self {
+        self.pace = self.pace.map(|pace| Pace { free_bytes, ..pace });
+        self
+    }
+
+    /// Fails if somebody asked to stop.
+    pub fn check(&self) -> Result<(), Error> {
+        let told = self.must_stop.as_ref().is_some_and(|must_stop| must_stop());
+        if told || self.stop.is_requested() { Err(Error::Stopped) } else { Ok(()) }
+    }
+
+    /// Counts bytes that were moved, waits as the pace demands, and fails if asked to stop.
+    pub fn advance(&self, bytes: u64) -> Result<(), Error> {
+        let done = self.done.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if let Some(watcher) = &self.watcher {
+            watcher(done);
+        }
+        if let Some(pace) = self.pace.as_ref().filter(|pace| done > pace.free_bytes) {
+            let mut wait = pace.wait_for(bytes);
+            while !wait.is_zero() {
+                let piece = wait.min(PIECE);
+                if self.stop.wait(piece) {
+                    return Err(Error::Stopped);
+                }
+                self.check()?;
+                wait -= piece;
+            }
+        }
+        self.check()
+    }
+}
+
+impl Pace {
+    fn wait_for(&self, bytes: u64) -> Duration {
+        let now = Instant::now();
+        let mut paid = self.paid_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
+        let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        let from = paid.map_or(now, |until| until.max(now));
+        let until = from + cost;
+        *paid = Some(until);
+        until.saturating_duration_since(now)
+    }
+}
+
+// ----
+// What a thread keeps from one file to the next.
+
+/// A buffer, and the folders that it was in last: with many small files, making these anew for each would
+/// take longer than reading it.
+#[derive(Debug)]
+struct Hand {
+    buffer: Vec<u8>,
+    /// Files can share their blocks here, as far as is known.
+    shares: bool,
+    source: Opened,
+    target: Opened,
+}
+
+impl Default for Hand {
+    fn default() -> Self {
+        let (source, target) = (Opened::default(), Opened::default());
+        Self { buffer: vec![0; BLOCK], shares: true, source, target }
+    }
+}
+
+impl Hand {
+    /// The open folder of a file that is read.
+    fn source(&mut self, path: &Path) -> io::Result<&Folder> {
+        self.source.above(path)
+    }
+
+    /// The open folder of a file that is written.
+    fn target(&mut self, path: &Path) -> io::Result<&Folder> {
+        self.target.above(path)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Opened(Option<(PathBuf, Folder)>);
+
+impl Opened {
+    fn above(&mut self, path: &Path) -> io::Result<&Folder> {
+        let folder = parent(path).as_os_str();
+        let now = match self.0.take().filter(|(known, _)| known.as_os_str() == folder) {
+            Some(now) => now,
+            None => (PathBuf::from(folder), Folder::above(path)?),
+        };
+        Ok(&self.0.insert(now).1)
+    }
+}
+
+// ----
+// Texts that people write for DolphinDB, read and decoded.
+
+/// Reads a file of at most so many bytes; none if it is not there.
+pub fn read(path: &Path, bytes_max: u64) -> io::Result<Option<Text>> {
+    let file = match open_file(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let metadata = file.metadata()?;
+    // Reading a pipe could wait for ever.
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not a file"));
+    }
+    if metadata.len() > bytes_max {
+        return Err(io::Error::other(format!("it has more than {bytes_max} bytes")));
+    }
+    let mut bytes = Vec::new();
+    file.take(bytes_max).read_to_end(&mut bytes)?;
+    Ok(Some(decode(&bytes)))
+}
+
+/// Decodes what a program said, each line by itself: a script's own words may be GBK, and those of its tools UTF-8.
+pub fn decode_lines(bytes: &[u8]) -> String {
+    let lines = bytes.split(|byte| *byte == b'\n');
+    let lines: Vec<String> =
+        lines.map(|line| decode(line.strip_suffix(b"\r").unwrap_or(line)).text).collect();
+    lines.join("\n")
 }
 
 #[cfg(test)]

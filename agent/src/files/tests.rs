@@ -2,17 +2,13 @@
 
 use std::{
     fs,
-    io::{self, Write},
+    io::Write,
     os::unix::fs::{MetadataExt, PermissionsExt},
-    path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::AtomicBool,
 };
 
-use super::{
-    Comparison, Control, Copied, Copier, Disk, Error, Kind, RealDisk, Tree, create_dir_durably,
-    fault::{Fault, FaultyDisk},
-    mirror, remove_tree, rename_durably, write_durably,
-};
+use super::*;
+use crate::testing::{Fault, FaultyDisk};
 
 struct Scratch {
     dir: tempfile::TempDir,
@@ -77,7 +73,7 @@ fn copy(disk: &dyn Disk, control: &Control, from: &Path, to: &Path) -> Result<Co
     mirror(&copier, &[tree], &|_, _, _| None, &|_| ()).map(|mut copied| copied.remove(0))
 }
 
-fn differences(root: &Path, entries: &[super::Entry]) -> Vec<String> {
+fn differences(root: &Path, entries: &[Entry]) -> Vec<String> {
     let control = Control::default();
     let mut comparison = Comparison::new(&RealDisk, &control);
     comparison.extra = Some(&all);
@@ -283,4 +279,39 @@ fn two_may_remove_a_tree_at_once() {
         }
     });
     assert!(!tree.exists());
+}
+
+#[test]
+fn a_pace_makes_bytes_cost_time_and_a_stop_ends_the_wait() {
+    let control = Control::default().paced(1 << 20);
+    let begin = Instant::now();
+    control.advance(1 << 16).unwrap();
+    assert!(begin.elapsed() >= Duration::from_millis(60));
+
+    let stop = Stop::default();
+    let free = Control::new(stop.clone()).paced(1).but_the_first(1_000_000);
+    free.advance(1_000_000).unwrap();
+
+    let control = Control::new(stop.clone()).paced(1);
+    let waiter = std::thread::spawn(move || control.advance(1_000_000));
+    stop.request();
+    assert!(matches!(waiter.join().unwrap(), Err(Error::Stopped)));
+}
+
+#[test]
+fn each_line_of_a_program_has_its_own_encoding() {
+    let said = [&b"\xc9\xfd\xbc\xb6\xb3\xc9\xb9\xa6\r\n"[..], "完成\n".as_bytes()].concat();
+    assert_eq!(decode_lines(&said), "升级成功\n完成\n");
+    assert_eq!(decode_lines(b""), "");
+}
+
+#[test]
+fn what_is_no_text_file_is_not_read() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(read(&dir.path().join("none"), 10).unwrap(), None);
+    assert!(read(dir.path(), 10).unwrap_err().to_string().contains("not a file"));
+    let path = dir.path().join("long");
+    fs::write(&path, "eleven bytes").unwrap();
+    assert!(read(&path, 10).unwrap_err().to_string().contains("more than 10 bytes"));
+    assert_eq!(read(&path, 20).unwrap().unwrap().text, "eleven bytes");
 }

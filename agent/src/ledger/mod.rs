@@ -1,37 +1,41 @@
-//! The host agent's memory: a durable list of [`grayfin_agent_core::Entry`] and its fold.
+//! The host agent's memory: a durable list of [`Entry`] and its fold.
 //!
 //! One ledger for all installations of a host, in `STATE_DIR/ledger`. An entry that [`Ledger::append`]
 //! returned `Ok` for survives a power loss. Entries that the core calls illegal are never written.
 
-mod lock;
 mod log;
-mod mark;
-mod peek;
-mod port;
-pub mod testing;
-#[cfg(test)]
-mod tests;
+mod outside_copy;
 
 use std::{
     collections::VecDeque,
-    fmt, io,
+    fmt,
+    fs::File,
+    io,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use grayfin_agent_core::{Body, Entry, Illegal, State, fold, report};
-use grayfin_proto::clock;
-use grayfin_types::{Code, Generation, HostId, LedgerId, ledger::LedgerMark, step::Report};
+use grayfin_agent_core::{
+    Body, Entry, Illegal, State,
+    entries::{self, Event, StagingEvent, Task},
+    fold,
+    host_sequence::UNDOABLE,
+};
+use grayfin_proto::running;
+use grayfin_types::{
+    Code, Generation, HostId, LedgerId,
+    host_sequence::{Report, SequenceState, Step},
+    lost_state::LedgerMark,
+    rule::broken,
+};
+use rustix::fs::FlockOperation;
 use tokio::sync::watch;
 
-pub use lock::Locks;
-use log::Log;
-use mark::Marks;
-pub use mark::{marks_of, set_marks_aside};
-pub use peek::{has_taken, peek};
-pub use port::{RealFile, Storage};
+use self::{log::Log, outside_copy::Marks};
+use crate::threads::may_block;
 
-use crate::{failpoint, threads::may_block};
+pub use log::{RealFile, Storage};
+pub use outside_copy::{marks_of, set_marks_aside};
 
 /// File name of the ledger in the state folder.
 pub const FILE: &str = "ledger";
@@ -207,7 +211,7 @@ impl Ledger {
             let id = LedgerId::new(uuid::Uuid::new_v4().to_string())
                 .expect("a UUID has only letters, digits and dashes");
             let body = Body::Made { ledger: id, host: host.clone() };
-            let entry = Entry { at_ms: clock::wall_ms(), body };
+            let entry = Entry { at_ms: running::wall_ms(), body };
             append(&mut opened.log, &entry)?;
             opened.entries.push(entry);
         }
@@ -308,7 +312,7 @@ impl Ledger {
         }
         let (body, result) = decide(&inner.state);
         let Some(body) = body else { return Ok((inner.state.position, result)) };
-        let entry = Entry { at_ms: clock::wall_ms(), body };
+        let entry = Entry { at_ms: running::wall_ms(), body };
         let applied = inner.state.apply(&entry).map_err(Error::from);
         let position = match applied.and_then(|()| append(&mut inner.log, &entry)) {
             Ok(position) => position,
@@ -344,7 +348,7 @@ impl Ledger {
                 .zip(&entries)
                 .filter(|(at, _)| *at > position)
                 .filter_map(|(at, entry)| {
-                    report::of(&self.host, at, &inner.log.chain_at(at), entry)
+                    entries::of(&self.host, at, &inner.log.chain_at(at), entry)
                 })
                 .take(max)
                 .collect()
@@ -373,7 +377,7 @@ impl Inner {
     }
 
     fn remember(&mut self, host: &HostId, position: u64, chain: &str, entry: &Entry) {
-        let Some(report) = report::of(host, position, chain, entry) else { return };
+        let Some(report) = entries::of(host, position, chain, entry) else { return };
         self.recent.push_back(report);
         if self.recent.len() > RECENT
             && let Some(oldest) = self.recent.pop_front()
@@ -385,13 +389,217 @@ impl Inner {
 
 /// Appends, with fail points around it.
 fn append(log: &mut Log, entry: &Entry) -> Result<u64, Error> {
-    let name = failpoint::name_of(&entry.body);
-    failpoint::reach(&["ledger", &name, "before"]);
-    if failpoint::hit(&["ledger", &name, "torn"]) {
+    let name = name_of(&entry.body);
+    running::reach(&["ledger", &name, "before"]);
+    if running::hit(&["ledger", &name, "torn"]) {
         log.append_torn(entry);
-        failpoint::end(&format!("ledger.{name}.torn"));
+        running::end(&format!("ledger.{name}.torn"));
     }
     let position = log.append(entry)?;
-    failpoint::reach(&["ledger", &name, "after"]);
+    running::reach(&["ledger", &name, "after"]);
     Ok(position)
 }
+
+// ----
+// Reading a ledger that somebody else may be writing.
+
+/// Reads the state as it was written last, without changing anything; an empty state if there is no
+/// ledger. For the command line beside a running host agent.
+pub fn peek(state_dir: &Path) -> Result<State, Error> {
+    let entries = entries(state_dir)?;
+    let contradicts = |source| Error::Contradicts { file: state_dir.join(FILE), source };
+    if entries.is_empty() { Ok(State::default()) } else { fold(&entries).map_err(contradicts) }
+}
+
+/// Tells whether this host agent has taken the backup whose manifest has this digest.
+pub fn has_taken(state_dir: &Path, digest: &str) -> Result<bool, Error> {
+    let is_it = |entry: &Entry| {
+        matches!(&entry.body, Body::Sequence { event: Event::Journal { value, .. }, .. }
+            if value["digest"] == digest)
+    };
+    Ok(entries(state_dir)?.iter().any(is_it))
+}
+
+fn entries(state_dir: &Path) -> Result<Vec<Entry>, Error> {
+    let file = state_dir.join(FILE);
+    let bytes = match std::fs::read(&file) {
+        Ok(bytes) => bytes,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(source) => return Err(Error::Io { what: "read", file, source }),
+    };
+    log::read(&file, &bytes)
+}
+
+// ----
+// Only one host agent works on a host (S8): it locks the state folder and each installation.
+
+/// Locks that last as long as this value, or until the process dies.
+#[derive(Debug)]
+pub struct Locks(Vec<File>);
+
+impl Locks {
+    /// Locks the state folder and the folders of all installations. An installation whose folder does not
+    /// exist is left out: there is nothing to work on.
+    pub fn take<'a>(
+        state_dir: &Path,
+        installations: impl IntoIterator<Item = &'a Path>,
+    ) -> Result<Self, Error> {
+        let mut held = vec![lock(state_dir).map_err(|e| refused(state_dir, e))?];
+        for folder in installations {
+            match lock(folder) {
+                Ok(file) => held.push(file),
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                    tracing::warn!(folder = %folder.display(), "the installation is not there");
+                }
+                Err(e) => return Err(refused(folder, e)),
+            }
+        }
+        Ok(Self(held))
+    }
+}
+
+/// Unlocks, because closing the files is not enough: a program that is being started at this moment has them open
+/// too, until it runs.
+impl Drop for Locks {
+    fn drop(&mut self) {
+        for file in &self.0 {
+            rustix::fs::flock(file, FlockOperation::Unlock).ok();
+        }
+    }
+}
+
+/// Locks a folder itself: no file of ours has to be put into an installation. The descriptor is
+/// closed in every program that we start, so that no helper keeps the lock.
+fn lock(folder: &Path) -> io::Result<File> {
+    let file = File::open(folder)?;
+    if !broken("one-host-agent") {
+        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+    }
+    Ok(file)
+}
+
+fn refused(folder: &Path, source: io::Error) -> Error {
+    if source.kind() == io::ErrorKind::WouldBlock {
+        return Error::Locked { folder: PathBuf::from(folder) };
+    }
+    Error::Io { what: "lock", file: PathBuf::from(folder), source }
+}
+
+// ----
+// Fail points: the named places of the host agent. What can be done at them, and how, is in
+// `grayfin_proto::running`.
+//
+// There is one before and after each durable write and each action, and `.torn` places in the
+// middle of a write. `all` makes the list from the core's own list of steps, so that a new step
+// cannot be forgotten; `grayfin-agent fail-points` prints it.
+
+/// Actions that surround each step.
+const ACTS: [&str; 4] = ["settle", "check", "execute", "verify"];
+
+/// Names the kind of a ledger entry.
+pub fn name_of(body: &Body) -> String {
+    match body {
+        Body::Made { .. } => "made".to_owned(),
+        Body::Raised { .. } => "raised".to_owned(),
+        Body::Welcomed { .. } => "welcomed".to_owned(),
+        Body::Promised { .. } => "promised".to_owned(),
+        Body::Readmitted { .. } => "readmitted".to_owned(),
+        Body::Ordered { order, .. } => format!("ordered.{}", task_name(&order.task)),
+        Body::Staging { event, .. } => match event {
+            StagingEvent::Started { .. } => "staging.started".to_owned(),
+            StagingEvent::Finished { .. } => "staging.finished".to_owned(),
+            StagingEvent::Failed { .. } => "staging.failed".to_owned(),
+        },
+        Body::CanaryAnswered { .. } => "canary_answered".to_owned(),
+        Body::Temporary { .. } | Body::Effect { .. } => "temporary".to_owned(),
+        Body::Sequence { event, .. } => event_name(event),
+    }
+}
+
+const fn task_name(task: &Task) -> &'static str {
+    match task {
+        Task::Stage { .. } => "stage",
+        Task::Run { .. } => "run",
+        Task::Retry => "retry",
+        Task::Undo => "undo",
+        Task::Abort => "abort",
+        Task::Close => "close",
+        Task::CanaryStart { .. } => "canary_start",
+        Task::CanaryStop { .. } => "canary_stop",
+        Task::CanaryCheck { .. } => "canary_check",
+        Task::Debt { .. } => "debt",
+    }
+}
+
+fn event_name(event: &Event) -> String {
+    match event {
+        Event::Started { step, .. } => format!("started.{step}"),
+        Event::FirstStart => "first_start".to_owned(),
+        Event::Finished { step, .. } => format!("finished.{step}"),
+        Event::Failed { step, .. } => format!("failed.{step}"),
+        Event::UndoStarted { step, .. } => format!("undo_started.{step}"),
+        Event::Undone { step, .. } => format!("undone.{step}"),
+        Event::UndoFailed { step, .. } => format!("undo_failed.{step}"),
+        Event::Captured { .. } => "captured".to_owned(),
+        Event::Journal { step, .. } => format!("journal.{step}"),
+        Event::GoingDown { .. } => "going_down".to_owned(),
+        Event::HostRestarted { .. } => "host_restarted".to_owned(),
+        Event::Ended { state } => format!("ended.{}", end_name(state)),
+    }
+}
+
+const fn end_name(state: &SequenceState) -> &'static str {
+    match state {
+        SequenceState::Running { .. } => "running",
+        SequenceState::Up => "up",
+        SequenceState::Refused { .. } => "refused",
+        SequenceState::Undone { .. } => "undone",
+        SequenceState::Failed { .. } => "failed",
+        SequenceState::Closed => "closed",
+    }
+}
+
+/// Lists every fail point.
+pub fn all() -> Vec<String> {
+    let mut kinds: Vec<String> =
+        ["made", "welcomed", "raised", "promised", "first_start", "captured"]
+            .into_iter()
+            .chain(["going_down", "host_restarted", "canary_answered", "readmitted", "temporary"])
+            .chain(["staging.started", "staging.finished", "staging.failed"])
+            .chain([
+                "ordered.stage",
+                "ordered.run",
+                "ordered.retry",
+                "ordered.undo",
+                "ordered.abort",
+            ])
+            .chain(["ordered.close", "ordered.canary_start", "ordered.canary_stop"])
+            .chain(["ordered.canary_check"])
+            .chain(["ended.up", "ended.refused", "ended.undone", "ended.failed"])
+            .map(str::to_owned)
+            .collect();
+    let mut acts = vec!["fetch_package".to_owned(), "tidy".to_owned()];
+    for step in Step::ALL {
+        for kind in ["started", "finished", "failed", "journal"] {
+            kinds.push(format!("{kind}.{step}"));
+        }
+        acts.extend(ACTS.iter().map(|act| format!("{act}.{step}")));
+        if UNDOABLE.contains(&step) || step == Step::Start {
+            for kind in ["undo_started", "undone", "undo_failed"] {
+                kinds.push(format!("{kind}.{step}"));
+            }
+            acts.push(format!("undo.{step}"));
+        }
+    }
+    let mut names = Vec::new();
+    for kind in kinds {
+        names.extend(["before", "torn", "after"].map(|place| format!("ledger.{kind}.{place}")));
+    }
+    for act in acts {
+        names.extend(["before", "after"].map(|place| format!("act.{act}.{place}")));
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests;

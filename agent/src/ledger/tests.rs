@@ -1,9 +1,10 @@
-use std::path::Path;
+use std::collections::BTreeSet;
 
-use grayfin_agent_core::entry::Authority;
+use grayfin_agent_core::entries::Authority;
 use grayfin_types::{ClusterId, Incarnation, Term, Token};
 
-use super::{testing::ForgetfulFile, *};
+use super::*;
+use crate::testing::ForgetfulFile;
 
 fn open(file: &ForgetfulFile) -> Result<Ledger, Error> {
     Ledger::open_on(Box::new(file.clone()), Path::new("/s/ledger"), &"host43".parse().unwrap())
@@ -265,10 +266,10 @@ fn a_real_file_is_written_and_read_again() {
 
 #[test]
 fn reports_are_given_again_from_any_position() {
-    use grayfin_agent_core::entry::{Answer, Order, Task};
+    use grayfin_agent_core::entries::{Answer, Order};
     let file = ForgetfulFile::default();
     let ledger = open(&file).unwrap();
-    let state = grayfin_types::step::SequenceState::Closed;
+    let state = SequenceState::Closed;
     let total = RECENT as u64 + 20;
     for number in 1..=total {
         let order = Box::new(Order {
@@ -335,7 +336,7 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
     ledger.append(promised(1)).unwrap();
     assert_eq!(version(&file), 1, "an older host agent reads it");
     let Body::Promised { authority, .. } = promised(1) else { unreachable!() };
-    let readmit = grayfin_types::ledger::Readmit {
+    let readmit = grayfin_types::lost_state::Readmit {
         act: "a".to_owned(),
         floor: Token(9),
         closes: None,
@@ -344,4 +345,20 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
     };
     ledger.append(Body::Readmitted { readmit, authority }).unwrap();
     assert_eq!((version(&file), floor(&open(&file).unwrap())), (2, 9));
+}
+
+#[test]
+fn names_are_unique_and_know_every_step() {
+    let names = all();
+    let unique: BTreeSet<_> = names.iter().collect();
+    assert_eq!(unique.len(), names.len());
+    for step in Step::ALL {
+        for name in [
+            format!("ledger.started.{step}.before"),
+            format!("ledger.finished.{step}.torn"),
+            format!("act.execute.{step}.after"),
+        ] {
+            assert!(names.contains(&name), "{name}");
+        }
+    }
 }

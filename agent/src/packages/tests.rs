@@ -1,19 +1,15 @@
 //! Packages: good ones, damaged ones, hostile ones.
 
-use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-};
+use std::{io::Write, os::unix::fs::PermissionsExt};
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use zip::{ZipWriter, write::SimpleFileOptions};
 
 use super::*;
-use crate::files::{
-    Control, Disk, RealDisk,
-    fault::{Fault, FaultyDisk},
+use crate::{
+    files::{self, Attributes, Entry, Kind, RealDisk},
+    process::launch::tests::library,
+    testing::{Fault, FaultyDisk},
 };
 
 const VERSION: &str = "2.00.8.12";
@@ -37,7 +33,7 @@ fn good() -> Vec<Item> {
 }
 
 fn write(path: &Path, items: &[Item]) {
-    let mut zip = ZipWriter::new(fs::File::create(path).unwrap());
+    let mut zip = ZipWriter::new(File::create(path).unwrap());
     for (name, mode, content) in items {
         let options = SimpleFileOptions::default().unix_permissions(*mode);
         if name.ends_with('/') {
@@ -107,7 +103,7 @@ fn a_package_is_unpacked_in_the_host_agents_own_folder_where_files_can_move_from
 fn a_package_is_unpacked_in_an_installation_whose_quota_takes_no_files_from_outside() {
     let scratch = Scratch::new(&good());
     let server = scratch.dir.path().join("server");
-    let folder = fs::File::open(&server).unwrap();
+    let folder = File::open(&server).unwrap();
     let before = ioctl_getflags(&folder).unwrap();
     ioctl_setflags(&folder, before | IFlags::PROJECT_INHERIT).unwrap();
     assert_eq!(scratch.place(), server.join(".grayfin-stage-server-ab12"));
@@ -306,4 +302,144 @@ fn packages_are_found_by_name() {
     assert_eq!(versions, ["2.00.8.12", "2.00.9.4", "2.00.10.2_JIT"]);
     let error = find(folder, &"3.00.0".parse().unwrap()).unwrap_err();
     assert_eq!(error.code(), Code::PackageMissing);
+}
+
+#[test]
+fn only_contradictions_refute() {
+    let claimed = "2.00.8.12".parse().unwrap();
+    let refuted = |plugins: &[&str], texts: &[&str]| {
+        let hints = Hints {
+            plugins: plugins.iter().map(|v| ("zip".to_owned(), (*v).to_owned())).collect(),
+            texts: texts.iter().map(|t| (*t).to_owned()).collect(),
+        };
+        hints.against(&claimed).is_some()
+    };
+    assert!(refuted(&["2.00.9.4"], &["2.00.8.12"]), "a plugin of another release");
+    assert!(refuted(&["2.00.8.10"], &["2.00.8.10"]), "binary and plugins agree on another one");
+    let fine: [(&[&str], &[&str]); 6] = [
+        (&[], &[]),
+        (&[], &["2.00.8.10"]),
+        (&["2.00.8"], &[]),
+        (&["2.00.8.10"], &[]),
+        (&["2.00.8.10"], &["2.00.8.10", "2.00.8.12"]),
+        (&["2.00.8.10", "2.00.8.11"], &["2.00.8.10"]),
+    ];
+    for (plugins, texts) in fine {
+        assert!(!refuted(plugins, texts), "{plugins:?} {texts:?}");
+    }
+    let texts = ["2.00.8.10", "2.00.8.12"].map(str::to_owned).into();
+    let plugins = vec![("zip".to_owned(), "2.00.8.10".to_owned())];
+    let jit = "2.00.8.12_JIT".parse().unwrap();
+    assert_eq!(Hints { plugins, texts }.against(&jit), None, "the number has no variant");
+}
+
+#[test]
+fn texts_are_found_across_pieces_and_only_whole() {
+    let bytes = b"\x00 2.00.8.12 2023.01.10 1.2.3 12.00.8.4.5.6.7 \"3.00.0\" 1.30.23.1";
+    for size in 1..bytes.len() {
+        let mut search = Search::default();
+        bytes.chunks(size).for_each(|piece| search.push(piece));
+        let found: Vec<String> = search.finish().into_iter().collect();
+        assert_eq!(found, ["1.30.23.1", "2.00.8.12", "3.00.0"], "pieces of {size}");
+    }
+}
+
+#[test]
+#[ignore = "needs root: `cargo lab suite --part root` runs it"]
+fn a_description_that_its_owner_may_not_read_is_not_shown_to_him() {
+    let dir = tempfile::tempdir().unwrap();
+    let (secret, link) = (dir.path().join("secret"), dir.path().join("PluginX.txt"));
+    fs::write(&secret, "password,libx.so,hunter2\n").unwrap();
+    let mine = PermissionsExt::from_mode(0o600);
+    fs::set_permissions(&secret, mine).unwrap();
+    assert_eq!(described_in(dir.path()), Ok(Vec::new()));
+    std::os::unix::fs::symlink(&secret, &link).unwrap();
+    assert_eq!(described_in(dir.path()).unwrap().len(), 1);
+    std::os::unix::fs::lchown(&link, Some(4321), None).unwrap();
+    let refused = described_in(dir.path()).unwrap_err();
+    assert!(refused.contains("`chown -h root`"), "{refused}");
+}
+
+fn plugin(name: &str, version: Option<&str>) -> Plugin {
+    Plugin { name: name.to_owned(), version: version.map(str::to_owned) }
+}
+
+#[test]
+fn a_description_is_told_by_its_first_line() {
+    for (text, found) in [
+        (
+            "zip,libPluginZip.so,2.00.9.4\nversion,version,system,0,0,0\n",
+            Some(("zip", Some("2.00.9.4"))),
+        ),
+        ("odbc,libPluginODBC.so\nodbcConnect,connect,system,1,2,0\n", Some(("odbc", None))),
+        ("kafka, libPluginKafka.so, 3.00.2.1.1 \r\n", Some(("kafka", Some("3.00.2.1.1")))),
+        ("odbc,libPluginODBC.dll,2.00.16\n", None),
+        ("18.00,18.48,18.00\n", None),
+        ("Copyright, all rights\n", None),
+        ("zip", None),
+        (",libPluginZip.so,1", None),
+        ("", None),
+    ] {
+        let found = found.map(|(name, version)| plugin(name, version));
+        assert_eq!(Plugin::parse(text), found, "{text}");
+    }
+}
+
+#[test]
+fn installed_plugins_are_found_whatever_their_descriptions_are_called() {
+    let dir = tempfile::tempdir().unwrap();
+    for (path, text) in [
+        ("odbc/PluginODBC.txt", "odbc,libPluginODBC.so\n"),
+        ("odbc/PluginODBC_win.txt", "odbc,libPluginODBC.dll,2.00.16\n"),
+        ("own/rates.txt", "rates,librates.so,2.00.8\n"),
+        ("own/readme.txt", "How to use the rates\n"),
+    ] {
+        let path = dir.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    let mut found = installed_in(dir.path()).unwrap();
+    found.sort();
+    assert_eq!(found, [plugin("odbc", None), plugin("rates", Some("2.00.8"))]);
+    assert_eq!(installed_in(&dir.path().join("none")), Ok(vec![]));
+}
+
+#[test]
+fn the_version_of_the_c_library_is_read() {
+    let says = b"\0GNU C Library (GNU libc) stable release version 2.17, by Roland\0";
+    assert_eq!(version_of(says), Some(17));
+    assert_eq!(version_of(b"release version 3.1"), None);
+}
+
+#[test]
+fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir_all(dir.path().join("server/plugins")).unwrap();
+    let files = ["server/dolphindb", "server/libMore.so.1", "server/plugins/libOwn.so"];
+    let entry = |path: &&str| Entry {
+        path: (*path).to_owned(),
+        kind: Kind::File { size: 0, sha256: String::new() },
+        attributes: Attributes::default(),
+    };
+    let staged = Staged {
+        root: dir.path().to_owned(),
+        version: "2.00.8.12".parse().unwrap(),
+        sha256: String::new(),
+        entries: files.iter().map(entry).collect(),
+    };
+    let write = |file: &str, needs: &[u8]| {
+        fs::write(dir.path().join(file), library(needs)).unwrap();
+    };
+    write(files[0], b"GLIBC_2.2.5\0");
+    // Nobody has to load a plugin.
+    write(files[2], b"GLIBC_2.9999\0");
+    assert_eq!(too_old_for(&staged), None);
+    write(files[1], b"GLIBC_2.9999\0");
+    assert_eq!(too_old_for(&staged), None, "nothing loads it");
+    write(files[0], b"libMore.so.1\0GLIBC_2.2.5\0");
+    // Some systems have another C library.
+    if PLACES.iter().any(|place| Path::new(place).exists()) {
+        let why = too_old_for(&staged).unwrap();
+        assert!(why.contains("`server/libMore.so.1` of the package needs"), "{why}");
+    }
 }

@@ -1,20 +1,46 @@
 //! The whole cluster, as this host sees it.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use grayfin_types::{
-    NodeAlias,
-    chunks::ListWanted,
-    facts::{ChunkFacts, ClusterFacts, ClusterNode, NodeRole, NodeSpec, Probe},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
-use super::Prober;
-use super::chunks::Wanted;
-use super::from_leader::{FromLeader, merged};
-use super::live::PerfRow;
-use super::node::Answer;
-use super::votes::controllers_of;
+use grayfin_proto::{calling::chain, documents::Text};
+use grayfin_types::{
+    NodeAlias,
+    cluster::{
+        ChunkFacts, ClusterFacts, ClusterNode, DEFAULT_ELECTION_TICK, ListWanted, RaftGroup,
+        ZoneFacts,
+    },
+    host::NodeSpec,
+    ids::NodeRole,
+    known_problems::SettingsFacts,
+    why::Probe,
+};
+use jiff::civil::{Date, date};
+
+use crate::{
+    ddb::{
+        Call, Error, Table, Value, Vector,
+        catalogue::{
+            self, Account, GET_CLUSTER_NODES_CFG, GET_CLUSTER_PERF, GET_DATANODE_RESTART_INTERVAL,
+            GET_MARKET_CALENDAR, GET_SETTING, LOAD_CLUSTER_NODES_CONFIGS,
+        },
+        pool::{AskError, Lease, Pool},
+    },
+    host::config_files::{BadLine, Configured, Nodes, Properties},
+    probe::{Prober, chunks::Wanted, fact, node::Answer, surroundings, uses},
+};
+
+/// What the controllers start data and compute nodes with: the live `cluster.cfg`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LiveSettings {
+    /// Keys and values, in order.
+    pub pairs: Vec<(String, String)>,
+    /// The Raft groups of data nodes in it.
+    pub groups: Vec<RaftGroup>,
+}
 
 /// DolphinDB raises every recovery wait below this one to it.
 const RECOVERY_WAIT_FLOOR_MS: u64 = 60_000;
@@ -203,22 +229,587 @@ fn small(value: &Probe<u64>) -> Probe<u32> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::probe::files::Site;
+// ----
+// The cluster as its leading controller sees it.
 
-    #[test]
-    fn a_leader_that_is_short_of_memory_is_spared() {
-        let row = |used, max| PerfRow {
-            spec: Site::parse("h:1:a").unwrap().spec(NodeRole::Controller),
-            up: true,
-            memory_used: Some(used),
-            memory_max: Some(max),
-            zone: String::new(),
-        };
-        assert!(short_of_memory(&row(81.0, 100.0)).unwrap().contains("`setMaxMemSize`"));
-        assert!(short_of_memory(&row(79.0, 100.0)).is_none());
-        assert!(short_of_memory(&row(79.0, 0.0)).is_none());
+/// Bytes in one GiB, the unit of `maxMemSize`.
+const GIB: f64 = 1_073_741_824.0;
+/// The setting that says how many replicas a new chunk gets; with zones, each has its own.
+const FACTOR: &str = "dfsReplicationFactor";
+
+/// A node's line in `getClusterPerf`.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct PerfRow {
+    pub(super) spec: NodeSpec,
+    /// The leader counts it as alive.
+    pub(super) up: bool,
+    /// Memory that the node uses, in bytes.
+    memory_used: Option<f64>,
+    /// Memory that the node may use, in bytes.
+    memory_max: Option<f64>,
+    /// Empty where there are none, and for nodes without one.
+    zone: String,
+}
+
+/// Asks for the nodes of the live configuration.
+async fn nodes(lease: &mut Lease<'_>, call: &Call) -> Result<Nodes, String> {
+    let answer = lease.function(&GET_CLUSTER_NODES_CFG, &[], call).await;
+    listed(&answer.map_err(|e| chain(&e))?)
+}
+
+/// The same on a connection that was kept: where a site has `enableAuditLog` on, each new one is three lines there.
+pub(super) async fn nodes_of(pool: &Pool, spec: &NodeSpec, call: &Call) -> Result<Nodes, String> {
+    let answer = pool.ask(spec, &GET_CLUSTER_NODES_CFG, &[], call).await;
+    listed(&answer.map_err(|e| e.words())?)
+}
+
+fn listed(answer: &Value) -> Result<Nodes, String> {
+    let lines = answer.vector().map(Vector::words).unwrap_or_default();
+    let lines = lines.iter().map(String::as_str);
+    Nodes::from_lines("getClusterNodesCfg()", lines).map_err(|bad| bad.to_string())
+}
+
+/// Asks for the live `cluster.cfg`.
+async fn cluster_cfg(lease: &mut Lease<'_>, call: &Call) -> Result<Properties, String> {
+    let answer =
+        lease.function(&LOAD_CLUSTER_NODES_CONFIGS, &[], call).await.map_err(|e| chain(&e))?;
+    let lines = answer.vector().map(Vector::words).unwrap_or_default();
+    let text: Vec<&str> =
+        lines.iter().map(String::as_str).filter(|line| !line.trim().is_empty()).collect();
+    understood(text.join("\n"))
+}
+
+/// Reads what can be understood of it. The cluster runs with all of its lines, also with those that are no settings.
+/// Only one that may name a Raft group leaves open what must stay up, and then no host goes down.
+fn understood(text: String) -> Result<Properties, String> {
+    let text = Text { text, guessed: false };
+    let (cfg, bad) = Properties::read("loadClusterNodesConfigs()", &text);
+    let names_a_group = |bad: &&BadLine| {
+        let line = bad.line.and_then(|line| text.text.lines().nth(line.checked_sub(1)?));
+        line.is_none_or(|line| line.to_ascii_lowercase().contains("raftgroup"))
+    };
+    match bad.iter().find(names_a_group) {
+        Some(bad) => Err(bad.to_string()),
+        None => Ok(cfg),
     }
 }
+
+/// Asks for every node's state. To be called on the leader alone, never on several controllers at
+/// the same time: versions before 3.00.3.3 can hang then.
+async fn perf(lease: &mut Lease<'_>, call: &Call) -> Result<Vec<PerfRow>, String> {
+    let arguments = [Value::bool(true)];
+    let answer =
+        lease.function(&GET_CLUSTER_PERF, &arguments, call).await.map_err(|e| chain(&e))?;
+    let table = answer.table().ok_or("`getClusterPerf` answered no table")?;
+    (0..table.rows).map(|at| perf_row(table, at)).collect()
+}
+
+fn perf_row(table: &Table, at: usize) -> Result<PerfRow, String> {
+    let column = |name: &str| table.column(name);
+    let missing = |name: &str| format!("row {at} of `getClusterPerf` has no good `{name}`");
+    let text = |name: &str| {
+        let found = column(name).and_then(|c| c.word(at)).map(std::borrow::Cow::into_owned);
+        found.filter(|text| !text.is_empty())
+    };
+    let integer = |name: &str| column(name).and_then(|c| c.integer(at));
+    let role = match integer("mode") {
+        Some(0) => NodeRole::DataNode,
+        Some(1) => NodeRole::DdbAgent,
+        Some(2) => NodeRole::Controller,
+        Some(4) => NodeRole::ComputeNode,
+        Some(_) | None => return Err(missing("mode")),
+    };
+    let alias = text("name").ok_or_else(|| missing("name"))?;
+    Ok(PerfRow {
+        spec: NodeSpec {
+            alias: NodeAlias::new(alias).map_err(|_| missing("name"))?,
+            role,
+            address: text("host").ok_or_else(|| missing("host"))?,
+            port: integer("port").and_then(|p| p.try_into().ok()).ok_or_else(|| missing("port"))?,
+            compute_group: text("computeGroup").unwrap_or_default(),
+        },
+        up: column("state").and_then(|c| c.boolean(at)) == Some(true),
+        memory_used: column("memoryUsed").and_then(|c| c.number(at)),
+        // In GiB, unlike the other.
+        memory_max: column("maxMemSize").and_then(|c| c.number(at)).map(|gib| gib * GIB),
+        zone: text("zone").unwrap_or_default(),
+    })
+}
+
+/// Asks the leader for a running value. Null means that the key is not set, or that the account may
+/// not see it: if the file on this host sets it, that is the second.
+async fn setting(
+    lease: &mut Lease<'_>,
+    call: &Call,
+    key: &str,
+    file: &Properties,
+    default: u64,
+) -> Probe<u64> {
+    match lease.function(&GET_SETTING, &[Value::text(key)], call).await {
+        Ok(value) if value.is_null() => match file.get(key) {
+            None => Probe::Known(default),
+            Some(text) => Probe::Unknown(format!(
+                "`controller.cfg` has `{key}={text}`, but the leading controller does not tell the running value"
+            )),
+        },
+        Ok(value) => {
+            let number = value.vector().and_then(|v| v.integer(0));
+            number.and_then(|n| u64::try_from(n).ok()).map_or_else(
+                || Probe::Unknown(format!("the leading controller's `{key}` is not a number")),
+                Probe::Known,
+            )
+        }
+        Err(error) => Probe::Unknown(chain(&error)),
+    }
+}
+
+/// The zones of the cluster's data nodes, each with its own replication factor; none where no data node is in
+/// one. Every zone must have a factor, so one that has none in sight is unknown.
+async fn zones(
+    lease: &mut Lease<'_>,
+    call: &Call,
+    rows: &[PerfRow],
+    file: &Properties,
+) -> Result<Vec<ZoneFacts>, String> {
+    let mut members: BTreeMap<&str, Vec<NodeAlias>> = BTreeMap::new();
+    for row in rows.iter().filter(|row| row.spec.role == NodeRole::DataNode) {
+        members.entry(&row.zone).or_default().push(row.spec.alias.clone());
+    }
+    if members.keys().all(|zone| zone.is_empty()) {
+        return Ok(Vec::new());
+    }
+    let mut zones = Vec::new();
+    for (name, data_nodes) in members {
+        let key = if name.is_empty() { FACTOR.to_owned() } else { format!("{name}.{FACTOR}") };
+        // The manual does not say whether a zone's own key is told; this host's controller has the same.
+        let factor = match setting(lease, call, &key, file, 0).await {
+            Probe::Known(0) => {
+                Err(format!("`{key}` is not set, though data nodes are in that zone"))
+            }
+            Probe::Known(factor) => Ok(factor),
+            Probe::Unknown(why) => file.get(&key).and_then(|text| text.parse().ok()).ok_or(why),
+        };
+        let replicas = u32::try_from(factor?).map_err(|error| format!("`{key}`: {error}"))?;
+        zones.push(ZoneFacts { name: name.to_owned(), replicas, data_nodes });
+    }
+    Ok(zones)
+}
+
+impl Prober {
+    /// What the controllers would start data and compute nodes with now, whatever was told before.
+    pub(super) async fn live_settings(&self) -> Result<LiveSettings, String> {
+        let (leader, limit) = (self.leader().await?, self.0.options.probe);
+        let lease = self.0.pool.take(&leader, Account::Probe, limit).await;
+        let mut lease = lease.map_err(|error| error.words())?;
+        let cfg = cluster_cfg(&mut lease, &Call::urgent(limit)).await?;
+        Ok(LiveSettings { groups: raft_groups(&cfg)?, pairs: cfg.pairs() })
+    }
+}
+
+/// Counts recovery tasks that wait or run. Only the endings are known by name in all versions
+/// (`Finished`, before 2.00.10 `Finish`; `Aborted`, before that `Abort`); all else is going on.
+/// Also says how many copy to which node.
+async fn recovery_tasks(
+    lease: &mut Lease<'_>,
+    call: &Call,
+) -> Result<(u64, Vec<(NodeAlias, u64)>), String> {
+    let answer = lease.script(&catalogue::recovery_tasks(), call).await.map_err(|e| chain(&e))?;
+    let table = answer.table().ok_or("`getRecoveryTaskStatus` answered no table")?;
+    let (mut open, mut to) = (0_u64, BTreeMap::new());
+    for at in 0..table.rows {
+        let status = table.column("Status").and_then(|c| c.word(at)).unwrap_or_default();
+        if ["Finished", "Finish", "Aborted", "Abort"].iter().any(|end| status == *end) {
+            continue;
+        }
+        let count = table.column("n").and_then(|c| c.integer(at));
+        let count = count.and_then(|n| u64::try_from(n).ok());
+        let count = count.ok_or("a row of `getRecoveryTaskStatus` has no count")?;
+        open += count;
+        let node = table.column("Dest").and_then(|c| c.word(at)).unwrap_or_default();
+        // A task that has no node yet copies nowhere.
+        if let Ok(node) = NodeAlias::new(node) {
+            *to.entry(node).or_default() += count;
+        }
+    }
+    Ok((open, to.into_iter().collect()))
+}
+
+/// Reads the Raft groups of data nodes that a configuration names:
+/// `streamingRaftGroups=2:n1:n2:n3,3:n2:n3:n4` and the same for MVCC tables.
+fn raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
+    let mut groups: Vec<RaftGroup> = Vec::new();
+    for (kind, key) in [("streaming", "streamingRaftGroups"), ("mvcc", "mvccTableRaftGroups")] {
+        for item in cfg.all(key).flat_map(|value| value.split(',')).map(str::trim) {
+            if item.is_empty() {
+                continue;
+            }
+            let mut parts = item.split(':').map(str::trim);
+            let id = parts.next().unwrap_or_default().to_owned();
+            let members = parts.map(NodeAlias::new).collect::<Result<Vec<_>, _>>();
+            let members = members.map_err(|error| format!("`{key}={item}`: {error}"))?;
+            if members.is_empty() {
+                return Err(format!("`{key}={item}` names no member"));
+            }
+            let group = RaftGroup { kind: kind.to_owned(), id, members };
+            if !groups.contains(&group) {
+                groups.push(group);
+            }
+        }
+    }
+    Ok(groups)
+}
+
+// ----
+// What only the leading controller knows.
+
+/// `dfsReplicationFactor` where nothing is set.
+const DEFAULT_FACTOR: u64 = 2;
+/// After this time DolphinDB copies the chunks of a node that is away; never if it is 0.
+const RECOVERY_WAIT: &str = "dfsRecoveryWaitTime";
+/// The live `cluster.cfg` is read again if nobody has looked for this long: somebody starts afresh, perhaps
+/// after a change.
+const CFG_IDLE_MAX: Duration = Duration::from_secs(15);
+
+/// The live `cluster.cfg` as last asked for.
+#[derive(Debug)]
+pub(super) struct ClusterCfg {
+    asked: Instant,
+    used: Instant,
+    /// The leader that was asked, and the nodes that it knew: with others it is asked for again.
+    sign: (NodeAlias, Option<String>),
+    cfg: Properties,
+}
+
+/// What only the leader knows.
+pub(super) struct FromLeader {
+    pub(crate) nodes: Probe<Vec<PerfRow>>,
+    /// The live `cluster.nodes`.
+    pub(super) listed: Probe<Vec<NodeSpec>>,
+    pub(super) factor: Probe<u64>,
+    pub(super) zones: Vec<ZoneFacts>,
+    reliability: Probe<u64>,
+    recovery_wait: Probe<u64>,
+    restart_interval: Probe<u64>,
+    pub(super) election_tick: Probe<u64>,
+    pub(super) recovery_tasks: Probe<u64>,
+    pub(super) copies_to: Vec<(NodeAlias, u64)>,
+    pub(super) raft_groups: Probe<Vec<RaftGroup>>,
+    pub(super) settings: Probe<SettingsFacts>,
+    /// Data nodes replicate to or from another cluster.
+    replicates: Probe<bool>,
+}
+
+impl FromLeader {
+    pub(super) fn unknown(why: &str) -> Self {
+        Self {
+            nodes: Probe::Unknown(why.to_owned()),
+            listed: Probe::Unknown(why.to_owned()),
+            factor: Probe::Unknown(why.to_owned()),
+            zones: Vec::new(),
+            reliability: Probe::Unknown(why.to_owned()),
+            recovery_wait: Probe::Unknown(why.to_owned()),
+            restart_interval: Probe::Unknown(why.to_owned()),
+            election_tick: Probe::Unknown(why.to_owned()),
+            recovery_tasks: Probe::Unknown(why.to_owned()),
+            copies_to: Vec::new(),
+            raft_groups: Probe::Unknown(why.to_owned()),
+            settings: Probe::Unknown(why.to_owned()),
+            replicates: Probe::Unknown(why.to_owned()),
+        }
+    }
+}
+
+impl Prober {
+    /// Tells whether DolphinDB copies the chunks of a host that stays away. Not if that is unknown.
+    pub(super) async fn copies_chunks(&self) -> bool {
+        let Ok(leader) = self.leader().await else { return false };
+        let limit = self.0.options.probe;
+        let Ok(mut lease) = self.0.pool.take(&leader, Account::Probe, limit).await else {
+            return false;
+        };
+        let (call, file) = (Call::urgent(limit), Properties::default());
+        let wait = setting(&mut lease, &call, RECOVERY_WAIT, &file, 0).await;
+        wait.known().is_some_and(|wait_ms| *wait_ms > 0)
+    }
+
+    /// Asks the leader for what only it knows, one question after the other on one connection.
+    async fn ask_leader(
+        &self,
+        leader: &Probe<NodeAlias>,
+        nodes: &[NodeSpec],
+        configured: &Configured,
+        cfg_age: Duration,
+    ) -> FromLeader {
+        let spec = match leader {
+            Probe::Known(alias) => nodes.iter().find(|node| &node.alias == alias),
+            Probe::Unknown(why) => return FromLeader::unknown(why),
+        };
+        let Some(spec) = spec else {
+            return FromLeader::unknown("the leader is not among the configured controllers");
+        };
+        // It has just answered on this connection.
+        let lease = self.0.pool.take(spec, Account::Probe, self.0.options.probe).await;
+        let mut lease = match lease {
+            Ok(lease) => lease,
+            Err(error) => return FromLeader::unknown(&error.words()),
+        };
+        let call = Call::urgent(self.0.options.probe);
+        let file = &configured.controller_cfg;
+        let configured_nodes = nodes;
+        let listed = crate::probe::cluster::nodes(&mut lease, &call).await;
+        let nodes = perf(&mut lease, &call).await;
+        let plain = setting(&mut lease, &call, FACTOR, file, DEFAULT_FACTOR).await;
+        let rows = nodes.as_deref().unwrap_or_default();
+        let (factor, zones) = match zones(&mut lease, &call, rows, file).await {
+            Ok(zones) if zones.is_empty() => (plain, zones),
+            Ok(zones) => (Probe::Known(zones.iter().map(|it| u64::from(it.replicas)).sum()), zones),
+            Err(why) => (Probe::Unknown(why), Vec::new()),
+        };
+        let reliability = setting(&mut lease, &call, "dfsReplicaReliabilityLevel", file, 0).await;
+        let recovery_wait = setting(&mut lease, &call, RECOVERY_WAIT, file, 0).await;
+        let restart_interval = self.restart_interval(spec, &mut lease, &call, file).await;
+        let election_tick =
+            setting(&mut lease, &call, "raftElectionTick", file, DEFAULT_ELECTION_TICK).await;
+        let (recovery_tasks, copies_to) = match recovery_tasks(&mut lease, &call).await {
+            Ok((open, to)) => (Probe::Known(open), to),
+            Err(why) => (Probe::Unknown(why), Vec::new()),
+        };
+        let digest = listed.as_ref().ok().and_then(|nodes| nodes.digest.known().cloned());
+        let sign = (spec.alias.clone(), digest);
+        let cfg = self.cluster_cfg(&mut lease, &call, sign, cfg_age).await;
+        let workers = listed.as_ref().map_or(configured_nodes, |listed| &listed.nodes);
+        let settings = cfg.as_ref().map(|cfg| surroundings::of_cluster(cfg, workers));
+        FromLeader {
+            nodes: fact(nodes),
+            listed: fact(listed.map(|nodes| nodes.nodes)),
+            factor,
+            zones,
+            reliability,
+            recovery_wait,
+            restart_interval,
+            election_tick,
+            recovery_tasks,
+            copies_to,
+            settings: fact(settings.map_err(Clone::clone)),
+            replicates: fact(cfg.as_ref().map(uses::replicates).map_err(Clone::clone)),
+            raft_groups: fact(cfg.and_then(|cfg| raft_groups(&cfg))),
+        }
+    }
+
+    /// The interval in force, which only administrators may ask for; else the configured one.
+    pub(super) async fn restart_interval(
+        &self,
+        controller: &NodeSpec,
+        lease: &mut Lease<'_>,
+        call: &Call,
+        file: &Properties,
+    ) -> Probe<u64> {
+        match self.0.pool.ask(controller, &GET_DATANODE_RESTART_INTERVAL, &[], call).await {
+            Ok(value) => {
+                let seconds = value.integer().and_then(|seconds| u64::try_from(seconds).ok());
+                seconds.map_or_else(
+                    || Probe::Unknown(format!("`{GET_DATANODE_RESTART_INTERVAL}` told no number")),
+                    Probe::Known,
+                )
+            }
+            Err(AskError::Call(error @ Error::Form { .. })) => Probe::Unknown(chain(&error)),
+            Err(_) => setting(lease, call, "datanodeRestartInterval", file, 0).await,
+        }
+    }
+
+    /// The live `cluster.cfg`, as told lately or now.
+    async fn cluster_cfg(
+        &self,
+        lease: &mut Lease<'_>,
+        call: &Call,
+        sign: (NodeAlias, Option<String>),
+        age: Duration,
+    ) -> Result<Properties, String> {
+        if let Some(known) = &mut self.0.memo().cluster_cfg
+            && known.sign == sign
+            && known.asked.elapsed() < age
+            && known.used.elapsed() < CFG_IDLE_MAX
+        {
+            known.used = Instant::now();
+            return Ok(known.cfg.clone());
+        }
+        let asked = Instant::now();
+        let cfg = cluster_cfg(lease, call).await?;
+        let used = Instant::now();
+        self.0.memo().cluster_cfg = Some(ClusterCfg { asked, used, sign, cfg: cfg.clone() });
+        Ok(cfg)
+    }
+}
+
+/// Every node of the live list with the leader's word on it; without a list the leader's table is
+/// the list.
+fn merged(from: &FromLeader) -> Probe<Vec<(NodeSpec, Option<bool>)>> {
+    let rows = match &from.nodes {
+        Probe::Known(rows) => rows,
+        Probe::Unknown(why) => return Probe::Unknown(why.clone()),
+    };
+    let listed = match &from.listed {
+        Probe::Known(listed) => listed,
+        // A right may be missing for the list; the problem is reported by itself.
+        Probe::Unknown(_) => {
+            return Probe::Known(rows.iter().map(|row| (row.spec.clone(), Some(row.up))).collect());
+        }
+    };
+    let up = |spec: &NodeSpec| {
+        let row = rows.iter().find(|row| row.spec.alias == spec.alias).map(|row| row.up);
+        // Only controllers may be left out by old versions; a node that is not in the table is
+        // not up.
+        if spec.role == NodeRole::Controller { row } else { Some(row.unwrap_or(false)) }
+    };
+    let mut nodes: Vec<(NodeSpec, Option<bool>)> =
+        listed.iter().map(|spec| (spec.clone(), up(spec))).collect();
+    for row in rows {
+        if !listed.iter().any(|spec| spec.alias == row.spec.alias) {
+            nodes.push((row.spec.clone(), Some(row.up)));
+        }
+    }
+    Probe::Known(nodes)
+}
+
+// ----
+// Who leads DolphinDB's controllers: whom a majority of the configured ones names.
+
+/// What controllers say about the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Votes {
+    /// Each asked controller and its answer.
+    pub(crate) all: Vec<(NodeSpec, Result<NodeAlias, String>)>,
+}
+
+impl Votes {
+    /// The alias that a majority of the configured controllers names.
+    pub(super) fn leader(&self, configured: usize) -> Probe<NodeAlias> {
+        let mut counts: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
+        for (_, vote) in &self.all {
+            if let Ok(alias) = vote {
+                *counts.entry(alias).or_default() += 1;
+            }
+        }
+        let best = counts.iter().max_by_key(|(_, count)| **count);
+        if let Some((alias, count)) = best
+            && *count * 2 > configured
+        {
+            return Probe::Known((*alias).clone());
+        }
+        let said: Vec<String> = self
+            .all
+            .iter()
+            .map(|(spec, vote)| match vote {
+                Ok(alias) => format!("`{}` names `{alias}`", spec.alias),
+                Err(why) => format!("`{}`: {why}", spec.alias),
+            })
+            .collect();
+        Probe::Unknown(format!(
+            "no majority of the {configured} configured controllers names the same leader ({})",
+            said.join("; ")
+        ))
+    }
+}
+
+impl Prober {
+    /// Finds the leading controller: named alike by a majority of the configured ones, now.
+    pub async fn leader(&self) -> Result<NodeSpec, String> {
+        let local = self.0.local().await;
+        let controllers = controllers_of(&self.topology(&local).await.all);
+        let votes = self.votes(&controllers).await;
+        match votes.leader(controllers.len()) {
+            Probe::Known(alias) => {
+                let found = controllers.into_iter().find(|spec| spec.alias == alias);
+                found.ok_or_else(|| format!("the leader `{alias}` is not configured here"))
+            }
+            Probe::Unknown(why) => Err(why),
+        }
+    }
+
+    /// Asks every one of them directly, now, whom it takes for the leader.
+    async fn votes(&self, controllers: &[NodeSpec]) -> Votes {
+        let all = self.each(controllers.to_vec(), |prober, spec| async move {
+            let limit = prober.0.options.probe * 2;
+            let vote = tokio::time::timeout(limit, prober.leader_by(&spec)).await;
+            let vote = vote.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
+            (spec, vote)
+        });
+        let all = all.await;
+        Votes { all }
+    }
+}
+
+/// The controllers among nodes.
+pub(super) fn controllers_of(nodes: &[NodeSpec]) -> Vec<NodeSpec> {
+    nodes.iter().filter(|node| node.role == NodeRole::Controller).cloned().collect()
+}
+
+// ----
+// On which days a market trades, as the cluster's own DolphinDB knows it.
+
+/// So many data nodes are tried until one answers.
+const NODES_MAX: usize = 3;
+
+impl Prober {
+    /// Asks the first data node that answers, this host's own before others. No upgrade depends on it.
+    pub async fn trading_days(&self, market: &str) -> Probe<BTreeSet<String>> {
+        self.0.pool.credentials().refresh();
+        let local = self.0.local().await;
+        let topology = self.topology(&local).await;
+        let is_own = |spec: &NodeSpec| topology.own.iter().any(|own| own.alias == spec.alias);
+        let data_nodes = topology.all.iter().filter(|spec| spec.role == NodeRole::DataNode);
+        let mut nodes: Vec<&NodeSpec> = data_nodes.collect();
+        nodes.sort_by_key(|spec| !is_own(spec));
+        let (arguments, call) = ([Value::text(market)], Call::plain(self.0.options.probe));
+        let mut why = "the cluster's data nodes are unknown".to_owned();
+        for spec in nodes.into_iter().take(NODES_MAX) {
+            let answer = self.0.pool.ask(spec, &GET_MARKET_CALENDAR, &arguments, &call).await;
+            let error = match answer {
+                Ok(answer) => {
+                    let days = answer.vector().map(|days| near(days, jiff::Zoned::now().date()));
+                    return days.filter(|days| !days.is_empty()).map_or_else(
+                        || Probe::Unknown("it knows no trading day of this year".to_owned()),
+                        Probe::Known,
+                    );
+                }
+                Err(error) => error,
+            };
+            why = words(&error);
+            if error.call().is_some_and(Error::is_missing_right) {
+                // As a problem of this host it would stand against upgrades.
+                let credentials = self.0.pool.credentials();
+                credentials.note_right(GET_MARKET_CALENDAR.name, Account::Probe, None);
+            }
+            if error.call().is_some_and(Error::is_server) {
+                break;
+            }
+        }
+        Probe::Unknown(why)
+    }
+}
+
+fn words(error: &AskError) -> String {
+    match error.call() {
+        Some(error) if error.is_unknown_function() => {
+            "this version has no trading calendars, 2.00.9 is the first one with them".to_owned()
+        }
+        Some(error) if error.is_missing_right() => {
+            format!("the account `probe` may not call `{GET_MARKET_CALENDAR}`: {error}")
+        }
+        Some(_) | None => error.words(),
+    }
+}
+
+/// Takes the days from the last December to the end of the next year. They are the same all year, and begin before
+/// holidays that are not over yet.
+fn near(days: &Vector, today: Date) -> BTreeSet<String> {
+    let near = date(today.year() - 1, 12, 1)..=date(today.year() + 1, 12, 31);
+    let days = (0..days.len()).filter_map(|at| {
+        let since_1970 = jiff::Span::new().try_days(days.integer(at)?).ok()?;
+        date(1970, 1, 1).checked_add(since_1970).ok()
+    });
+    days.filter(|day| near.contains(day)).map(|day| day.to_string()).collect()
+}
+
+#[cfg(test)]
+mod tests;

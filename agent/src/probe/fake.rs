@@ -1,20 +1,28 @@
 //! A node for tests, in this process: the stand-in's codec and evaluator with answers set by hand.
 //! It counts logins and calls, can hang, break and lie, and keeps one table of rows.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Instant,
+};
 
-use grayfin_types::facts::{NodeRole, NodeSpec};
-use standin_lang::eval::{self, BoxFuture, CallError, Host, Scan, Session};
-use standin_lang::value::{Cell, Table, TableHandle, Type, Value, Vector};
-use standin_lang::wire::{Body, Limits, Request, write_reply};
-use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use grayfin_types::{host::NodeSpec, ids::NodeRole};
+use standin_lang::{
+    eval::{self, BoxFuture, CallError, Host, Scan, Session},
+    value::{Cell, Table, TableHandle, Type, Value, Vector},
+    wire::{Body, Limits, Request, write_reply},
+};
+use tokio::{
+    io::{AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
 
-use super::files::Site;
+use crate::host::config_files::Site;
 
 /// The password that fake nodes take.
 pub(crate) const PASSWORD: &str = "right";
@@ -65,7 +73,7 @@ pub(crate) struct Fake {
     calls: Mutex<Vec<String>>,
     pub(crate) logins: AtomicUsize,
     pub(crate) unmodelled: Mutex<BTreeSet<String>>,
-    pub(crate) inserts: Mutex<Inserts>,
+    inserts: Mutex<Inserts>,
     pub(crate) store: Arc<Store>,
     /// Changed to cut every connection.
     cut: watch::Sender<u64>,

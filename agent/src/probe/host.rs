@@ -1,43 +1,60 @@
-//! Everything about this host.
+//! A look at this host: everything that coordinators are told of it.
 
-use std::collections::HashMap;
-use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    fs,
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant, SystemTime},
+};
 
+use grayfin_proto::calling::chain;
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
-    facts::{
-        AgentStanding, BackupPart, HostFacts, MemoryObject, NodeFacts, NodeRole, NodeSpec, Probe,
-        Problem, ProcessIdentity, ProcessState,
+    host::{
+        AgentStanding, BackupPart, HostFacts, MemoryObject, NodeFacts, NodeSpec, Problem,
+        ProcessIdentity, ProcessState,
     },
+    ids::NodeRole,
     plan::UpgradeMode,
+    why::Probe,
 };
 use tokio::task::JoinError;
 
-use super::anew::AccountsChanged;
-use super::files::{BadLine, Configured, shared_host};
-use super::licence::Licence;
-use super::marker;
-use super::next_start::NextStart;
-use super::node::Answer;
-use super::processes::NodeProcess;
-use super::settings::{self, NodeSettings, Parts};
-use super::subscriptions::Published;
-use super::surroundings::{self, Packages, Startup, Volumes};
-use super::votes::controllers_of;
-use super::{Depth, Inner, Local, Prober, Topology, fact, init_script, memory, off_thread, rights};
-use crate::again::{self, Login, Running};
-use crate::backup::{Part, weigh};
-use crate::ddb::Call;
+use crate::{
+    checks::{self, Asked, Login, Place},
+    ddb::Call,
+    host::{
+        NodeProcess, Running,
+        config_files::{BadLine, Configured, shared_host},
+        logs,
+        state_folders::{Part, weigh},
+    },
+    probe::{
+        Depth, Inner, Local, Prober, SLOW, Topology,
+        cluster::controllers_of,
+        fact,
+        init_script::{self, Startup},
+        licence::Licence,
+        memory::{self, Published},
+        node::{self, Answer, NodeSettings, Parts},
+        off_thread,
+        surroundings::{self, Packages, Volumes},
+    },
+    process::{
+        Helper, Scope,
+        launch::{Launcher, Program},
+        units::{Definition, Systemctl},
+    },
+};
 
-/// What changes slowly is looked at again after this time, or at a full look.
-pub(super) const SLOW: Duration = Duration::from_secs(30);
+// ----
+// Everything about this host.
 
 /// What is remembered between looks.
 #[derive(Debug, Default)]
-pub(super) struct Cache {
-    pub(super) packages: Packages,
+pub(crate) struct Cache {
+    packages: Packages,
     volumes: Volumes,
     state: Mutex<State>,
     /// Held by the quick look that reads files. On a silent volume it hangs, and others beside it would, too.
@@ -48,30 +65,30 @@ pub(super) struct Cache {
 type Plugins = Probe<Vec<(String, String)>>;
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// Settings by alias, with the process that they came from.
-    pub(super) settings: HashMap<String, (Option<ProcessIdentity>, NodeSettings)>,
+    pub(crate) settings: HashMap<String, (Option<ProcessIdentity>, NodeSettings)>,
     /// The parts of a backup, with the settings that they follow from.
     parts: Option<(Vec<NodeSettings>, Parts)>,
     /// Bytes by part, as last weighed.
     weights: HashMap<String, Probe<Option<u64>>>,
     memory: Option<(Instant, Vec<ProcessIdentity>, Probe<Vec<MemoryObject>>)>,
-    pub(super) published: Option<Published>,
-    pub(super) licence: Option<(Instant, Licence)>,
+    pub(crate) published: Option<Published>,
+    pub(crate) licence: Option<(Instant, Licence)>,
     /// What the account `operate` lacks, with the state of the accounts' file that it was asked with.
     rights: Option<(u64, Vec<Problem>)>,
     /// What would keep nodes from starting again, and what is worth knowing, as last looked for.
     next_start: (Vec<Problem>, Vec<Problem>),
     /// Accounts that `su` let root become, and by what it went then.
-    pub(super) logins: HashMap<Login, (Instant, AccountsChanged)>,
+    pub(crate) logins: HashMap<Login, (Instant, AccountsChanged)>,
     /// The executable whose version a process of it told.
-    pub(super) installed: Option<(surroundings::FileId, DdbVersion)>,
+    pub(crate) installed: Option<(surroundings::FileId, DdbVersion)>,
     /// Every plugin has a description of its own.
     plugins: Option<(Instant, Plugins)>,
 }
 
 impl Cache {
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -88,8 +105,8 @@ struct Blocking {
     /// Of the log of each own node: whether a controller's start marker is there, and with what error a node ended.
     logs: Vec<(Option<Probe<bool>>, String)>,
     installed: Probe<DdbVersion>,
-    volumes: Vec<grayfin_types::facts::VolumeFacts>,
-    packages: Vec<grayfin_types::facts::PackageFacts>,
+    volumes: Vec<grayfin_types::host::VolumeFacts>,
+    packages: Vec<grayfin_types::host::PackageFacts>,
     backup: Vec<BackupPart>,
     plugins: Plugins,
     problems: Vec<Problem>,
@@ -150,7 +167,7 @@ impl Prober {
                 leader: answer.leader,
                 start_marker,
                 unit: unit(spec),
-                lan_cluster: settings::lan_cluster(&settings, spec),
+                lan_cluster: node::lan_cluster(&settings, spec),
                 last_words,
             })
             .collect();
@@ -177,7 +194,7 @@ impl Prober {
             licence: licence.facts,
             plugins: blocking.plugins,
             memory,
-            settings: Probe::Known(super::reported::own(&settings, &local.configured)),
+            settings: Probe::Known(surroundings::own(&settings, &local.configured)),
             problems,
             notes: blocking.notes,
             // The link adds this, too.
@@ -308,7 +325,7 @@ impl Prober {
         let generation = self.0.pool.credentials().generation();
         let known = self.0.host_cache.state().rights.clone();
         let known = known.filter(|(asked, _)| !full && *asked == generation);
-        if let Some((_, problems)) = known.filter(|(_, found)| !rights::are_unknown(found)) {
+        if let Some((_, problems)) = known.filter(|(_, found)| !node::are_unknown(found)) {
             return problems;
         }
         let runs =
@@ -318,14 +335,14 @@ impl Prober {
             let asked = self.each(controllers_of(&topology.all), |prober, spec| async move {
                 let (pool, call) = (&prober.0.pool, Call::urgent(prober.0.options.probe));
                 let file = &prober.0.installation.credentials_file;
-                rights::problems(pool, &spec, &call, file).await
+                node::problems(pool, &spec, &call, file).await
             });
             asked.await
         } else {
             vec![]
         };
         // One that was just started knows no accounts yet; another one does.
-        let known = asked.iter().find(|problems| !rights::are_unknown(problems));
+        let known = asked.iter().find(|problems| !node::are_unknown(problems));
         let problems = known.or_else(|| asked.first()).cloned().unwrap_or_default();
         self.0.host_cache.state().rights = Some((generation, problems.clone()));
         problems
@@ -410,11 +427,11 @@ impl Inner {
         let parts = self.parts(settings, full);
         if full {
             let all: Vec<Part> = parts.iter().map(|(part, _)| part.clone()).collect();
-            let again::Found { sure: mut found, perhaps } =
-                again::obstacles(&self.installation, &all, &next.nodes, &next.asked);
-            found.extend(again::by_hand(own, &next.nodes));
+            let checks::Found { sure: mut found, perhaps } =
+                checks::obstacles(&self.installation, &all, &next.nodes, &next.asked);
+            found.extend(checks::by_hand(own, &next.nodes));
             found.extend(init_script::own_lines(&self.installation, &installed, package));
-            let mut notes = again::notes(&self.installation, &all, &next.nodes);
+            let mut notes = checks::notes(&self.installation, &all, &next.nodes);
             notes.extend(perhaps);
             let exposed = || surroundings::exposed_backups(&self.installation);
             notes.extend(backups_answer.then(exposed).flatten());
@@ -437,7 +454,7 @@ impl Inner {
         {
             return parts.clone();
         }
-        let parts = settings::parts(&self.installation, settings);
+        let parts = node::parts(&self.installation, settings);
         self.host_cache.state().parts = Some((settings.to_vec(), parts.clone()));
         parts
     }
@@ -480,7 +497,7 @@ impl Inner {
             return Some(Probe::Unknown("its process is not running".to_owned()));
         };
         let log = self.log_of(local, spec);
-        if marker::is_elsewhere(&log, &process.identity) {
+        if logs::is_elsewhere(&log, &process.identity) {
             return None;
         }
         Some(self.markers.look(&spec.alias, &process.identity, &log))
@@ -500,5 +517,186 @@ fn nothing_own(server_dir: &Path) -> Problem {
         code: Code::NodeUnclaimed,
         subject: server_dir.display().to_string(),
         detail: "no node of the cluster is this host's: no process of the installation runs, and no configured node has the address of its `controller.cfg` or `agent.cfg`. Start DolphinDB here, or correct these files".to_owned(),
+    }
+}
+
+// ----
+// What this host's nodes would be started again with, and what stands against it (S14).
+
+/// What stands against a start, by the check that says so before a rollout.
+pub(super) struct Obstacles {
+    /// `host-checks`.
+    pub(super) checks: Vec<Problem>,
+    /// `licence`.
+    pub(super) licence: Vec<Problem>,
+}
+
+/// The nodes that run, and what was asked anew for their next start.
+#[derive(Debug, Default)]
+struct NextStart {
+    pub(crate) nodes: Vec<Running>,
+    pub(super) asked: Asked,
+}
+
+impl Prober {
+    async fn next_start(
+        &self,
+        local: &Local,
+        topology: &Topology,
+        settings: &[NodeSettings],
+    ) -> NextStart {
+        let nodes = self.running(local, settings).await;
+        let asked = self.asked(&topology.all, &nodes).await;
+        NextStart { nodes, asked }
+    }
+
+    /// The nodes that run, each with the systemd unit that would start it.
+    async fn running(&self, local: &Local, settings: &[NodeSettings]) -> Vec<Running> {
+        let mut all = Vec::new();
+        for source in settings.iter().map(|settings| settings.source.clone()) {
+            let Some(process) = local.processes.of(&source.spec) else { continue };
+            let unit = self.0.installation.units.of(&source.spec);
+            let unit = self.definition(source.spec.role, unit, process).await;
+            all.push(Running { source, process: process.identity.clone(), unit });
+        }
+        all
+    }
+
+    /// What is not told in time is unknown, and nothing is compared with it.
+    async fn definition(
+        &self,
+        role: NodeRole,
+        configured: Option<&str>,
+        process: &NodeProcess,
+    ) -> Option<Definition> {
+        let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
+        let limit = self.0.options.probe;
+        let name = match configured {
+            Some(unit) => unit.to_owned(),
+            // These live in the unit of their DolphinDB agent.
+            None if matches!(role, NodeRole::DataNode | NodeRole::ComputeNode) => return None,
+            None => {
+                let found = tokio::time::timeout(limit, systemctl.unit_of(&process.identity));
+                match found.await {
+                    Ok(Ok(unit)) => unit?,
+                    // It may have one: what its script would do says nothing.
+                    Ok(Err(_)) | Err(_) => return Some(Definition::default()),
+                }
+            }
+        };
+        let told = tokio::time::timeout(limit, systemctl.definition(&name)).await.ok().flatten();
+        Some(told.unwrap_or_else(|| Definition { name, ..Definition::default() }))
+    }
+
+    /// Says what would keep this host's nodes from starting again as they run.
+    pub async fn may_not_restart(&self) -> Vec<Problem> {
+        let mut found = self.obstacles(None).await.checks;
+        found.retain(|problem| problem.code != Code::FactUnknown);
+        found
+    }
+
+    /// Looks afresh for what stands against starting this host's nodes again, with the version that runs or with
+    /// the target.
+    pub(super) async fn obstacles(&self, target: Option<&DdbVersion>) -> Obstacles {
+        let local = self.0.local().await;
+        let topology = self.topology(&local).await;
+        self.connect_anew(&topology);
+        let settings = self.settings(&local, &topology).await;
+        let next = self.next_start(&local, &topology, &settings).await;
+        let licence = self.licence(&local, &topology, true).await;
+        // Where nodes are down perhaps none is left that could tell it.
+        let all_run = next.nodes.len() == settings.len();
+        let target = target.filter(|_| all_run);
+        let of_licence = target.map(|target| licence.against(target)).unwrap_or_default();
+        let (inner, own) = (Arc::clone(&self.0), topology.own);
+        let mut checks = off_thread(move || {
+            let parts = node::parts(&inner.installation, &settings);
+            let parts: Vec<Part> = parts.into_iter().map(|(part, _)| part).collect();
+            let found = checks::obstacles(&inner.installation, &parts, &next.nodes, &next.asked);
+            let mut found = found.sure;
+            found.extend(checks::by_hand(&own, &next.nodes));
+            found
+        })
+        .await;
+        checks.extend(licence.problems);
+        Obstacles { checks, licence: of_licence }
+    }
+}
+
+// ----
+// What is asked anew before a node is stopped, because it may say something else by now than when the node started:
+// where names lead, whether `su` still works, and whether a node takes new connections.
+
+/// For `su`, which may ask a directory.
+const LOGIN_MAX: Duration = Duration::from_secs(10);
+/// One that worked is tried again after this time, or when something below changes.
+const LOGIN_AGE_MAX: Duration = Duration::from_mins(10);
+/// What it goes by.
+const ACCOUNTS: [&str; 4] = ["/etc/passwd", "/etc/shadow", "/etc/pam.d/su", "/etc/login.defs"];
+
+/// When the files last changed that `su` goes by.
+pub(crate) type AccountsChanged = Vec<Option<SystemTime>>;
+
+fn accounts_changed() -> AccountsChanged {
+    let changed = |file: &&str| fs::metadata(file).and_then(|found| found.modified()).ok();
+    ACCOUNTS.iter().map(changed).collect()
+}
+
+impl Prober {
+    /// Drops idle connections to this host's nodes and to all controllers: they live on where a new one fails.
+    fn connect_anew(&self, topology: &Topology) {
+        let controllers = topology.all.iter().filter(|spec| spec.role == NodeRole::Controller);
+        topology.own.iter().chain(controllers).for_each(|spec| self.0.pool.forget(spec));
+    }
+
+    /// Asks what nodes need that run here, of a cluster with `all` these nodes.
+    pub(super) async fn asked(&self, all: &[NodeSpec], running: &[Running]) -> Asked {
+        let (names, others) = checks::names(all, running);
+        let places = self.each(names.clone(), |prober, name| async move {
+            place_of(&name, prober.0.options.probe).await
+        });
+        let names = names.into_iter().zip(places.await).collect();
+        let mut asked = Asked { names, others, ..Asked::default() };
+        // Only root can become somebody else without a password.
+        if rustix::process::geteuid().is_root() {
+            let (installation, running) = (Arc::clone(&self.0.installation), running.to_vec());
+            for login in off_thread(move || checks::logins(&installation, &running)).await {
+                let tried = self.tried(&login).await;
+                asked.logins.insert(login, tried);
+            }
+        }
+        asked
+    }
+
+    async fn tried(&self, login: &Login) -> Result<(), String> {
+        let now = off_thread(accounts_changed).await;
+        let known = self.0.host_cache.state().logins.get(login).cloned();
+        if known.is_some_and(|(at, then)| then == now && at.elapsed() < LOGIN_AGE_MAX) {
+            return Ok(());
+        }
+        // Of this process alone: a second one may look at the same time.
+        let cluster = &self.0.installation.cluster;
+        let scope = format!("{cluster} {} {}", std::process::id(), login.account);
+        let helper = Helper::new(Launcher::default(), Scope::new(&self.0.state_dir, &scope));
+        let program = Program::new(&login.trial(), Path::new("/"));
+        let program = program.with("PATH", &self.0.installation.path);
+        let ended = helper.run(&program, "", LOGIN_MAX).await.map_err(|error| chain(&error))?;
+        if !ended.succeeded() {
+            let said = ended.last_words();
+            return Err(if said.is_empty() { ended.status } else { said });
+        }
+        self.0.host_cache.state().logins.insert(login.clone(), (Instant::now(), now));
+        Ok(())
+    }
+}
+
+/// Looks a name up, whatever it led to before.
+async fn place_of(name: &str, limit: Duration) -> Place {
+    match tokio::time::timeout(limit, tokio::net::lookup_host((name, 0))).await {
+        Ok(Ok(found)) => Place::Here(found.map(|place| place.ip()).collect()),
+        // The resolver's own word for a server that did not answer.
+        Ok(Err(error)) if error.to_string().contains("Temporary failure") => Place::Unknown,
+        Ok(Err(error)) => Place::Nowhere(error.to_string()),
+        Err(_) => Place::Unknown,
     }
 }

@@ -7,17 +7,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_types::{
-    Code, DdbVersion,
-    facts::{Probe, Problem},
-};
+use grayfin_proto::documents;
+use grayfin_types::{Code, DdbVersion, host::Problem, why::Probe};
 
-use super::settings::NodeSettings;
 use crate::{
     config::Installation,
-    files::RealDisk,
+    files::{self, RealDisk},
     packages::{self, read_file},
-    text,
+    probe::{
+        node::NodeSettings,
+        surroundings::{TEXT_MAX, run_by, without_comments},
+    },
 };
 
 /// Its name.
@@ -57,7 +57,7 @@ pub(super) fn hidden(installation: &Installation, nodes: &[NodeSettings]) -> Vec
 }
 
 /// Returns the file that a node runs first, if its configuration names one that no package replaces.
-pub(super) fn named_by_init(installation: &Installation, node: &NodeSettings) -> Option<PathBuf> {
+fn named_by_init(installation: &Installation, node: &NodeSettings) -> Option<PathBuf> {
     let name = node.get("init")?;
     // A node also tells the default.
     let name = Some(name.trim()).filter(|name| !name.is_empty() && *name != NAME)?;
@@ -79,11 +79,11 @@ pub(super) fn own_lines(
     target: Option<&DdbVersion>,
 ) -> Option<Problem> {
     let file = installation.server_dir.join(NAME);
-    let has = text::read(&file, BYTES_MAX).ok()??.text;
+    let has = files::read(&file, BYTES_MAX).ok()??.text;
     let of = |version: &DdbVersion| {
         let package = packages::find(&installation.package_dir, version).ok()?;
         let bytes = read_file(&RealDisk, &package.path, NAME, BYTES_MAX).ok()??;
-        Some(text::decode(&bytes).text)
+        Some(documents::decode(&bytes).text)
     };
     let old = installed.known().and_then(of);
     if old.as_ref() == Some(&has) {
@@ -128,6 +128,83 @@ fn without_values(line: &str) -> String {
     let end = line.find(is_value).unwrap_or(line.len());
     let said: String = line.get(..end).unwrap_or_default().chars().take(60).collect();
     if said.len() < line.len() { format!("{}…", said.trim_end()) } else { said }
+}
+
+/// The installation's startup scripts, in which memory-only objects may be made again (S13).
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Startup {
+    pub(super) text: String,
+    pub(super) preload: Vec<String>,
+}
+
+impl Startup {
+    /// Reads the scripts. Blocks for a few small files.
+    pub(crate) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
+        // A relative name is looked for in the home folder, the work folder and beside the executable; the
+        // first one found is run, and those behind it are not.
+        let found = |home: Option<&Path>, name: &str| {
+            let folders = [home, Some(&*installation.work_dir), Some(&*installation.server_dir)];
+            let mut paths = folders.into_iter().flatten().map(|folder| folder.join(name));
+            paths.find(|path| path.is_file())
+        };
+        // Each with the home folder of the node that runs it.
+        let mut files: Vec<(Option<&Path>, PathBuf)> = Vec::new();
+        let mut preload: Vec<String> = Vec::new();
+        if nodes.is_empty() {
+            let usual = ["startup.dos", "postStart.dos"].into_iter();
+            files.extend(usual.filter_map(|name| Some((None, found(None, name)?))));
+        }
+        for node in nodes {
+            let home = Some(node.source.home.as_path());
+            for key in ["startup", "postStart"] {
+                let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
+                files.extend(found(home, &name).map(|file| (home, file)));
+            }
+            // The one beside the executable is replaced, and what was added there is gone.
+            files.extend(named_by_init(installation, node).map(|file| (home, file)));
+            let modules = node.get("preloadModules").unwrap_or_default();
+            preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
+        }
+        let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();
+        let mut seen = BTreeSet::new();
+        while let Some((home, file)) = files.pop() {
+            // Nodes share most of them, and two may run each other.
+            if !seen.insert((home, file.clone())) {
+                continue;
+            }
+            let text = texts.entry(file).or_insert_with_key(|file| {
+                let read = files::read(file, TEXT_MAX).ok().flatten().unwrap_or_default();
+                without_comments(&read.text)
+            });
+            files.extend(run_by(text).filter_map(|name| Some((home, found(home, name)?))));
+        }
+        Self { text: texts.into_values().collect(), preload }
+    }
+
+    /// Tells whether an object is made again: a plugin that is loaded before anything else, or one
+    /// that the scripts name.
+    pub(super) fn provides(&self, kind: &str, name: &str) -> bool {
+        if kind == "plugin" {
+            let wanted = format!("plugins::{}", name.to_ascii_lowercase());
+            return self.preload.contains(&wanted)
+                || (self.text.contains("loadPlugin") && self.names(name));
+        }
+        // `host:port:alias/table/action`: table and action.
+        let parts: Vec<&str> = name.split('/').skip(usize::from(name.contains('/'))).collect();
+        let parts = if parts.is_empty() { vec![name] } else { parts };
+        matches!(kind, "stream_table" | "shared_table" | "subscription" | "engine")
+            && parts.iter().filter(|part| !part.is_empty()).all(|part| self.names(part))
+    }
+
+    /// Tells whether a name stands in the scripts as a word of its own.
+    fn names(&self, name: &str) -> bool {
+        let word = |c: char| c.is_alphanumeric() || c == '_';
+        self.text.match_indices(name).any(|(at, _)| {
+            let before = self.text.get(..at).and_then(|text| text.chars().next_back());
+            let after = self.text.get(at + name.len()..).and_then(|text| text.chars().next());
+            !before.is_some_and(word) && !after.is_some_and(word)
+        })
+    }
 }
 
 #[cfg(test)]

@@ -1,22 +1,27 @@
 //! The licence: whether the file that a node reads at its next start lets it start as it runs now.
 
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-use grayfin_proto::outgoing;
-use grayfin_types::{
-    Code, DdbVersion,
-    facts::{LicenceFacts, NodeRole, NodeSpec, Probe, Problem},
+use std::{
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
-use super::host::SLOW;
-use super::pool::{AskError, Pool};
-use super::settings::NodeSettings;
-use super::{Local, Prober, Topology, off_thread};
-use crate::config::LICENCE;
-use crate::ddb::catalogue::{LICENSE, LICENSE_OF};
-use crate::ddb::{Call, Dictionary, Error, Value};
-use crate::files::chain;
+use grayfin_proto::{calling::chain, outgoing};
+use grayfin_types::{
+    Code, DdbVersion,
+    host::{LicenceFacts, NodeSpec, Problem},
+    ids::NodeRole,
+    why::Probe,
+};
+
+use crate::{
+    config::LICENCE,
+    ddb::{
+        Call, Dictionary, Error, Value,
+        catalogue::{LICENSE, LICENSE_OF},
+        pool::{AskError, Pool},
+    },
+    probe::{Local, Prober, SLOW, Topology, node::NodeSettings, off_thread},
+};
 
 /// By this file a node finds its licence server, beside the executable or in its home folder.
 const SERVER_FILE: &str = "licenseServer.lic";
@@ -33,10 +38,10 @@ const LIMITS: [(&str, &str); 3] = [
 
 /// What is known of it.
 #[derive(Debug, Clone)]
-pub(super) struct Licence {
+pub(crate) struct Licence {
     pub(super) facts: Probe<LicenceFacts>,
     /// What is wrong with the file, beside the licence in a running node's memory.
-    pub(super) problems: Vec<Problem>,
+    pub(crate) problems: Vec<Problem>,
 }
 
 impl Licence {

@@ -1,97 +1,139 @@
 //! Looking: what is true on this host and, when this host is the observer, in its cluster.
 //!
-//! [`Prober`] gathers [`HostFacts`](grayfin_types::facts::HostFacts) and
-//! [`ClusterFacts`](grayfin_types::facts::ClusterFacts), and answers the single questions that steps
-//! have. It never acts by itself; the few commands that steps need from DolphinDB (start and stop
-//! data nodes, flush caches) are here too, because they use the same accounts and connections.
-//!
-//! - [`credentials`]: the two accounts; a refused login is not tried again.
-//! - [`files`]: DolphinDB's configuration files. `live`: the running configuration.
-//! - [`processes`]: which process is which node. [`marker`]: the start marker in logs.
-//! - `node`: version, readiness, leader of one node. `chunks`: the rationed scan.
-//! - `settings`, `memory`, `surroundings`, `licence`: what a host would have to back up, would lose, and has.
-//! - `next_start`: what nodes would be started again with.
-//! - `groups`: how far the members of Raft groups are.
-//! - `anew`: what names and accounts mean by now.
-//! - `temporary`: this host's controller, and what is set there while a host is down.
-//! - `uses`: which storage engines and streams the cluster uses.
-//! - `calendar`: on which days a market trades.
-//! - `logs`: where nodes log.
-//! - `trial`: each question by itself, for a person who wants to know whether it works.
-//! - `looks`: how the link sees all this. `port`: how the steps do.
+//! [`Prober`] gathers [`HostFacts`] and [`ClusterFacts`], and answers the single questions that steps have
+//! ([`for_steps`]). It never acts by itself; the few commands that steps need from DolphinDB (start data nodes, flush
+//! caches) are here too, because they use the same accounts and connections.
 //!
 //! Whatever cannot be found out is unknown with a reason; unknown never means fine. Every call has a
 //! deadline, and a look as a whole ends in bounded time.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+mod chunks;
+pub mod cluster;
+mod commands;
+pub mod for_steps;
+mod host;
+mod init_script;
+mod licence;
+mod memory;
+mod node;
+mod raft_groups;
+mod surroundings;
+mod trial;
+mod uses;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
 
 use grayfin_proto::outgoing;
 use grayfin_types::{
-    DdbVersion, HostId, NodeAlias,
-    facts::{NodeRole, NodeSpec, Probe},
+    ClusterId, DdbVersion, Generation, HostId, NodeAlias,
+    cluster::{ClusterFacts, ListWanted},
+    host::{AgentStanding, HostFacts, NodeSpec, ProcessState},
+    ids::NodeRole,
+    temporary_settings::Effect,
+    why::Probe,
 };
-use tokio::sync::Semaphore;
-use tokio::task::{JoinError, JoinSet};
+use tokio::{
+    sync::Semaphore,
+    task::{JoinError, JoinSet},
+};
 
-mod accounts;
-mod anew;
-mod calendar;
-mod chunks;
-mod cluster;
-mod commands;
-pub mod credentials;
-pub mod files;
-mod from_leader;
-mod groups;
-mod host;
-mod init_script;
-mod installed;
-mod licence;
-mod live;
-mod logs;
-mod looks;
-pub mod marker;
-mod memory;
-mod next_start;
-mod node;
-mod pool;
-mod port;
-pub mod processes;
-mod reported;
-mod rights;
-mod settings;
-mod subscriptions;
-mod surroundings;
-mod temporary;
-mod trial;
-mod uses;
-mod votes;
+use self::surroundings::FileId;
+use crate::{
+    config::Installation,
+    ddb::{Call, Tls, accounts::Credentials, pool::Pool},
+    files::{RealDisk, write_durably},
+    host::{
+        NodeProcess, Processes,
+        config_files::{self, Configured, Nodes, Places, Seen, Stamp, is_here},
+        logs,
+    },
+    ledger::Ledger,
+};
 
-#[cfg(test)]
-pub(crate) mod fake;
-#[cfg(test)]
-pub(crate) mod tests;
-
-pub use accounts::Accounts;
 pub use commands::CommandError;
-pub use credentials::{Account, Credentials};
-pub use looks::Looks;
+pub use for_steps::ProbedNodes;
 pub use memory::Pending;
 pub use node::Answer;
-pub use pool::{AskError, Lease, Pool, endpoint};
-pub use port::ProbedNodes;
 pub(crate) use surroundings::exposed_backups;
-pub use trial::{Outcome, Tried, Why};
+pub use trial::{Accounts, Outcome, Tried, Why};
 pub(crate) use uses::OLAP;
 
-use crate::config::Installation;
-use crate::ddb::{Call, Tls};
-use crate::link::CALL_LIVES;
-use files::{Configured, Nodes, Places, Seen, Stamp, is_here};
-use processes::{NodeProcess, Processes};
+/// Whatever becomes of the host agent, nothing that [`Look::change_controller`] asked of the controller happens
+/// later than this after it was sent. A healthy one needs milliseconds.
+pub const CALL_LIVES: Duration = Duration::from_secs(10);
+
+/// The DolphinDB controller of this host, as it is now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnController {
+    /// Its name in the cluster.
+    pub alias: NodeAlias,
+    /// Names its process; none if it surely does not run.
+    pub process: Option<String>,
+    /// Its restart interval in seconds.
+    pub interval_s: Probe<u64>,
+}
+
+/// Looks, and changes what a look alone cannot. Each look ends by itself, with unknowns where something did not
+/// answer. The link numbers the looks, and adds the machine's boot id.
+pub trait Look: Send + Sync + 'static {
+    /// Looks at this host. With the version of a package it also hashes and reads that through, and weighs the
+    /// backup (preflight).
+    fn host_facts(
+        &self,
+        cluster: &ClusterId,
+        standing: AgentStanding,
+        package: Option<&str>,
+    ) -> impl Future<Output = HostFacts> + Send;
+    /// Looks at the whole cluster, as its designated observer. Scans the chunks if that is wanted, but keeps its
+    /// own limits, and compares them with a list from before a rollout.
+    fn cluster_facts(
+        &self,
+        cluster: &ClusterId,
+        chunks: bool,
+        list: Option<&ListWanted>,
+    ) -> impl Future<Output = ClusterFacts> + Send;
+    /// Looks at this host's controller; none on a host without one. Says why that is unknown.
+    fn controller(
+        &self,
+        cluster: &ClusterId,
+    ) -> impl Future<Output = Result<Option<OwnController>, String>> + Send;
+    /// Makes a temporary setting on this host's controller, or restores it (S10). May be called again. Says why it
+    /// could not. Returns only when nothing that it asked for can happen any more: what is done next comes behind
+    /// it.
+    fn change_controller(
+        &self,
+        cluster: &ClusterId,
+        effect: Effect,
+        undo: bool,
+    ) -> impl Future<Output = Result<(), String>> + Send;
+    /// Asks the cluster's DolphinDB on which days a market trades: `YYYY-MM-DD`, of this year and the next.
+    fn trading_days(
+        &self,
+        cluster: &ClusterId,
+        market: &str,
+    ) -> impl Future<Output = Probe<BTreeSet<String>>> + Send;
+}
+
+/// Reads the host agent's standing from its ledger.
+pub fn standing(ledger: &Ledger, generation: Generation) -> AgentStanding {
+    ledger.state(|state| AgentStanding {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        generation,
+        ledger_id: ledger.id().clone(),
+        ledger_position: state.position,
+        floor: state.floor,
+        open_lock: state.open_lock(),
+    })
+}
+
+/// What changes slowly is looked at again after this time, or at a full look.
+const SLOW: Duration = Duration::from_secs(30);
 
 /// Nodes asked at the same time: a cluster of 300 nodes is asked in ten rounds.
 const ASKED_AT_ONCE: usize = 32;
@@ -152,7 +194,7 @@ struct Inner {
     options: Options,
     pool: Pool,
     memo: Mutex<Memo>,
-    markers: marker::Markers,
+    markers: logs::Markers,
     scanner: chunks::Scanner,
     used: uses::Used,
     /// `getClusterPerf` is asked once at a time.
@@ -171,28 +213,28 @@ struct Memo {
     live: Option<(Instant, Nodes)>,
     /// Where nodes log, by what their processes said.
     logs: BTreeMap<NodeAlias, PathBuf>,
-    cluster_cfg: Option<from_leader::ClusterCfg>,
+    cluster_cfg: Option<cluster::ClusterCfg>,
     /// What members of Raft groups had to reach, by kind and id of the group.
-    groups: BTreeMap<(String, String), groups::Watch>,
+    groups: BTreeMap<(String, String), raft_groups::Watch>,
 }
 
 /// What is on this host now, without any question to a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Local {
-    pub(crate) processes: Processes,
+struct Local {
+    processes: Processes,
     pub(crate) configured: Arc<Configured>,
 }
 
 /// Who is in the cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Topology {
+struct Topology {
     /// Every node, as the files name it or, without files, the live configuration.
     pub(crate) all: Vec<NodeSpec>,
     /// This host's.
     pub(crate) own: Vec<NodeSpec>,
     pub(crate) digest: Probe<String>,
     /// Processes of nodes that nobody configured.
-    pub(crate) strangers: Vec<NodeProcess>,
+    strangers: Vec<NodeProcess>,
 }
 
 impl Prober {
@@ -220,7 +262,7 @@ impl Prober {
             state_dir,
             options,
             memo: Mutex::new(memo),
-            markers: marker::Markers::default(),
+            markers: logs::Markers::default(),
             scanner: chunks::Scanner::default(),
             used: uses::Used::default(),
             cluster_turn: tokio::sync::Mutex::new(()),
@@ -286,7 +328,7 @@ impl Prober {
         for site in own.chain(&configured.known_controllers) {
             let spec = site.spec(NodeRole::Controller);
             let call = Call::urgent(self.0.options.probe);
-            match live::nodes_of(&self.0.pool, &spec, &call).await {
+            match cluster::nodes_of(&self.0.pool, &spec, &call).await {
                 Ok(nodes) => {
                     self.0.memo().live = Some((Instant::now(), nodes.clone()));
                     return Ok(nodes);
@@ -353,7 +395,7 @@ impl Inner {
         // Files on a silent volume hang. Whoever needs the memo meanwhile must not.
         let stamp = places.stamp();
         let is_settled =
-            stamp.iter().flatten().all(|(_, _, changed, _)| files::is_settled(*changed));
+            stamp.iter().flatten().all(|(_, _, changed, _)| config_files::is_settled(*changed));
         let configured = match known.filter(|_| is_settled) {
             Some((before, then, configured))
                 if before == stamp && then == seen && configured.is_certain =>
@@ -393,3 +435,158 @@ async fn result_of<T>(ended: Result<T, JoinError>) -> T {
         Err(_) => std::future::pending().await,
     }
 }
+
+// ----
+// How the link sees what is looked at.
+
+/// The looks of all installations, for the link.
+#[derive(Debug, Clone)]
+pub struct Looks {
+    probers: BTreeMap<ClusterId, Prober>,
+}
+
+impl Looks {
+    /// Takes the probers of all installations; there must be one for each configured cluster.
+    pub fn new(probers: BTreeMap<ClusterId, Prober>) -> Self {
+        Self { probers }
+    }
+
+    fn prober(&self, cluster: &ClusterId) -> &Prober {
+        self.probers.get(cluster).expect("the link asks about configured clusters alone")
+    }
+}
+
+impl Look for Looks {
+    async fn host_facts(
+        &self,
+        cluster: &ClusterId,
+        standing: AgentStanding,
+        package: Option<&str>,
+    ) -> HostFacts {
+        let depth = match package {
+            None => Depth::Cheap,
+            // An unreadable version names no package; the rest of a full look is still wanted.
+            Some(version) => Depth::Full { package: version.parse().ok() },
+        };
+        self.prober(cluster).host_facts(&depth, standing).await
+    }
+
+    async fn cluster_facts(
+        &self,
+        cluster: &ClusterId,
+        chunks: bool,
+        list: Option<&ListWanted>,
+    ) -> ClusterFacts {
+        self.prober(cluster).cluster_facts(chunks, list).await
+    }
+
+    async fn controller(&self, cluster: &ClusterId) -> Result<Option<OwnController>, String> {
+        self.prober(cluster).own_controller().await
+    }
+
+    async fn change_controller(
+        &self,
+        cluster: &ClusterId,
+        effect: Effect,
+        undo: bool,
+    ) -> Result<(), String> {
+        self.prober(cluster).change_controller(effect, undo).await
+    }
+
+    async fn trading_days(&self, cluster: &ClusterId, market: &str) -> Probe<BTreeSet<String>> {
+        self.prober(cluster).trading_days(market).await
+    }
+}
+
+// ----
+// The version of the program on disk: a process that runs this very file tells it. It is kept in the state
+// folder, for a host whose nodes are all down when its agent is started again.
+
+impl Inner {
+    /// What the executable on disk claims, by what this host's own nodes answered.
+    fn installed(&self, local: &Local, own: &[NodeSpec], answers: &[Answer]) -> Probe<DdbVersion> {
+        let path = self.installation.executable_path();
+        let id = match surroundings::file_id(&path) {
+            Ok(id) => id,
+            Err(error) => return Probe::Unknown(format!("`{}`: {error}", path.display())),
+        };
+        let told = own.iter().zip(answers).find_map(|(spec, answer)| {
+            let pid = local.processes.of(spec)?.identity.pid;
+            let running = surroundings::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
+            // The same inode with the same content.
+            (running == id).then(|| answer.version.known().cloned()).flatten()
+        });
+        if let Some(version) = told {
+            self.remember(id, version);
+        }
+        let known = self.host_cache.state().installed.clone();
+        match known.or_else(|| self.kept()) {
+            Some((known, version)) if known == id => Probe::Known(version),
+            Some(_) | None => Probe::Unknown(format!(
+                "no node that runs `{}` has answered with its version",
+                path.display()
+            )),
+        }
+    }
+
+    fn remember(&self, id: FileId, version: DdbVersion) {
+        let known = Some((id, version));
+        let mut state = self.host_cache.state();
+        if state.installed == known {
+            return;
+        }
+        state.installed.clone_from(&known);
+        drop(state);
+        let written = serde_json::to_vec(&known).map_err(|e| e.to_string()).and_then(|text| {
+            write_durably(&RealDisk, &self.kept_in(), &text, 0o600).map_err(|e| e.to_string())
+        });
+        if let Err(error) = written {
+            tracing::debug!(error, "the installed version is known until the next restart only");
+        }
+    }
+
+    fn kept(&self) -> Option<(FileId, DdbVersion)> {
+        serde_json::from_slice(&fs::read(self.kept_in()).ok()?).ok()?
+    }
+
+    fn kept_in(&self) -> PathBuf {
+        self.state_dir.join(format!("installed-{}.json", self.installation.cluster))
+    }
+}
+
+// ----
+// Where nodes log, and what one that ended said last.
+
+impl Inner {
+    /// The log of a node: as its process says, or said when it last ran, or where the package's own scripts
+    /// put it.
+    fn log_of(&self, local: &Local, spec: &NodeSpec) -> PathBuf {
+        if let Some(log) = local.processes.of(spec).and_then(|process| process.log.clone()) {
+            return log;
+        }
+        if let Some(log) = self.memo().logs.get(&spec.alias) {
+            return log.clone();
+        }
+        let name = match spec.role {
+            NodeRole::Controller => "controller",
+            NodeRole::DdbAgent => "agent",
+            NodeRole::DataNode | NodeRole::ComputeNode => spec.alias.as_str(),
+        };
+        self.installation.work_dir.join("log").join(format!("{name}.log"))
+    }
+
+    /// The error with which a node without a process ended; empty if its log has none.
+    fn last_words(&self, local: &Local, spec: &NodeSpec) -> String {
+        if local.processes.state(spec) != ProcessState::Absent {
+            return String::new();
+        }
+        let said = logs::last_error(&self.log_of(local, spec), None);
+        said.map(|said| said.to_string()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod fake;
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,28 +1,32 @@
 //! What else a host has: room, packages, plugins, the startup script.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::HashMap,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
+use grayfin_proto::calling::chain;
 use grayfin_types::{
     Code, DdbVersion,
-    facts::{NodeRole, PackageFacts, Probe, Problem, VolumeFacts},
+    host::{NodeSpec, PackageFacts, Problem, VolumeFacts},
+    ids::NodeRole,
+    known_problems::{SettingValue, SettingsFacts, setting_names},
+    why::Probe,
 };
 
-use super::init_script::named_by_init;
-use super::settings::NodeSettings;
-use crate::config::Installation;
-use crate::files::{Control, Patient, RealDisk, Space, chain, changeable_folder};
-use crate::packages::{
-    self, Inspection, PackageFile,
-    plugin::{self, Plugin},
+use crate::{
+    config::Installation,
+    files::{Control, Patient, RealDisk, Space, changeable_folder},
+    host::config_files::{Configured, Properties, effective},
+    packages::{self, Inspection, PackageFile, Plugin},
+    probe::node::NodeSettings,
 };
-use crate::text;
 
 /// A startup script larger than this is not read.
-const TEXT_MAX: u64 = 1 << 20;
+pub(super) const TEXT_MAX: u64 = 1 << 20;
 /// A package has some hundred files, and a backup more.
 const FILES_MIN: u64 = 5_000;
 /// How long a volume may take to answer. Facts are as old as that, and no host is stopped on facts of 15 s.
@@ -45,11 +49,11 @@ pub(super) fn file_id(path: &Path) -> std::io::Result<FileId> {
 
 /// Volumes that are asked at each look. One on another machine may be silent for hours.
 #[derive(Debug, Default)]
-pub(super) struct Volumes([Patient; 4]);
+pub(crate) struct Volumes([Patient; 4]);
 
 impl Volumes {
     /// Reads the room on the volumes that matter.
-    pub(super) fn look(
+    pub(crate) fn look(
         &self,
         installation: &Installation,
         state_dir: &Path,
@@ -166,14 +170,14 @@ fn is_read_only(path: &Path) -> bool {
 
 /// What was found out about package files by reading them through.
 #[derive(Debug, Default)]
-pub(super) struct Packages {
+pub(crate) struct Packages {
     known: Mutex<HashMap<PathBuf, (FileId, ReadThrough)>>,
 }
 
 impl Packages {
     /// Lists the packages for this machine. With `read` the one of that version is read through,
     /// unless that was done for this very file before. Blocks for as long as that takes.
-    pub(super) fn look(
+    pub(crate) fn look(
         &self,
         folder: &Path,
         read: Option<&DdbVersion>,
@@ -274,7 +278,7 @@ pub(super) fn plugins(
     folders.dedup();
     let mut found = Vec::new();
     for folder in folders {
-        let here = match plugin::installed_in(&folder) {
+        let here = match packages::installed_in(&folder) {
             Ok(here) => here.into_iter().map(Plugin::into_pair),
             Err(why) => return Probe::Unknown(why),
         };
@@ -290,86 +294,9 @@ pub(super) fn plugins(
     Probe::Known(found)
 }
 
-/// The installation's startup scripts, in which memory-only objects may be made again (S13).
-#[derive(Debug, Clone, Default)]
-pub(super) struct Startup {
-    text: String,
-    preload: Vec<String>,
-}
-
-impl Startup {
-    /// Reads the scripts. Blocks for a few small files.
-    pub(super) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
-        // A relative name is looked for in the home folder, the work folder and beside the executable; the
-        // first one found is run, and those behind it are not.
-        let found = |home: Option<&Path>, name: &str| {
-            let folders = [home, Some(&*installation.work_dir), Some(&*installation.server_dir)];
-            let mut paths = folders.into_iter().flatten().map(|folder| folder.join(name));
-            paths.find(|path| path.is_file())
-        };
-        // Each with the home folder of the node that runs it.
-        let mut files: Vec<(Option<&Path>, PathBuf)> = Vec::new();
-        let mut preload: Vec<String> = Vec::new();
-        if nodes.is_empty() {
-            let usual = ["startup.dos", "postStart.dos"].into_iter();
-            files.extend(usual.filter_map(|name| Some((None, found(None, name)?))));
-        }
-        for node in nodes {
-            let home = Some(node.source.home.as_path());
-            for key in ["startup", "postStart"] {
-                let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
-                files.extend(found(home, &name).map(|file| (home, file)));
-            }
-            // The one beside the executable is replaced, and what was added there is gone.
-            files.extend(named_by_init(installation, node).map(|file| (home, file)));
-            let modules = node.get("preloadModules").unwrap_or_default();
-            preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
-        }
-        let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();
-        let mut seen = BTreeSet::new();
-        while let Some((home, file)) = files.pop() {
-            // Nodes share most of them, and two may run each other.
-            if !seen.insert((home, file.clone())) {
-                continue;
-            }
-            let text = texts.entry(file).or_insert_with_key(|file| {
-                let read = text::read(file, TEXT_MAX).ok().flatten().unwrap_or_default();
-                without_comments(&read.text)
-            });
-            files.extend(run_by(text).filter_map(|name| Some((home, found(home, name)?))));
-        }
-        Self { text: texts.into_values().collect(), preload }
-    }
-
-    /// Tells whether an object is made again: a plugin that is loaded before anything else, or one
-    /// that the scripts name.
-    pub(super) fn provides(&self, kind: &str, name: &str) -> bool {
-        if kind == "plugin" {
-            let wanted = format!("plugins::{}", name.to_ascii_lowercase());
-            return self.preload.contains(&wanted)
-                || (self.text.contains("loadPlugin") && self.names(name));
-        }
-        // `host:port:alias/table/action`: table and action.
-        let parts: Vec<&str> = name.split('/').skip(usize::from(name.contains('/'))).collect();
-        let parts = if parts.is_empty() { vec![name] } else { parts };
-        matches!(kind, "stream_table" | "shared_table" | "subscription" | "engine")
-            && parts.iter().filter(|part| !part.is_empty()).all(|part| self.names(part))
-    }
-
-    /// Tells whether a name stands in the scripts as a word of its own.
-    fn names(&self, name: &str) -> bool {
-        let word = |c: char| c.is_alphanumeric() || c == '_';
-        self.text.match_indices(name).any(|(at, _)| {
-            let before = self.text.get(..at).and_then(|text| text.chars().next_back());
-            let after = self.text.get(at + name.len()..).and_then(|text| text.chars().next());
-            !before.is_some_and(word) && !after.is_some_and(word)
-        })
-    }
-}
-
 /// Names the scripts that a script runs: `run("tables.dos")`, `run 'tables.dos'`, `#include "tables.dos"`. What works a
 /// name out is passed over, and so is `run{"tables.dos"}`: that is handed on, mostly to a scheduled job, and runs later.
-fn run_by(script: &str) -> impl Iterator<Item = &str> {
+pub(super) fn run_by(script: &str) -> impl Iterator<Item = &str> {
     ["run", "#include"].into_iter().flat_map(move |word| {
         script.match_indices(word).filter_map(move |(at, _)| {
             let rest = script.get(at + word.len()..)?.trim_start_matches([' ', '(']);
@@ -380,7 +307,7 @@ fn run_by(script: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Leaves out `// …` and `/* … */`: what is commented out is not made again.
-fn without_comments(text: &str) -> String {
+pub(super) fn without_comments(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("/*") {
@@ -392,14 +319,67 @@ fn without_comments(text: &str) -> String {
     lines.fold(String::new(), |text, line| text + line + "\n")
 }
 
+// ----
+// Settings that an upgrade depends on: exactly those that the knowledge about releases names.
+
+/// The longest value that is reported.
+const VALUE_MAX: usize = 200;
+
+/// What this host's own nodes are configured with. A controller reads its file again when it starts;
+/// what data and compute nodes start with is in the live `cluster.cfg`: see [`of_cluster`].
+pub(super) fn own(nodes: &[NodeSettings], configured: &Configured) -> SettingsFacts {
+    let mut values = Vec::new();
+    for node in nodes {
+        let spec = &node.source.spec;
+        let file = match spec.role {
+            NodeRole::Controller => &configured.controller_cfg,
+            NodeRole::DdbAgent | NodeRole::DataNode | NodeRole::ComputeNode => {
+                &Properties::default()
+            }
+        };
+        let file = effective(&file.pairs(), spec.alias.as_str());
+        let lives = if node.running { "getConfig()" } else { "configuration files" };
+        values.extend(setting_names().filter_map(|name| {
+            let in_file = file.get(name).map(|value| (value, "controller.cfg"));
+            let (value, place) =
+                in_file.or_else(|| node.source.config.get(name).map(|value| (value, lives)))?;
+            Some(setting(spec, name, value, place))
+        }));
+    }
+    SettingsFacts::of(values)
+}
+
+/// What the live `cluster.cfg` says for each data and compute node.
+pub(super) fn of_cluster(cfg: &Properties, nodes: &[NodeSpec]) -> SettingsFacts {
+    let lines = cfg.pairs();
+    let worker = |node: &&NodeSpec| matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode);
+    let mut values = Vec::new();
+    for spec in nodes.iter().filter(worker) {
+        let config = effective(&lines, spec.alias.as_str());
+        let found = |name: &str| Some(setting(spec, name, config.get(name)?, "cluster.cfg"));
+        values.extend(setting_names().filter_map(found));
+    }
+    SettingsFacts::of(values)
+}
+
+fn setting(spec: &NodeSpec, key: &str, value: &str, place: &str) -> SettingValue {
+    SettingValue {
+        node: spec.alias.clone(),
+        key: key.to_owned(),
+        value: value.chars().take(VALUE_MAX).collect(),
+        place: place.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::probe::init_script::Startup;
 
     #[test]
     fn a_silent_volume_is_reported_and_holds_nothing_up() {
         let dir = tempfile::tempdir().unwrap();
-        let installation = crate::steps::testing::installation(dir.path());
+        let installation = crate::testing::installation(dir.path());
         let volumes = Volumes::default();
         let (end, never) = std::sync::mpsc::channel::<()>();
         let hangs = volumes.0[0].in_time(Duration::from_millis(20), move || never.recv().is_ok());
@@ -416,7 +396,7 @@ mod tests {
     #[test]
     fn what_scripts_make_that_a_startup_script_runs_is_made_again() {
         let dir = tempfile::tempdir().unwrap();
-        let installation = crate::steps::testing::installation(dir.path());
+        let installation = crate::testing::installation(dir.path());
         std::fs::create_dir_all(&installation.work_dir).unwrap();
         for (name, script) in [
             (
@@ -452,5 +432,28 @@ mod tests {
         assert!(!startup.provides("subscription", "h:8922:n1/trades/other"));
         assert!(startup.provides("plugin", "zip") && startup.provides("plugin", "MySQL"));
         assert!(!startup.provides("batch_job", "trades"), "a job is never made again");
+    }
+
+    #[test]
+    fn only_what_upgrades_depend_on_is_reported() {
+        let spec = |alias: &str, role| NodeSpec {
+            alias: alias.parse().unwrap(),
+            role,
+            address: "10.0.0.1".to_owned(),
+            port: 8902,
+            compute_group: String::new(),
+        };
+        let text = "maxMemSize=8\nn1.OLAPCacheEngineSize=6\nworkerNum=4\n%.TSDBCacheEngineSize=2\n";
+        let cfg = Properties::parse("cluster.cfg", text).unwrap();
+        let nodes = [spec("c1", NodeRole::Controller), spec("n1", NodeRole::DataNode)];
+        let facts = of_cluster(&cfg, &nodes);
+        let found: Vec<String> =
+            facts.values.iter().map(|v| format!("{} {}={}", v.node, v.key, v.value)).collect();
+        assert_eq!(
+            found,
+            ["n1 OLAPCacheEngineSize=6", "n1 TSDBCacheEngineSize=2", "n1 maxMemSize=8"]
+        );
+        assert!(facts.looked_for.contains(&"chunkCacheEngineMemSize".to_owned()));
+        assert!(!facts.looked_for.contains(&"workerNum".to_owned()));
     }
 }

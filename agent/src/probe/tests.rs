@@ -1,18 +1,5 @@
 //! The prober against fake nodes.
 
-use std::os::unix::fs::PermissionsExt;
-use std::sync::atomic::Ordering;
-
-use grayfin_types::{
-    Code, Generation, LedgerId, Token,
-    facts::{AgentStanding, HostFacts, MemoryObject, ProcessState},
-};
-use standin_lang::value::{Type, Value, Vector};
-
-use super::fake::{Act, Fake, PASSWORD, Store};
-use super::*;
-use crate::{config::Installation, steps::testing::installation};
-
 mod groups;
 mod hosts;
 pub(crate) mod memory;
@@ -20,6 +7,17 @@ mod replicas;
 mod running;
 mod temporary;
 mod uses;
+
+use std::{os::unix::fs::PermissionsExt, sync::atomic::Ordering};
+
+use grayfin_types::{Code, LedgerId, Token, host::MemoryObject};
+use standin_lang::value::{Type, Value, Vector};
+
+use super::*;
+use crate::{
+    probe::fake::{Act, Fake, PASSWORD, Store},
+    testing::installation,
+};
 
 /// A cluster of fake nodes, and a host whose files name them.
 pub(crate) struct Cluster {
@@ -48,15 +46,15 @@ impl Cluster {
         }
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("server/clusterDemo/config");
-        std::fs::create_dir_all(&config).unwrap();
-        std::fs::create_dir_all(dir.path().join("packages")).unwrap();
+        fs::create_dir_all(&config).unwrap();
+        fs::create_dir_all(dir.path().join("packages")).unwrap();
         let lines: Vec<String> =
             controllers.iter().chain(&data).map(|fake| line(&fake.spec)).collect();
         let nodes = format!("localSite,mode\n{}\n", lines.join("\n"));
-        std::fs::write(config.join("cluster.nodes"), nodes).unwrap();
+        fs::write(config.join("cluster.nodes"), nodes).unwrap();
         let site = &controllers[0].spec;
         let own = format!("mode=controller\nlocalSite={}:{}:c1\n", site.address, site.port);
-        std::fs::write(config.join("controller.cfg"), own).unwrap();
+        fs::write(config.join("controller.cfg"), own).unwrap();
         let prober = prober_within(dir.path(), password, probe);
         let cluster = Self { dir, controllers, data, prober };
         cluster.set_leader_answers(&lines);
@@ -109,7 +107,9 @@ impl Cluster {
         pool.credentials().refresh();
         let startup = self.prober.startup().await;
         let provides = |kind: &str, name: &str| startup.provides(kind, name);
-        super::memory::objects(pool, &node.spec, &call, &provides).await.map(|held| held.objects)
+        crate::probe::memory::objects(pool, &node.spec, &call, &provides)
+            .await
+            .map(|held| held.objects)
     }
 }
 
@@ -132,11 +132,11 @@ fn standing() -> AgentStanding {
 /// On a busy machine, too, every node that answers does so by then.
 const PATIENT: Duration = Duration::from_secs(20);
 
-fn prober(dir: &std::path::Path, password: &str) -> Prober {
+fn prober(dir: &Path, password: &str) -> Prober {
     prober_within(dir, password, PATIENT)
 }
 
-fn prober_within(dir: &std::path::Path, password: &str, probe: Duration) -> Prober {
+fn prober_within(dir: &Path, password: &str, probe: Duration) -> Prober {
     let credentials = dir.join("credentials.toml");
     write_credentials(&credentials, password);
     let installation = Installation { backup_dir: dir.join("backups/deep"), ..installation(dir) };
@@ -145,10 +145,10 @@ fn prober_within(dir: &std::path::Path, password: &str, probe: Duration) -> Prob
     Prober::new(host, Arc::new(installation), dir.join("state"), options)
 }
 
-pub(crate) fn write_credentials(path: &std::path::Path, password: &str) {
+pub(crate) fn write_credentials(path: &Path, password: &str) {
     let entry = |name: &str| format!("[{name}]\nuser = \"{name}\"\npassword = \"{password}\"\n");
-    std::fs::write(path, entry("probe") + &entry("operate")).unwrap();
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
+    fs::write(path, entry("probe") + &entry("operate")).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
 fn statuses(texts: &[&str]) -> Value {
@@ -449,7 +449,7 @@ async fn the_account_that_starts_nodes_must_be_an_administrator() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     let call = Call::urgent(Duration::from_secs(5));
-    let file = std::path::Path::new("credentials.toml");
+    let file = Path::new("credentials.toml");
     for (answer, code) in [
         (Value::bool(true), None),
         (Value::bool(false), Some(Code::RightMissing)),
@@ -462,7 +462,7 @@ async fn the_account_that_starts_nodes_must_be_an_administrator() {
             Value::table([("userId", users), ("isAdmin", column)]).unwrap(),
         );
         cluster.prober.0.pool.credentials().refresh();
-        let found = rights::problems(&cluster.prober.0.pool, &node.spec, &call, file).await;
+        let found = node::problems(&cluster.prober.0.pool, &node.spec, &call, file).await;
         assert_eq!(found.first().map(|problem| problem.code), code, "{found:?}");
         let named = found.iter().all(|p| p.detail.contains("startDataNode"));
         assert!(named && found.len() < 2, "{found:?}");
@@ -497,7 +497,7 @@ async fn objects_in_memory_are_listed_by_kind() {
     node.answer("getRecentJobs", jobs.unwrap());
     node.answer("getScheduledJobs", Value::table([("jobId", texts(&["nightly"]))]).unwrap());
     let startup = "share streamTable(1:0, `a, [INT]) as trades\n";
-    std::fs::write(cluster.dir.path().join("server/startup.dos"), startup).unwrap();
+    fs::write(cluster.dir.path().join("server/startup.dos"), startup).unwrap();
     let objects = cluster.held(node).await.unwrap();
     let shown: Vec<String> =
         objects.iter().map(|o| format!("{} {} {}", o.kind, o.name, o.provided_for)).collect();

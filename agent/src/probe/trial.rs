@@ -3,25 +3,28 @@
 //! Asked with the same connections, accounts and limits as in a rollout. Nothing here changes anything, and
 //! what costs a node much is left to the looks, which ration it.
 
-use std::path::Path;
-use std::time::Duration;
+use std::{path::Path, sync::Arc, time::Duration};
 
 use grayfin_types::{
     NodeAlias,
-    facts::{AgentStanding, ClusterFacts, HostFacts, NodeRole, NodeSpec, RaftGroup},
+    cluster::{ClusterFacts, RaftGroup},
+    host::{AgentStanding, HostFacts, NodeSpec, Problem},
+    ids::NodeRole,
 };
 use serde::{Deserialize, Serialize};
 
-use super::credentials::Account;
-use super::licence::takes_no_argument;
-use super::pool::{AskError, Pool};
-use super::{Depth, Prober, groups, memory, uses};
-use crate::ddb::catalogue::{
-    self, EXISTS_TABLE, Form, Function, GET_CLUSTER_DFS_DATABASES, GET_HA_MVCC_LEADER,
-    GET_STREAM_TABLES, GET_STREAMING_LEADER, LICENSE, LICENSE_OF, OWN_DATABASE, OWN_TABLE, On,
-    Right, Script,
+use crate::{
+    ddb::{
+        Call, Error, Value, Vector,
+        catalogue::{
+            self, Account, EXISTS_TABLE, Form, Function, GET_CLUSTER_DFS_DATABASES,
+            GET_HA_MVCC_LEADER, GET_STREAM_TABLES, GET_STREAMING_LEADER, LICENSE, LICENSE_OF,
+            OWN_DATABASE, OWN_TABLE, On, Right, Script, VERSION,
+        },
+        pool::{AskError, Pool},
+    },
+    probe::{Depth, Prober, licence::takes_no_argument, memory, node, raft_groups, uses},
 };
-use crate::ddb::{Call, Error, Value, Vector};
 
 /// One question to one node, and what came of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,7 +184,7 @@ impl Trial<'_> {
         for function in [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER].into_iter().filter(|_| answers)
         {
             let asked =
-                self.groups.iter().filter(|group| groups::leader_of(group) == function.name);
+                self.groups.iter().filter(|group| raft_groups::leader_of(group) == function.name);
             if let Some(id) = asked.filter_map(|group| group.id.parse().ok()).next() {
                 let answer = self.ask(function, &[Value::int(id)]).await;
                 tried.push(Tried::new(self.spec, function, &answer));
@@ -236,5 +239,63 @@ impl Trial<'_> {
         let answer = self.pool.run(self.spec, script, self.call).await;
         let called = catalogue::functions().filter(|it| script.calls().contains(&it.name));
         called.map(|function| Tried::new(self.spec, function, &answer)).collect()
+    }
+}
+
+// ----
+// Whether the two database accounts work, found out at once by whoever sets a host up.
+
+/// What came of trying them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Accounts {
+    /// The nodes that were asked; none if no controller answers, and then nothing is proven.
+    pub asked: Vec<NodeAlias>,
+    /// Why controllers did not answer.
+    pub silent: Vec<String>,
+    /// Logins that were refused, and rights that are missing.
+    pub problems: Vec<Problem>,
+}
+
+impl Prober {
+    /// Tries both accounts on a controller and on one of this host's data nodes, with every question that a
+    /// rollout will ask. Changes nothing.
+    pub async fn try_accounts(&self) -> Accounts {
+        let inner = Arc::clone(&self.0);
+        let credentials = inner.pool.credentials();
+        credentials.refresh();
+        let call = Call::urgent(inner.options.probe);
+        let (all, own) = (self.nodes().await, self.own_nodes().await);
+        let is = |role| move |node: &&NodeSpec| node.role == role;
+        // This host's own one first: nothing is between it and us.
+        let own_controllers = own.iter().filter(is(NodeRole::Controller));
+        let controllers = own_controllers.chain(all.iter().filter(is(NodeRole::Controller)));
+        let (mut silent, mut asked) = (Vec::new(), Vec::new());
+        for controller in controllers {
+            let answer = inner.pool.ask_as(controller, Account::Guest, &VERSION, &[], &call).await;
+            match answer {
+                Ok(_) => {
+                    asked.push(controller.clone());
+                    break;
+                }
+                Err(error) => silent.push(format!("`{}`: {}", controller.alias, error.words())),
+            }
+        }
+        let Some(controller) = asked.first().cloned() else {
+            silent.dedup();
+            return Accounts { asked: Vec::new(), silent, problems: credentials.problems() };
+        };
+        // One refusal is enough: DolphinDB locks an account after five.
+        let first = inner.pool.ask_as(&controller, Account::Operate, &VERSION, &[], &call).await;
+        if matches!(first, Err(AskError::Login(_) | AskError::Call(Error::Refused { .. }))) {
+            let (asked, problems) = (vec![controller.alias], credentials.problems());
+            return Accounts { asked, silent, problems };
+        }
+        asked.extend(own.iter().find(is(NodeRole::DataNode)).cloned());
+        self.try_all(&asked, None, &[]).await;
+        let file = &inner.installation.credentials_file;
+        let mut problems = node::problems(&inner.pool, &controller, &call, file).await;
+        problems.extend(credentials.problems());
+        let asked = asked.into_iter().map(|node| node.alias).collect();
+        Accounts { asked, silent, problems }
     }
 }

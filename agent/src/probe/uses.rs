@@ -4,24 +4,33 @@
 //! A cluster can have thousands of databases. Their list is read every few minutes, and each database is asked for
 //! its engine once, many in one question. All of that happens beside the looks, which tell what is known so far.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
 
 use grayfin_types::{
     NodeAlias,
-    facts::{NodeRole, NodeSpec, Probe, RaftGroup},
-    uses::{Uses, features},
+    cluster::RaftGroup,
+    host::NodeSpec,
+    ids::NodeRole,
+    proofs::{Uses, features},
+    why::Probe,
 };
 use tokio::sync::{Semaphore, watch};
 
-use super::files::Properties;
-use super::pool::Pool;
-use super::{Prober, memory, rights};
-use crate::ddb::catalogue::{
-    GET_CLUSTER_DFS_DATABASES, GET_USER_ACCESS, LICENSE, OWN_DATABASE, STAND_IN, engines_of,
+use crate::{
+    ddb::{
+        Call, Vector,
+        catalogue::{
+            GET_CLUSTER_DFS_DATABASES, GET_USER_ACCESS, LICENSE, OWN_DATABASE, STAND_IN, engines_of,
+        },
+        pool::Pool,
+    },
+    host::config_files::Properties,
+    probe::{Prober, memory, node},
 };
-use crate::ddb::{Call, Vector};
 
 /// It is asked for again after this time.
 const AGE_MAX: Duration = Duration::from_secs(120);
@@ -262,7 +271,7 @@ impl Prober {
         for controller in controllers {
             match self.0.pool.ask(controller, &GET_USER_ACCESS, &[], call).await {
                 Ok(answer) => {
-                    return match rights::is_administrator(&answer) {
+                    return match node::is_administrator(&answer) {
                         Some((_, true)) => {
                             self.0.used.known().sees_all = Some(generation);
                             Ok(())

@@ -8,16 +8,17 @@
 use std::{path::Path, time::Duration};
 
 use data_encoding::HEXLOWER;
-use grayfin_types::{rule::rule, time::millis};
+use grayfin_types::{rule::rule, text::millis};
 use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncReadExt, time::Instant};
 
-use super::{
-    Error, cgroup, identify,
-    launch::{Launcher, Manner, Order, Program},
-    procfs, signal,
+use crate::{
+    files::decode_lines,
+    process::{
+        self, Error, identify,
+        launch::{Launcher, Manner, Order, Program},
+    },
 };
-use crate::text::decode_lines;
 
 /// How much of what a program said before its limit is told.
 const SAID_MAX: usize = 300;
@@ -102,9 +103,9 @@ impl Helper {
         limit: Duration,
     ) -> Result<HelperOutcome, Error> {
         self.sweep(&program.display()).await?;
-        let group = cgroup::Group::make(&self.scope.group());
+        let group = process::Group::make(&self.scope.group());
         let mut marked = program.clone().with(MARK, &self.scope.0);
-        marked.joins.extend(group.as_ref().map(cgroup::Group::join_file));
+        marked.joins.extend(group.as_ref().map(process::Group::join_file));
         let manner = Manner::Supervised { input: input.to_owned(), patience: self.patience };
         let order = Order { program: marked, manner };
         let outcome = self.supervise(&order, limit).await;
@@ -184,17 +185,17 @@ impl Helper {
                 let pids = left.iter().map(|identity| identity.pid).collect();
                 return Err(Error::NotEmptied { program: what.to_owned(), pids });
             }
-            if let Some(group) = cgroup::Group::left_over(&self.scope.group()) {
+            if let Some(group) = process::Group::left_over(&self.scope.group()) {
                 group.kill();
             }
             for identity in &left {
-                if matches!(signal::send(identity, signal::Ending::Kill), Ok(true)) {
+                if matches!(process::send(identity, process::Ending::Kill), Ok(true)) {
                     ended += 1;
                 }
             }
             let all = async {
                 for identity in &left {
-                    signal::gone(identity).await?;
+                    process::gone(identity).await?;
                 }
                 Ok::<(), Error>(())
             };
@@ -204,12 +205,12 @@ impl Helper {
         }
     }
 
-    fn left(&self) -> Vec<grayfin_types::facts::ProcessIdentity> {
-        let mut pids = cgroup::Group::left_over(&self.scope.group())
+    fn left(&self) -> Vec<grayfin_types::host::ProcessIdentity> {
+        let mut pids = process::Group::left_over(&self.scope.group())
             .map(|group| group.pids())
             .unwrap_or_default();
-        for pid in procfs::pids().unwrap_or_default() {
-            let marked = procfs::environment(pid).is_ok_and(|all| {
+        for pid in process::pids().unwrap_or_default() {
+            let marked = process::environment(pid).is_ok_and(|all| {
                 all.iter().any(|(name, value)| name == MARK && *value == self.scope.0)
             });
             if marked && !pids.contains(&pid) {

@@ -1,11 +1,18 @@
 //! How a node runs, captured before it is stopped, so that it can be started in the same way.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{ffi::CString, fs, io, path::Path, sync::mpsc, thread, time::Duration};
 
-use grayfin_types::facts::{NodeRole, NodeSpec, ProcessIdentity};
+use grayfin_types::{
+    host::{NodeSpec, ProcessIdentity},
+    ids::NodeRole,
+};
+use nix::unistd::{Gid, Uid, User, getgrouplist};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, accounts::Account, cgroup, launch::Program, launcher, procfs};
+use crate::process::{
+    self, Error, Owner,
+    launch::{self, Program},
+};
 
 /// Variables that tell a process about its own start; they would lie to another one.
 const NOT_INHERITED: [&str; 12] = [
@@ -22,39 +29,6 @@ const NOT_INHERITED: [&str; 12] = [
     "SHLVL",
     "SYSTEMD_EXEC_PID",
 ];
-
-/// A user with its groups.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owner {
-    /// User id.
-    pub uid: u32,
-    /// Group id.
-    pub gid: u32,
-    /// Supplementary groups.
-    pub groups: Vec<u32>,
-}
-
-impl Owner {
-    /// The owner of a file, or of a link itself.
-    pub fn of_file(path: &Path) -> Result<Self, Error> {
-        let found = fs::symlink_metadata(path).map_err(Error::at("look at", path))?;
-        let groups = Account::of(found.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
-        Ok(Self::with_groups(found.uid(), found.gid(), groups))
-    }
-
-    /// An account of this host.
-    pub fn named(name: &str) -> Result<Self, Error> {
-        let account = Account::named(name)?;
-        Ok(Self::with_groups(account.uid, account.gid, account.groups()?))
-    }
-
-    fn with_groups(uid: u32, gid: u32, mut groups: Vec<u32>) -> Self {
-        groups.push(gid);
-        groups.sort_unstable();
-        groups.dedup();
-        Self { uid, gid, groups }
-    }
-}
 
 /// How a node runs. Its environment is kept apart, because it may hold secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,17 +61,18 @@ impl HowRun {
     ) -> Result<Self, Error> {
         let pid = identity.pid;
         let line = |name: &'static str| {
-            procfs::status_line(pid, name)
-                .map_err(Error::at("read", procfs::path_of(pid, "status")))
+            process::status_line(pid, name)
+                .map_err(Error::at("read", process::path_of(pid, "status")))
                 .map(Option::unwrap_or_default)
         };
         let number = |text: &str| text.split_ascii_whitespace().next().and_then(|n| n.parse().ok());
         let groups = line("Groups")?.split_ascii_whitespace().flat_map(str::parse).collect();
         if unit.is_empty() && matches!(spec.role, NodeRole::Controller | NodeRole::DdbAgent) {
             // It is kept by itself; without it we would start the node in another way.
-            procfs::environment(pid).map_err(Error::at("read", procfs::path_of(pid, "environ")))?;
+            process::environment(pid)
+                .map_err(Error::at("read", process::path_of(pid, "environ")))?;
         }
-        let limits = procfs::path_of(pid, "limits");
+        let limits = process::path_of(pid, "limits");
         let limits = fs::read_to_string(&limits).map_err(Error::at("read", limits))?;
         Ok(Self {
             spec: spec.clone(),
@@ -111,7 +86,7 @@ impl HowRun {
             },
             umask: u32::from_str_radix(&line("Umask")?, 8).unwrap_or(0o022),
             limits: parse_limits(&limits),
-            cgroup: cgroup::of(pid).unwrap_or_default(),
+            cgroup: process::of(pid).unwrap_or_default(),
         })
     }
 
@@ -131,7 +106,7 @@ impl HowRun {
 
     /// Reads the environment of the node's process, without what belongs to its own start.
     pub fn environment(&self) -> Vec<(String, String)> {
-        let all = self.identity.as_ref().and_then(|i| procfs::environment(i.pid).ok());
+        let all = self.identity.as_ref().and_then(|i| process::environment(i.pid).ok());
         all.unwrap_or_default().into_iter().filter(|(name, _)| is_inherited(name)).collect()
     }
 
@@ -148,7 +123,7 @@ impl HowRun {
         program.owner = Some(self.owner.clone());
         program.umask = Some(self.umask);
         program.limits.clone_from(&self.limits);
-        program.joins = cgroup::joins(&self.cgroup);
+        program.joins = process::joins(&self.cgroup);
         dedup_search_paths(&mut program.environment);
         account_environment(program, self.owner.uid).with("PATH", path)
     }
@@ -196,7 +171,7 @@ fn dedup_search_paths(environment: &mut [(String, String)]) {
 
 /// How many files a process may open, and how many it may allow itself; none for no limit.
 pub(crate) fn open_files(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
-    let text = fs::read_to_string(procfs::path_of(pid, "limits")).ok()?;
+    let text = fs::read_to_string(process::path_of(pid, "limits")).ok()?;
     let line = text.lines().find(|line| line.starts_with("Max open files"))?;
     parse_limits(line).pop().map(|(_, soft, hard)| (soft, hard))
 }
@@ -212,10 +187,115 @@ fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
             let at = words.iter().position(|word| value(word).is_some())?;
             let name = words.get(..at)?.join(" ");
-            launcher::resource(&name)?;
+            launch::resource(&name)?;
             Some((name, value(words.get(at)?)?, value(words.get(at + 1)?)?))
         })
         .collect()
+}
+
+// ----
+// Accounts of this host: those in its own files, and those of a directory (LDAP, SSSD), which only glibc knows.
+
+const ACCOUNTS: &str = "/etc/passwd";
+const GROUPS: &str = "/etc/group";
+
+/// For one answer: the directory may be down.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Account {
+    pub(super) name: String,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+    home: String,
+    shell: String,
+    /// It is in a directory, not in this host's files.
+    is_remote: bool,
+}
+
+impl Account {
+    pub(super) fn named(name: &str) -> Result<Self, Error> {
+        let asked = name.to_owned();
+        let found = local(|it| it.name == name).or_else(|| remote(move || User::from_name(&asked)));
+        found.ok_or_else(|| {
+            let why = "neither /etc/passwd nor `getent passwd` has it";
+            Error::at("find the account", name)(io::Error::new(io::ErrorKind::NotFound, why))
+        })
+    }
+
+    pub(super) fn of(uid: u32) -> Option<Self> {
+        local(|it| it.uid == uid).or_else(|| remote(move || User::from_uid(Uid::from_raw(uid))))
+    }
+
+    /// Returns its supplementary groups. Without them a node could not use files that it has always used, so it is an
+    /// error where they are not known. A directory may add groups to an account of this host, too, as a login does. But
+    /// where it does not answer, such an account still has those that are written here: its nodes may be down.
+    pub(super) fn groups(&self) -> Result<Vec<u32>, Error> {
+        let (name, gid) = (CString::new(self.name.as_str()), Gid::from_raw(self.gid));
+        let told = name.ok().and_then(|name| in_time(move || getgrouplist(&name, gid)));
+        let told = told.map(|all| all.into_iter().map(Gid::as_raw).collect::<Vec<u32>>());
+        if self.is_remote {
+            return told.ok_or_else(|| {
+                let why = io::Error::other("the directory does not tell them");
+                Error::at("find the groups of", &self.name)(why)
+            });
+        }
+        let mut groups = groups_in(Path::new(GROUPS), &self.name)?;
+        if told.is_none() {
+            tracing::warn!(account = %self.name, "no answer whether a directory adds groups to it");
+        }
+        groups.extend(told.unwrap_or_default());
+        Ok(groups)
+    }
+
+    fn read(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.split(':').collect();
+        let [name, _, uid, gid, _, home, shell] = fields.as_slice() else { return None };
+        Some(Self {
+            name: (*name).to_owned(),
+            uid: uid.parse().ok()?,
+            gid: gid.parse().ok()?,
+            home: (*home).to_owned(),
+            shell: (*shell).to_owned(),
+            is_remote: false,
+        })
+    }
+}
+
+/// The groups that a file gives to an account.
+fn groups_in(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
+    let text = fs::read_to_string(file).map_err(Error::at("read", file))?;
+    let groups = text.lines().filter_map(|line| {
+        let mut fields = line.split(':').skip(2);
+        let group = fields.next()?.parse().ok()?;
+        fields.next()?.split(',').any(|member| member == name).then_some(group)
+    });
+    Ok(groups.collect())
+}
+
+fn local(is_wanted: impl Fn(&Account) -> bool) -> Option<Account> {
+    let text = fs::read_to_string(ACCOUNTS).unwrap_or_default();
+    text.lines().filter_map(Account::read).find(|it| is_wanted(it))
+}
+
+fn remote(find: impl FnOnce() -> nix::Result<Option<User>> + Send + 'static) -> Option<Account> {
+    let user = in_time(find)??;
+    Some(Account {
+        name: user.name,
+        uid: user.uid.as_raw(),
+        gid: user.gid.as_raw(),
+        home: user.dir.to_string_lossy().into_owned(),
+        shell: user.shell.to_string_lossy().into_owned(),
+        is_remote: true,
+    })
+}
+
+/// Returns what a directory answers; none if it fails, or does not answer in time. No program is started for this: it
+/// would have the account's name among its arguments, and stop scripts end whatever has `dolphindb` there.
+fn in_time<T: Send + 'static>(ask: impl FnOnce() -> nix::Result<T> + Send + 'static) -> Option<T> {
+    let (tell, told) = mpsc::sync_channel(1);
+    thread::spawn(move || tell.send(ask()));
+    told.recv_timeout(ANSWER_MAX).ok()?.ok()
 }
 
 #[cfg(test)]
@@ -264,5 +344,30 @@ mod tests {
         assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
         let program = account_environment(program, u32::MAX);
         assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
+    }
+
+    #[test]
+    fn an_account_that_only_glibc_knows_has_its_groups() {
+        let root = remote(|| User::from_name("root")).unwrap();
+        assert_eq!((root.uid, root.gid, root.is_remote), (0, 0, true));
+        assert!(root.groups().unwrap().contains(&0));
+        assert_eq!(remote(|| User::from_uid(Uid::from_raw(0))).unwrap().name, "root");
+        assert!(remote(|| User::from_name("nobody-has-this-name")).is_none());
+    }
+    /// Its own group is in no line of `/etc/group`: only glibc tells it, as it does those of a directory.
+    #[test]
+    fn an_account_of_this_host_has_the_groups_that_glibc_adds() {
+        let root = local(|it| it.uid == 0).unwrap();
+        assert!(!root.is_remote && root.groups().unwrap().contains(&0));
+    }
+
+    #[test]
+    fn groups_that_cannot_be_read_are_not_taken_for_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("group");
+        let error = groups_in(&file, "ddb").unwrap_err().to_string();
+        assert!(error.contains("group"), "{error}");
+        fs::write(&file, "ddb:x:7:\ndba:x:8:ann,ddb\nx:x:9:ddbx\n").unwrap();
+        assert_eq!(groups_in(&file, "ddb").unwrap(), [8]);
     }
 }

@@ -12,10 +12,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_types::facts::ProcessIdentity;
+use grayfin_types::host::ProcessIdentity;
+use serde::{Deserialize, Serialize};
 
-use super::{Error, identify, procfs};
-use crate::backup::HELD;
+use crate::process::{self, Error, Stat, boot_id, identify};
+
+/// Folder in the installation where the executable is while nothing may be started.
+pub const HELD: &str = ".grayfin-held";
 
 /// What the names of Grayfin's own folders beside and in an installation begin with.
 pub const OWN_PREFIX: &str = ".grayfin-";
@@ -66,13 +69,13 @@ pub fn members(server_dir: &Path, executable: &str) -> Result<Vec<Member>, Error
 /// The same with terminals: all that a stop script of the site may end.
 pub fn with_terminals(server_dir: &Path, executable: &str) -> Result<Vec<Member>, Error> {
     // With a hiding `/proc` other users' processes would just not be there.
-    if let Err(e) = fs::read(procfs::path_of(1, "stat")) {
+    if let Err(e) = fs::read(process::path_of(1, "stat")) {
         return Err(Error::Unknown(format!("`/proc` hides processes: {e}; run as root")));
     }
     let place = Place::new(server_dir, executable)?;
     let own = std::process::id();
     let mut all = Vec::new();
-    for pid in procfs::pids().map_err(Error::at("list", "/proc"))? {
+    for pid in process::pids().map_err(Error::at("list", "/proc"))? {
         if pid != own && place.owns(pid)? {
             all.extend(member(pid)?);
         }
@@ -88,13 +91,13 @@ fn member(pid: u32) -> Result<Option<Member>, Error> {
     let deadline = Instant::now() + UNFINISHED_MAX;
     loop {
         let Some(identity) = identify(pid)? else { return Ok(None) };
-        match procfs::arguments(pid) {
+        match process::arguments(pid) {
             Ok(arguments) if arguments.is_empty() && Instant::now() < deadline => {
                 std::thread::yield_now();
             }
             Ok(arguments) => return Ok(Some(Member { identity, arguments })),
-            Err(e) if procfs::is_gone(&e) => return Ok(None),
-            Err(e) => return Err(Error::at("read", procfs::path_of(pid, "cmdline"))(e)),
+            Err(e) if process::is_gone(&e) => return Ok(None),
+            Err(e) => return Err(Error::at("read", process::path_of(pid, "cmdline"))(e)),
         }
     }
 }
@@ -127,16 +130,16 @@ impl Place {
     }
 
     fn owns(&self, pid: u32) -> Result<bool, Error> {
-        match procfs::link(pid, "exe") {
+        match process::link(pid, "exe") {
             Ok((path, _)) if self.in_our_namespace(pid) => Ok(self.covers(&path)),
             Ok((path, _)) => {
                 let is_known = || self.inode_of(pid).is_some_and(|it| self.inodes.contains(&it));
                 Ok(self.has_our_root(pid) && self.covers(&path) || is_known())
             }
             // Kernel threads and zombies have no executable; others have ended.
-            Err(e) if procfs::is_gone(&e) => Ok(false),
+            Err(e) if process::is_gone(&e) => Ok(false),
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => self.suspects(pid),
-            Err(e) => Err(Error::at("read", procfs::path_of(pid, "exe"))(e)),
+            Err(e) => Err(Error::at("read", process::path_of(pid, "exe"))(e)),
         }
     }
 
@@ -155,24 +158,24 @@ impl Place {
     }
 
     fn in_our_namespace(&self, pid: u32) -> bool {
-        let theirs = fs::read_link(procfs::path_of(pid, "ns/mnt")).ok();
+        let theirs = fs::read_link(process::path_of(pid, "ns/mnt")).ok();
         theirs.is_none() || self.namespace.is_none() || theirs == self.namespace
     }
 
     /// A service with a `/tmp` of its own has other mounts, and the same root folder: paths mean the same there.
     fn has_our_root(&self, pid: u32) -> bool {
-        let theirs = fs::metadata(procfs::path_of(pid, "root"));
+        let theirs = fs::metadata(process::path_of(pid, "root"));
         theirs.is_ok_and(|it| Some((it.dev(), it.ino())) == self.root)
     }
 
     fn inode_of(&self, pid: u32) -> Option<(u64, u64)> {
-        fs::metadata(procfs::path_of(pid, "exe")).ok().map(|m| (m.dev(), m.ino()))
+        fs::metadata(process::path_of(pid, "exe")).ok().map(|m| (m.dev(), m.ino()))
     }
 
     /// Without the right to see the executable: arguments are readable for everybody. One that may
     /// be ours makes the whole answer unknown.
     fn suspects(&self, pid: u32) -> Result<bool, Error> {
-        let Ok(arguments) = procfs::arguments(pid) else { return Ok(false) };
+        let Ok(arguments) = process::arguments(pid) else { return Ok(false) };
         let program = arguments.first().map(Path::new);
         let named = program.and_then(Path::file_name).is_some_and(|n| *n == *self.executable);
         let inside = program.is_some_and(|p| p.starts_with(&self.server_dir));
@@ -184,9 +187,88 @@ impl Place {
     }
 }
 
+// ----
+// What came of a start command: whether it, or anything that it started, still lives.
+//
+// A start script may wait before its node appears: for a volume, for the site's own checks. Started a
+// second time meanwhile it would bring up two nodes on the same files.
+
+/// The session of a start command. All processes that it started are in this session, or are children of
+/// such processes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Family {
+    /// The boot in which it was begun; numbers mean nothing in another one.
+    boot_id: String,
+    /// The process that began it, and gave it its number.
+    session: u32,
+    /// When that process started.
+    start_ticks: u64,
+}
+
+impl Family {
+    /// The session that a process is about to begin.
+    pub(super) fn begun_by(pid: u32) -> Result<Self, Error> {
+        let path = process::path_of(pid, "stat");
+        let stat = process::stat(pid).map_err(Error::at("read", &path))?;
+        let stat = stat.ok_or_else(|| Error::Unknown(format!("process {pid} has just ended")))?;
+        let boot_id = boot_id().map_err(Error::at("read the boot id of", "/proc"))?;
+        Ok(Self { boot_id, session: pid, start_ticks: stat.start_ticks })
+    }
+
+    /// Finds a living process of the start command. None if it has ended for good. `nodes` are DolphinDB's
+    /// nodes: they, and what they started, do not count.
+    pub fn living(&self, nodes: &[u32]) -> Result<Option<u32>, Error> {
+        if boot_id().ok().as_ref() != Some(&self.boot_id) {
+            return Ok(None);
+        }
+        let mut all = Vec::new();
+        for pid in process::pids().map_err(Error::at("list", "/proc"))? {
+            let path = process::path_of(pid, "stat");
+            all.extend(process::stat(pid).map_err(Error::at("read", path))?);
+        }
+        all.retain(|stat| !stat.is_dead());
+        Ok(self.first_of(&all, nodes))
+    }
+
+    fn first_of(&self, all: &[Stat], nodes: &[u32]) -> Option<u32> {
+        // The number is free for others once the session is empty.
+        let taken = |stat: &Stat| stat.pid == self.session && stat.start_ticks != self.start_ticks;
+        if all.iter().any(taken) {
+            return None;
+        }
+        let spared = with_descendants(all, nodes.to_vec());
+        // The launcher itself stays for a moment, to see how the command ends.
+        let members =
+            all.iter().filter(|stat| stat.session == self.session && stat.pid != self.session);
+        let family = with_descendants(all, members.map(|stat| stat.pid).collect());
+        family.into_iter().find(|pid| !spared.contains(pid))
+    }
+}
+
+/// Adds everything that comes of these processes.
+pub(super) fn with_descendants(all: &[Stat], mut family: Vec<u32>) -> Vec<u32> {
+    let mut at = 0;
+    while let Some(parent) = family.get(at).copied() {
+        let children = all.iter().filter(|stat| stat.parent == parent).map(|stat| stat.pid);
+        let new: Vec<u32> = children.filter(|pid| !family.contains(pid)).collect();
+        family.extend(new);
+        at += 1;
+    }
+    family
+}
+
+/// Names a process for people, without its arguments: some sites pass passwords there.
+pub fn describe(pid: u32) -> String {
+    match process::status_line(pid, "Name") {
+        Ok(Some(name)) => format!("process {pid} (`{name}`)"),
+        Ok(None) | Err(_) => format!("process {pid}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::process;
 
     #[test]
     fn the_folder_decides_and_not_the_name() {
@@ -234,5 +316,41 @@ mod tests {
     #[test]
     fn a_missing_folder_is_not_an_absence_of_processes() {
         assert!(members(Path::new("/nowhere/at/all"), "node").is_err());
+    }
+
+    fn stat(pid: u32, parent: u32, session: u32) -> Stat {
+        Stat { pid, state: 'S', parent, session, start_ticks: 100 + u64::from(pid) }
+    }
+
+    #[test]
+    fn a_command_lives_as_long_as_anything_of_it_but_the_nodes() {
+        let family = Family { boot_id: String::new(), session: 10, start_ticks: 110 };
+        // The launcher has ended: 11 is the script, 12 what it waits for.
+        let all = [stat(1, 0, 1), stat(11, 1, 10), stat(12, 11, 10), stat(50, 1, 50)];
+        assert_eq!(family.first_of(&all, &[]), Some(11));
+        // A child that made a session of its own.
+        let all = [stat(11, 1, 10), stat(12, 11, 12), stat(13, 12, 12)];
+        assert_eq!(family.first_of(&all, &[11]), None, "the node and what it started");
+        assert_eq!(family.first_of(&all, &[12]), Some(11));
+        // Only the node is left of it, with a helper.
+        let all = [stat(20, 1, 10), stat(21, 20, 10), stat(30, 1, 30)];
+        assert_eq!(family.first_of(&all, &[20]), None);
+        // Another process has the number by now, and a session of its own.
+        let later = Stat { start_ticks: 999, ..stat(10, 1, 10) };
+        assert_eq!(family.first_of(&[later, stat(11, 10, 10)], &[]), None);
+    }
+
+    #[test]
+    fn nothing_lives_over_a_reboot() {
+        let own = std::process::id();
+        let family = Family::begun_by(own).unwrap();
+        let session = process::stat(own).unwrap().unwrap().session;
+        assert_eq!(family.session, own);
+        let start_ticks =
+            process::stat(session).unwrap().map_or(family.start_ticks, |it| it.start_ticks);
+        let ours = Family { session, start_ticks, ..family };
+        assert!(ours.living(&[]).unwrap().is_some(), "we belong to our session");
+        let other = Family { boot_id: "another".to_owned(), ..ours };
+        assert_eq!(other.living(&[]).unwrap(), None);
     }
 }

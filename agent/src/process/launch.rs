@@ -4,21 +4,32 @@
 //! it hands all of them on to what it starts. A script that we run must be ended together with
 //! everything it started. Both need work between fork and exec, which safe Rust does not offer; so
 //! the host agent's own executable is started once more as a small single-threaded program
-//! ([`super::launcher`]) that does this work and then becomes, or watches over, the wanted program.
+//! that does this work and then becomes, or watches over, the wanted program.
 
 use std::{
+    fs,
+    io::{self, Read, Seek, SeekFrom, Write},
+    os::{
+        fd::AsFd,
+        unix::process::{CommandExt, ExitStatusExt},
+    },
     path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
+    process::{Command, ExitCode, ExitStatus, Stdio},
+    time::{Duration, Instant},
 };
 
+use rustix::{
+    fs::Mode,
+    io::Errno,
+    process::{Gid, Resource, Rlimit, Uid, WaitOptions},
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    process::{Child, Command},
+    process::Child,
 };
 
-use super::{Error, Family, Owner};
+use crate::process::{self, Error, Family, Owner, identify, installation::with_descendants};
 
 /// First argument that makes the executable a launcher.
 pub const LAUNCH: &str = "launch";
@@ -27,17 +38,17 @@ pub const LAUNCH: &str = "launch";
 pub const BECOME: &str = "become";
 
 /// What a program that is on its own ended with is written here if it ends soon: beside its words.
-pub(crate) fn end_file(output: &Path) -> PathBuf {
+fn end_file(output: &Path) -> PathBuf {
     output.with_extension("end")
 }
 
 /// Tells whether a program that was started with this file for its words has ended with an error.
 pub fn ended_badly(output: &Path) -> bool {
-    std::fs::read_to_string(end_file(output)).is_ok_and(|how| how != "exit 0")
+    fs::read_to_string(end_file(output)).is_ok_and(|how| how != "exit 0")
 }
 
 /// The longest order to a launcher: an environment can be 2 MiB at most by the kernel's limits.
-pub(crate) const ORDER_BYTES_MAX: usize = 4 << 20;
+const ORDER_BYTES_MAX: usize = 4 << 20;
 
 /// What is run, and as whom.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,7 +137,7 @@ impl Default for Launcher {
 }
 
 impl Launcher {
-    /// Uses another executable whose `main` calls [`super::launcher::entry`] first.
+    /// Uses another executable whose `main` calls [`entry`] first.
     pub fn at(program: &Path) -> Self {
         Self { program: program.to_path_buf() }
     }
@@ -154,7 +165,7 @@ impl Launcher {
     }
 
     fn run(&self, environment: &[(&str, &str)]) -> Result<Child, Error> {
-        let mut command = Command::new(&self.program);
+        let mut command = tokio::process::Command::new(&self.program);
         command
             .arg0("grayfin-agent")
             .arg(LAUNCH)
@@ -188,7 +199,7 @@ impl Ready {
     /// Starts a program that is then on its own; returns its pid. What it says goes to `output`.
     pub async fn start(mut self, program: &Program, output: &Path) -> Result<u32, Error> {
         // What the last one ended with says nothing about this one.
-        drop(std::fs::remove_file(end_file(output)));
+        drop(fs::remove_file(end_file(output)));
         let manner = Manner::Detached { output: output.to_path_buf() };
         give(&mut self.child, &Order { program: program.clone(), manner }).await?;
         drop(self.child.stdin.take());
@@ -222,4 +233,412 @@ async fn give(child: &mut Child, order: &Order) -> Result<(), Error> {
         input.flush().await.map_err(run)?;
     }
     Ok(())
+}
+
+// ----
+// The small program between the host agent and what it starts.
+//
+// It is single-threaded until it starts what it was asked for (the supervising one then has a
+// second thread that waits for its input to end), because user, group and limits are properties of
+// threads in Linux. It never prints what it was given: an environment can hold secrets.
+
+/// Exit code of a launcher that could not do what it was asked for; shells use it for "not found".
+const FAILED: u8 = 127;
+
+/// How long a program may be busy, because somebody writes it or did so a moment ago.
+const BUSY_MAX: Duration = Duration::from_secs(10);
+
+/// How long it is watched whether a program ends that is on its own: start scripts take a moment.
+const WATCH_MAX: Duration = Duration::from_secs(30);
+
+/// Between two tries to start such a program.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+
+/// Call this first in `main`, before any thread is started. Returns the exit code if this process
+/// is a launcher, none if it is the host agent.
+pub fn entry() -> Option<ExitCode> {
+    let word = std::env::args_os().nth(1)?;
+    let done = match word.to_str()? {
+        LAUNCH => launch(),
+        BECOME => become_program(),
+        _ => return None,
+    };
+    Some(match done {
+        Ok(code) => code,
+        Err(e) => {
+            // Standard error is a pipe to the host agent, or the file for the program's words.
+            drop(writeln!(io::stderr(), "{e}"));
+            ExitCode::from(FAILED)
+        }
+    })
+}
+
+fn launch() -> io::Result<ExitCode> {
+    let line = read_line()?;
+    let order: Order = serde_json::from_slice(&line)?;
+    leave_session();
+    match order.manner {
+        Manner::Detached { output } => {
+            let to = |path: &Path| fs::OpenOptions::new().append(true).create(true).open(path);
+            // A full disk must not keep a node from starting: its output is thrown away then.
+            let file = to(&output).or_else(|_| to("/dev/null".as_ref()))?;
+            let mut child = becoming().stdout(file.try_clone()?).stderr(file).spawn()?;
+            if let Some(mut input) = child.stdin.take() {
+                input.write_all(&line)?;
+            }
+            // The host agent reads no more than this.
+            writeln!(io::stdout(), "{}", child.id())?;
+            if let Some(status) = watched(&mut child)? {
+                fs::write(end_file(&output), describe(status))?;
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Manner::Supervised { input, patience } => supervise(&line, &input, patience),
+    }
+}
+
+/// The stage that becomes the program, once it has read the order.
+fn becoming() -> Command {
+    let mut stage = Command::new("/proc/self/exe");
+    stage.arg0("grayfin-agent").arg(BECOME).stdin(Stdio::piped());
+    stage
+}
+
+/// Makes this process the head of a session of its own: signals to the host agent's group or
+/// terminal do not reach it.
+fn leave_session() {
+    match rustix::process::setsid() {
+        // Head of a session already.
+        Ok(_) | Err(_) => {}
+    }
+}
+
+/// Runs the program; afterwards everything that came of it is ended. When our input ends, it is killed at once.
+fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCode> {
+    // Orphans of the program become our children, whatever sessions and groups they make.
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+    let mut child = becoming().stderr(io::stdout().as_fd().try_clone_to_owned()?).spawn()?;
+    let mut pipe = child.stdin.take();
+    if let Some(pipe) = &mut pipe {
+        // It may end without reading.
+        drop(pipe.write_all(line).and_then(|()| pipe.write_all(input.as_bytes())));
+    }
+    std::thread::spawn(|| {
+        // The host agent says nothing more; the end of this means that it is gone or wants us to end.
+        drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        end_descendants(process::Ending::Kill);
+    });
+    let status = child.wait()?;
+    drop(pipe);
+    if !patience.is_zero() {
+        end_in_order(patience);
+    }
+    empty();
+    writeln!(io::stderr(), "{}", describe(status))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Waits a while for the end of a program. Only its parent learns how it ended.
+#[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
+fn watched(child: &mut std::process::Child) -> io::Result<Option<ExitStatus>> {
+    let until = Instant::now() + WATCH_MAX;
+    loop {
+        let ended = child.try_wait()?;
+        if ended.is_some() || Instant::now() >= until {
+            return Ok(ended);
+        }
+        std::thread::sleep(BUSY_PAUSE);
+    }
+}
+
+/// `exit N` or `signal N`: what [`crate::process::helper`] reads.
+fn describe(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => "unknown".to_owned(),
+    }
+}
+
+/// Tells all that is left to end, once, and waits until it has, or for so long.
+#[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
+fn end_in_order(patience: Duration) {
+    let until = Instant::now() + patience;
+    end_descendants(process::Ending::Terminate);
+    while Instant::now() < until {
+        match rustix::process::wait(WaitOptions::NOHANG) {
+            Ok(None) => std::thread::sleep(BUSY_PAUSE),
+            Ok(Some(_)) | Err(Errno::INTR) => {}
+            Err(_) => return,
+        }
+    }
+}
+
+/// Kills until this process has no children left. As everything that a descendant leaves behind
+/// becomes our child, none means that nothing is left at all.
+fn empty() {
+    loop {
+        end_descendants(process::Ending::Kill);
+        match rustix::process::wait(WaitOptions::empty()) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(_) => return,
+        }
+    }
+}
+
+fn end_descendants(how: process::Ending) {
+    let pids = process::pids().unwrap_or_default().into_iter();
+    let all: Vec<_> = pids.filter_map(|pid| process::stat(pid).ok().flatten()).collect();
+    for pid in with_descendants(&all, vec![std::process::id()]).into_iter().skip(1) {
+        if let Ok(Some(identity)) = identify(pid) {
+            // One that ended or changed meanwhile is met again in the next round.
+            drop(process::send(&identity, how));
+        }
+    }
+}
+
+/// Takes on everything that belongs to the program, then becomes it.
+fn become_program() -> io::Result<ExitCode> {
+    let order: Order = serde_json::from_slice(&read_line()?)?;
+    let program = order.program;
+    for file in &program.joins {
+        // A group that vanished meanwhile is no reason not to start.
+        drop(fs::write(file, std::process::id().to_string()));
+    }
+    set_limits(&program)?;
+    if let Some(mask) = program.umask {
+        rustix::process::umask(Mode::from_raw_mode(mask & 0o777));
+    }
+    set_owner(&program)?;
+    let Some((name, arguments)) = program.arguments.split_first() else {
+        return Err(io::Error::other("no program was given"));
+    };
+    let mut command = Command::new(name);
+    command.args(arguments).env_clear().envs(program.environment).current_dir(&program.folder);
+    let why = exec(&mut command);
+    Err(io::Error::new(why.kind(), format!("start `{name}`: {why}")))
+}
+
+/// Becomes a program; returns why that is not possible. Nobody can start a file that somebody has
+/// open for writing. A script of the site may just be saved, and what its writer has started
+/// meanwhile has the file open until it runs: both pass.
+#[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
+fn exec(command: &mut Command) -> io::Error {
+    let until = Instant::now() + BUSY_MAX;
+    loop {
+        let why = command.exec();
+        if why.kind() != io::ErrorKind::ExecutableFileBusy || Instant::now() >= until {
+            return why;
+        }
+        std::thread::sleep(BUSY_PAUSE);
+    }
+}
+
+fn set_limits(program: &Program) -> io::Result<()> {
+    for (name, soft, hard) in &program.limits {
+        let Some(resource) = resource(name) else { continue };
+        let wanted = Rlimit { current: *soft, maximum: *hard };
+        match rustix::process::setrlimit(resource, wanted) {
+            // Without the right to raise it, the limit stays as it is; the node says so if it minds.
+            Ok(()) | Err(Errno::PERM) => {}
+            Err(e) => return Err(e.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Finds a limit by its name in `/proc/PID/limits`.
+pub(crate) fn resource(name: &str) -> Option<Resource> {
+    Some(match name {
+        "Max cpu time" => Resource::Cpu,
+        "Max file size" => Resource::Fsize,
+        "Max data size" => Resource::Data,
+        "Max stack size" => Resource::Stack,
+        "Max core file size" => Resource::Core,
+        "Max resident set" => Resource::Rss,
+        "Max processes" => Resource::Nproc,
+        "Max open files" => Resource::Nofile,
+        "Max locked memory" => Resource::Memlock,
+        "Max address space" => Resource::As,
+        "Max file locks" => Resource::Locks,
+        "Max pending signals" => Resource::Sigpending,
+        "Max msgqueue size" => Resource::Msgqueue,
+        "Max nice priority" => Resource::Nice,
+        "Max realtime priority" => Resource::Rtprio,
+        "Max realtime timeout" => Resource::Rttime,
+        _ => return None,
+    })
+}
+
+fn set_owner(program: &Program) -> io::Result<()> {
+    let Some(owner) = &program.owner else { return Ok(()) };
+    if rustix::process::getuid().as_raw() == owner.uid && owner.uid != 0 {
+        return Ok(());
+    }
+    let groups: Vec<Gid> = owner.groups.iter().map(|g| Gid::from_raw(*g)).collect();
+    rustix::thread::set_thread_groups(&groups)?;
+    rustix::thread::set_thread_gid(Gid::from_raw(owner.gid))?;
+    rustix::thread::set_thread_uid(Uid::from_raw(owner.uid))?;
+    Ok(())
+}
+
+/// Reads one line from standard input, byte by byte: what follows belongs to the program.
+fn read_line() -> io::Result<Vec<u8>> {
+    let mut input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let mut line = Vec::new();
+    let mut byte = [0];
+    while line.len() < ORDER_BYTES_MAX {
+        if input.read(&mut byte)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        line.push(byte[0]);
+        if byte == *b"\n" {
+            return Ok(line);
+        }
+    }
+    Err(io::Error::other("the order is too long"))
+}
+
+// ----
+// What the file of a program or library says about its start: 64-bit ELF with small ends first, as on all machines
+// that DolphinDB runs on.
+
+/// The program header of what the kernel maps.
+const LOADED: u32 = 1;
+/// That of the dynamic section.
+const DYNAMIC: u32 = 2;
+/// That of the loader's path.
+const INTERPRETER: u32 = 3;
+
+/// Entries of the dynamic section: where its names are, and how many bytes.
+const NAMES: u64 = 5;
+const NAMES_LENGTH: u64 = 10;
+
+/// The names in the largest program are some megabytes.
+const READ_MAX: u64 = 64 << 20;
+
+/// How the versions of the C library are called that something needs.
+const C_LIBRARY: &[u8] = b"GLIBC_2.";
+
+/// A program header.
+#[derive(Debug, Clone, Copy)]
+struct Segment {
+    kind: u32,
+    offset: u64,
+    address: u64,
+    length: u64,
+}
+
+/// Reads the path of the loader that starts a program; none if it needs none.
+pub(crate) fn loader_of(file: &mut (impl Read + Seek)) -> Option<String> {
+    let segments = segments(file)?;
+    let path = segments.iter().find(|segment| segment.kind == INTERPRETER)?;
+    let path = read(file, path.offset, path.length)?;
+    let path = path.split(|byte| *byte == 0).next().unwrap_or_default();
+    String::from_utf8(path.to_vec()).ok()
+}
+
+/// Reads the names in a program or library, each with a zero behind it: among them are the libraries that are loaded
+/// with it, and the versions that it needs of them.
+pub(crate) fn names_of(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
+    let segments = segments(file)?;
+    let dynamic = segments.iter().find(|segment| segment.kind == DYNAMIC)?;
+    let dynamic = read(file, dynamic.offset, dynamic.length)?;
+    let value = |wanted: u64| {
+        let mut entries = dynamic.chunks_exact(16);
+        entries.find(|entry| number(entry, 0) == Some(wanted)).and_then(|entry| number(entry, 8))
+    };
+    let (address, length) = (value(NAMES)?, value(NAMES_LENGTH)?);
+    let place = segments.iter().filter(|segment| segment.kind == LOADED).find_map(|segment| {
+        let inside = address.checked_sub(segment.address).filter(|at| *at < segment.length)?;
+        segment.offset.checked_add(inside)
+    });
+    read(file, place?, length)
+}
+
+/// Finds the newest version of the C library among such names: 28 for 2.28.
+pub(crate) fn c_library_in(names: &[u8]) -> Option<u32> {
+    let versions = names.split(|byte| *byte == 0).filter_map(|name| name.strip_prefix(C_LIBRARY));
+    versions.filter_map(leading_number).max()
+}
+
+/// Reads the number that some text begins with.
+pub(crate) fn leading_number(text: &[u8]) -> Option<u32> {
+    let digits = text.split(|byte| !byte.is_ascii_digit()).next()?;
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+fn segments(file: &mut (impl Read + Seek)) -> Option<Vec<Segment>> {
+    let head = read(file, 0, 64)?;
+    if head.get(..6)? != b"\x7fELF\x02\x01" {
+        return None;
+    }
+    let short = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
+    let (table, size, count) = (number(&head, 32)?, u64::from(short(54)?), u64::from(short(56)?));
+    let mut all = Vec::new();
+    for index in 0..count {
+        let entry = read(file, table.checked_add(index * size)?, 56)?;
+        all.push(Segment {
+            kind: u32::from_le_bytes(entry.get(..4)?.try_into().ok()?),
+            offset: number(&entry, 8)?,
+            address: number(&entry, 16)?,
+            length: number(&entry, 32)?,
+        });
+    }
+    Some(all)
+}
+
+/// Reads a stretch of a file; none if it is not all there.
+fn read(file: &mut (impl Read + Seek), from: u64, length: u64) -> Option<Vec<u8>> {
+    file.seek(SeekFrom::Start(from)).ok()?;
+    let mut bytes = Vec::new();
+    file.take(length.min(READ_MAX)).read_to_end(&mut bytes).ok()?;
+    (bytes.len() as u64 == length).then_some(bytes)
+}
+
+fn number(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::io::Cursor;
+
+    use super::*;
+
+    /// The smallest library that names these.
+    pub(crate) fn library(names: &[u8]) -> Vec<u8> {
+        let (dynamic, begin, address) = (176_u64, 224_u64, 0x4000_u64);
+        let all = begin + names.len() as u64;
+        let mut elf = b"\x7fELF\x02\x01".to_vec();
+        elf.resize(64, 0);
+        (elf[32], elf[54], elf[56]) = (64, 56, 2);
+        for (kind, offset, address, length) in
+            [(LOADED, 0, address, all), (DYNAMIC, dynamic, address + dynamic, begin - dynamic)]
+        {
+            elf.extend(u64::from(kind).to_le_bytes());
+            [offset, address, address, length, length, 0]
+                .iter()
+                .for_each(|number: &u64| elf.extend(number.to_le_bytes()));
+        }
+        for (entry, value) in [(NAMES, address + begin), (NAMES_LENGTH, names.len() as u64), (0, 0)]
+        {
+            elf.extend(entry.to_le_bytes());
+            elf.extend(value.to_le_bytes());
+        }
+        elf.extend(names);
+        elf
+    }
+
+    #[test]
+    fn the_newest_c_library_that_is_needed_counts() {
+        let c_library_of = |elf: &[u8]| c_library_in(&names_of(&mut Cursor::new(elf))?);
+        let elf = library(b"\0libc.so.6\0GLIBC_2.2.5\0GLIBC_2.28\0GLIBC_2.9\0GLIBC_PRIVATE\0");
+        assert_eq!(c_library_of(&elf), Some(28));
+        for length in [0, 63, 175, 223, elf.len() - 1] {
+            assert_eq!(c_library_of(&elf[..length]), None, "{length} bytes");
+        }
+        assert_eq!(c_library_of(&library(b"\0libm.so.6\0")), None);
+        assert_eq!(c_library_of(&[b'#'; 200]), None);
+    }
 }

@@ -1,43 +1,80 @@
 //! Processes of this host: which they are, ending exactly those, starting them as they ran before,
 //! and running the site's scripts so that nothing of them is left behind.
 //!
-//! - [`identity`]: which process it is; a pid alone is not enough (S6).
-//! - [`installation`]: every process of one DolphinDB installation, or the reason why that is unknown.
-//! - [`family`]: whether a start command, or anything of it, still lives.
-//! - [`signal`]: SIGTERM and SIGKILL to exactly one process, and waiting until it is gone.
-//! - [`how`]: how a node runs, captured before it is stopped.
-//! - [`launch`]: the port to a small program of our own ([`launcher`]) that starts a node outside
-//!   our session, limits and cgroup, or supervises a script.
+//! This file says which process it is (a pid alone is not enough, S6), and ends exactly that one.
+//!
+//! - [`installation`]: every process of one DolphinDB installation, or the reason why that is unknown; whether a
+//!   start command, or anything of it, still lives.
+//! - [`how`]: how a node runs, captured before it is stopped. [`rights`]: what its account may do with a file.
+//! - [`launch`]: a small program of our own that starts a node outside our session, limits and cgroup.
 //! - [`helper`]: the site's scripts, each in a session of its own under a supervisor that empties it.
 //! - [`units`] speaks to systemd.
-//! - `accounts`: whom this host knows.
-//! - `elf`: what the file of a program needs to be started.
 
-use std::{io, path::PathBuf};
-
-use grayfin_types::Code;
-use grayfin_types::time::duration;
-
-mod accounts;
-mod cgroup;
-pub(crate) mod elf;
-pub mod family;
-pub mod helper;
+mod helper;
 pub mod how;
-pub mod identity;
 pub mod installation;
 pub mod launch;
-pub mod launcher;
-pub(crate) mod procfs;
-pub mod signal;
+pub mod rights;
 pub mod units;
 
-pub(crate) use cgroup::service as service_of;
-pub use family::Family;
+use std::{
+    fs,
+    future::Future,
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::{ffi::OsStrExt, fs::MetadataExt},
+    },
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use grayfin_types::{Code, host::ProcessIdentity, text::duration};
+use rustix::{
+    io::Errno,
+    process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal},
+};
+use serde::{Deserialize, Serialize};
+use tokio::io::{Interest, unix::AsyncFd};
+
+use self::how::Account;
+
 pub use helper::{Helper, HelperOutcome, Scope, Words};
-pub use how::{HowRun, Owner};
-pub use identity::{Presence, identify, presence};
-pub use procfs::boot_id;
+pub use how::HowRun;
+pub use installation::Family;
+
+/// A user with its groups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// User id.
+    pub uid: u32,
+    /// Group id.
+    pub gid: u32,
+    /// Supplementary groups.
+    pub groups: Vec<u32>,
+}
+
+impl Owner {
+    /// The owner of a file, or of a link itself.
+    pub fn of_file(path: &Path) -> Result<Self, Error> {
+        let found = fs::symlink_metadata(path).map_err(Error::at("look at", path))?;
+        let groups = Account::of(found.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
+        Ok(Self::with_groups(found.uid(), found.gid(), groups))
+    }
+
+    /// An account of this host.
+    pub fn named(name: &str) -> Result<Self, Error> {
+        let account = Account::named(name)?;
+        Ok(Self::with_groups(account.uid, account.gid, account.groups()?))
+    }
+
+    fn with_groups(uid: u32, gid: u32, mut groups: Vec<u32>) -> Self {
+        groups.push(gid);
+        groups.sort_unstable();
+        groups.dedup();
+        Self { uid, gid, groups }
+    }
+}
 
 /// Why something with processes did not work.
 #[derive(Debug, thiserror::Error)]
@@ -135,5 +172,589 @@ impl Error {
             Self::Run { .. } | Self::Failed { .. } | Self::NotEmptied { .. } => Code::ScriptFailed,
             Self::Timeout { .. } => Code::StepTimeout,
         }
+    }
+}
+
+// ----
+// What the kernel says about processes, read from `/proc`.
+
+/// Where the kernel shows processes.
+const PROC: &str = "/proc";
+
+/// What the kernel appends to the path of an executable that was replaced or removed.
+pub(crate) const DELETED: &str = " (deleted)";
+
+/// The part of `/proc/PID/stat` that we use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Stat {
+    pub(crate) pid: u32,
+    pub(crate) state: char,
+    parent: u32,
+    /// The number of its session: the pid of the process that began it; 0 if it is none of ours.
+    pub(crate) session: u32,
+    /// Clock ticks after boot.
+    pub(crate) start_ticks: u64,
+}
+
+impl Stat {
+    /// A zombie holds no file, port or memory, so it counts as gone.
+    const fn is_dead(&self) -> bool {
+        matches!(self.state, 'Z' | 'X' | 'x')
+    }
+}
+
+/// Path of something of a process.
+pub(crate) fn path_of(pid: u32, what: &str) -> PathBuf {
+    Path::new(PROC).join(pid.to_string()).join(what)
+}
+
+/// Reads `/proc/PID/stat`; none if there is no such process.
+fn stat(pid: u32) -> io::Result<Option<Stat>> {
+    match fs::read(path_of(pid, "stat")) {
+        Ok(bytes) => parse_stat(&String::from_utf8_lossy(&bytes))
+            .map(Some)
+            .ok_or_else(|| io::ErrorKind::InvalidData.into()),
+        Err(e) if is_gone(&e) => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+/// Tells whether an error means that the process ended meanwhile.
+fn is_gone(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+        || error.raw_os_error() == Some(Errno::SRCH.raw_os_error())
+}
+
+fn parse_stat(text: &str) -> Option<Stat> {
+    let (pid, rest) = text.split_once(' ')?;
+    // The name may hold spaces and brackets; the last bracket ends it.
+    let (_, rest) = rest.rsplit_once(')')?;
+    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+    Some(Stat {
+        pid: pid.parse().ok()?,
+        state: fields.first()?.chars().next()?,
+        parent: fields.get(1)?.parse().ok()?,
+        // The kernel writes -1 for a process that it is just forgetting.
+        session: u32::try_from(fields.get(3)?.parse::<i32>().ok()?).unwrap_or(0),
+        // Field 22 counted from 1; the state is field 3.
+        start_ticks: fields.get(19)?.parse().ok()?,
+    })
+}
+
+/// Lists all pids.
+pub(crate) fn pids() -> io::Result<Vec<u32>> {
+    let mut all = Vec::new();
+    for entry in fs::read_dir(PROC)? {
+        if let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) {
+            all.push(pid);
+        }
+    }
+    Ok(all)
+}
+
+/// Reads a link of a process; the flag tells whether the kernel marked its target as deleted.
+pub(crate) fn link(pid: u32, what: &str) -> io::Result<(PathBuf, bool)> {
+    let target = fs::read_link(path_of(pid, what))?;
+    let bytes = target.as_os_str().as_bytes();
+    match bytes.strip_suffix(DELETED.as_bytes()) {
+        Some(path) => Ok((PathBuf::from(std::ffi::OsStr::from_bytes(path)), true)),
+        None => Ok((target, false)),
+    }
+}
+
+/// Reads the arguments, lossily.
+pub(crate) fn arguments(pid: u32) -> io::Result<Vec<String>> {
+    Ok(split_nul(&fs::read(path_of(pid, "cmdline"))?))
+}
+
+/// Reads the environment it was started with.
+pub(crate) fn environment(pid: u32) -> io::Result<Vec<(String, String)>> {
+    let all = split_nul(&fs::read(path_of(pid, "environ"))?);
+    Ok(all
+        .into_iter()
+        .filter_map(|line| line.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned())))
+        .collect())
+}
+
+fn split_nul(bytes: &[u8]) -> Vec<String> {
+    let bytes = bytes.strip_suffix(b"\0").unwrap_or(bytes);
+    if bytes.is_empty() {
+        return Vec::new();
+    }
+    bytes.split(|b| *b == 0).map(|part| String::from_utf8_lossy(part).into_owned()).collect()
+}
+
+/// A line `Name:\tvalues` of `/proc/PID/status`.
+fn status_line(pid: u32, name: &str) -> io::Result<Option<String>> {
+    let text = fs::read_to_string(path_of(pid, "status"))?;
+    Ok(text.lines().find_map(|line| {
+        let (key, value) = line.split_once(':')?;
+        (key == name).then(|| value.trim().to_owned())
+    }))
+}
+
+/// Tells as whom a process runs; none if it has ended.
+pub(crate) fn uid_of(pid: u32) -> Option<u32> {
+    let users = status_line(pid, "Uid").ok().flatten()?;
+    users.split_ascii_whitespace().next()?.parse().ok()
+}
+
+/// Returns the kernel's random id of this boot.
+pub fn boot_id() -> io::Result<String> {
+    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+}
+
+// ----
+// Which process it is.
+
+/// Whether a process that was seen earlier is still there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Presence {
+    /// The same process, running the same program in the same folder.
+    Same,
+    /// It has ended; its pid is free, a zombie's, or another process's.
+    Gone,
+    /// The same process, but with another program or folder than it had.
+    Changed(String),
+}
+
+/// Reads the identity of a process; none if it has ended.
+pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
+    let Some(before) = stat_or_error(pid)? else { return Ok(None) };
+    if before.is_dead() {
+        return Ok(None);
+    }
+    let read = |what: &'static str| match link(pid, what) {
+        Ok(link) => Ok(Some(link)),
+        Err(e) if is_gone(&e) => Ok(None),
+        Err(e) => Err(Error::at("read", path_of(pid, what))(e)),
+    };
+    let (Some((executable, executable_deleted)), Some((folder, _))) = (read("exe")?, read("cwd")?)
+    else {
+        return Ok(None);
+    };
+    // The same start time before and after: all of it was read from one process.
+    if stat_or_error(pid)?
+        .is_none_or(|after| after.start_ticks != before.start_ticks || after.is_dead())
+    {
+        return Ok(None);
+    }
+    Ok(Some(ProcessIdentity {
+        pid,
+        start_ticks: before.start_ticks,
+        executable: text(&executable),
+        executable_deleted,
+        working_directory: text(&folder),
+    }))
+}
+
+/// Looks whether a process is still the one that was seen.
+pub fn presence(seen: &ProcessIdentity) -> Result<Presence, Error> {
+    if !is_alive(seen)? {
+        return Ok(Presence::Gone);
+    }
+    let Some(now) = identify(seen.pid)? else { return Ok(Presence::Gone) };
+    if now.start_ticks != seen.start_ticks {
+        return Ok(Presence::Gone);
+    }
+    if now.executable != seen.executable {
+        let what = format!("it runs `{}` instead of `{}`", now.executable, seen.executable);
+        return Ok(Presence::Changed(what));
+    }
+    if now.working_directory != seen.working_directory {
+        let (now, then) = (now.working_directory, &seen.working_directory);
+        return Ok(Presence::Changed(format!("it works in `{now}` instead of `{then}`")));
+    }
+    Ok(Presence::Same)
+}
+
+/// Tells whether the process with this pid and start time is alive, whatever it runs.
+pub fn is_alive(seen: &ProcessIdentity) -> Result<bool, Error> {
+    Ok(stat_or_error(seen.pid)?
+        .is_some_and(|now| now.start_ticks == seen.start_ticks && !now.is_dead()))
+}
+
+fn stat_or_error(pid: u32) -> Result<Option<Stat>, Error> {
+    stat(pid).map_err(Error::at("read", path_of(pid, "stat")))
+}
+
+fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+// ----
+// Ending exactly one process, and waiting until it is gone.
+
+/// Between two looks at a process on kernels that cannot tell us of its end (before 5.3).
+const POLL: Duration = Duration::from_millis(20);
+
+/// How a process is asked to end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// SIGTERM: a node finishes its transactions and flushes.
+    Terminate,
+    /// SIGKILL: only where the policy allows it.
+    Kill,
+}
+
+impl Ending {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Terminate => "SIGTERM",
+            Self::Kill => "SIGKILL",
+        }
+    }
+
+    const fn signal(self) -> Signal {
+        match self {
+            Self::Terminate => Signal::TERM,
+            Self::Kill => Signal::KILL,
+        }
+    }
+}
+
+/// Sends a signal to exactly the process that was seen; `false` if it is gone already.
+///
+/// The handle is opened first and the identity is checked through it afterwards, so that the
+/// signal cannot reach another process that got the pid in between.
+pub fn send(seen: &ProcessIdentity, ending: Ending) -> Result<bool, Error> {
+    let Some(pid) = raw(seen.pid) else {
+        return Err(Error::NotTheSame { pid: seen.pid, what: "it is no process id".into() });
+    };
+    let handle = match pidfd_open(pid, PidfdFlags::empty()) {
+        Ok(handle) => Some(handle),
+        Err(Errno::SRCH) => return Ok(false),
+        Err(Errno::NOSYS) => None,
+        Err(e) => return Err(failed(seen.pid, ending, e)),
+    };
+    match presence(seen)? {
+        Presence::Same => {}
+        Presence::Gone => return Ok(false),
+        Presence::Changed(what) => return Err(Error::NotTheSame { pid: seen.pid, what }),
+    }
+    let sent = match handle {
+        Some(handle) => pidfd_send_signal(handle, ending.signal()),
+        None => kill_process(pid, ending.signal()),
+    };
+    match sent {
+        Ok(()) => Ok(true),
+        Err(Errno::SRCH) => Ok(false),
+        Err(e) => Err(failed(seen.pid, ending, e)),
+    }
+}
+
+/// Completes when the process is gone. Has no limit of its own.
+pub fn gone(seen: &ProcessIdentity) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+    let seen = seen.clone();
+    async move {
+        if let Some(handle) = handle(&seen)? {
+            #[expect(
+                deprecated,
+                reason = "its successor is `unsafe`; an `OwnedFd` that is moved in is sound"
+            )]
+            let watched = AsyncFd::with_interest(handle, Interest::READABLE)
+                .map_err(|e| failed_io(seen.pid, e))?;
+            // Readable means ended; the look below has the last word.
+            drop(watched.readable().await.map_err(|e| failed_io(seen.pid, e))?);
+        }
+        while is_alive(&seen)? {
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
+    }
+}
+
+/// A handle that becomes readable at the process's end; none if there is no such process any more,
+/// or no such handle in this kernel.
+fn handle(seen: &ProcessIdentity) -> Result<Option<OwnedFd>, Error> {
+    let Some(pid) = raw(seen.pid) else { return Ok(None) };
+    match pidfd_open(pid, PidfdFlags::empty()) {
+        Ok(handle) => Ok(is_alive(seen)?.then_some(handle)),
+        Err(Errno::SRCH | Errno::NOSYS) => Ok(None),
+        Err(e) => Err(failed(seen.pid, Ending::Terminate, e)),
+    }
+}
+
+fn raw(pid: u32) -> Option<Pid> {
+    i32::try_from(pid).ok().and_then(Pid::from_raw)
+}
+
+fn failed(pid: u32, ending: Ending, error: Errno) -> Error {
+    Error::Signal { pid, signal: ending.name(), source: error.into() }
+}
+
+fn failed_io(pid: u32, source: io::Error) -> Error {
+    Error::Io { action: "watch", path: path_of(pid, ""), source }
+}
+
+// ----
+// Control groups: remembering a node's own, and giving helpers one that can be emptied.
+//
+// Everything here is as good as the machine allows. Where groups cannot be made or joined, helpers
+// still have their supervisor, and nodes stay in the host agent's group (whose unit is shipped with
+// `KillMode=process` for that reason).
+
+/// Where a process is, one line per hierarchy: `0::/system.slice/x.service`.
+fn of(pid: u32) -> io::Result<String> {
+    fs::read_to_string(path_of(pid, "cgroup"))
+}
+
+/// Returns the innermost systemd service that a `/proc/PID/cgroup` text names.
+pub(crate) fn service_of(text: &str) -> Option<&str> {
+    let line = text.lines().find(|line| line.starts_with("0::")).filter(|line| *line != "0::/");
+    let line = line.or_else(|| text.lines().find(|line| line.contains(":name=systemd:")))?;
+    let path = line.splitn(3, ':').nth(2)?;
+    path.rsplit('/').find(|part| part.ends_with(".service"))
+}
+
+/// Tells whether a `/proc/PID/cgroup` text names this group, or one below it.
+fn is_within(text: &str, group: &str) -> bool {
+    let group = group.trim_end_matches('/');
+    text.lines().filter_map(|line| line.splitn(3, ':').nth(2)).any(|path| {
+        path.strip_prefix(group).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}
+
+/// Tells whether a line of `/proc/PID/cgroup` names a group of somebody who is logged in. With `KillUserProcesses=yes`
+/// all that is in it ends when they log out.
+fn ends_with_login(line: &str) -> bool {
+    line.splitn(3, ':').nth(2).is_some_and(|path| path.starts_with("/user.slice/"))
+}
+
+/// Files to which a pid must be written so that it joins the groups of a `/proc/PID/cgroup` text;
+/// those that exist, outlast a login, and where this process is not already.
+fn joins(text: &str) -> Vec<PathBuf> {
+    let own = of(std::process::id()).unwrap_or_default();
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    text.lines()
+        .filter(|line| !own.lines().any(|mine| mine == *line) && !ends_with_login(line))
+        .filter_map(|line| {
+            let mut parts = line.splitn(3, ':').skip(1);
+            let (controllers, path) = (parts.next()?, parts.next()?);
+            let mount = mount_of(&mounts, controllers)?;
+            Some(mount.join(path.trim_start_matches('/')).join("cgroup.procs"))
+        })
+        .filter(|file| file.exists())
+        .collect()
+}
+
+/// Finds where a hierarchy is mounted; empty controllers mean version 2.
+fn mount_of(mounts: &str, controllers: &str) -> Option<PathBuf> {
+    mounts.lines().find_map(|line| {
+        let (left, right) = line.split_once(" - ")?;
+        let mut right = right.split(' ');
+        let (kind, options) = (right.next()?, right.nth(1)?);
+        let fits = if controllers.is_empty() {
+            kind == "cgroup2"
+        } else {
+            kind == "cgroup"
+                && controllers.split(',').all(|c| options.split(',').any(|option| option == c))
+        };
+        fits.then(|| left.split(' ').nth(4).map(PathBuf::from)).flatten()
+    })
+}
+
+/// A group of our own for helpers.
+#[derive(Debug)]
+pub(crate) struct Group {
+    path: PathBuf,
+}
+
+impl Group {
+    /// Makes or finds the group below our own; none where that is not possible.
+    pub(crate) fn make(name: &str) -> Option<Self> {
+        let group = Self::place(name)?;
+        match fs::create_dir(&group.path) {
+            Ok(()) => Some(group),
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Some(group),
+            Err(_) => None,
+        }
+    }
+
+    /// Finds a group that an earlier life of this process may have left.
+    fn left_over(name: &str) -> Option<Self> {
+        Self::place(name).filter(|group| group.path.is_dir())
+    }
+
+    fn place(name: &str) -> Option<Self> {
+        let own = of(std::process::id()).ok()?;
+        let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
+        let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+        let path = mount_of(&mounts, "")?.join(own.trim_start_matches('/')).join(name);
+        Some(Self { path })
+    }
+
+    /// The file to which a process is written that joins.
+    fn join_file(&self) -> PathBuf {
+        self.path.join("cgroup.procs")
+    }
+
+    /// Pids in the group.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        let text = fs::read_to_string(self.join_file()).unwrap_or_default();
+        text.lines().filter_map(|line| line.parse().ok()).collect()
+    }
+
+    /// Kills everything in it, where the kernel can (5.14).
+    pub(crate) fn kill(&self) {
+        if !self.pids().is_empty() {
+            // Without this file the supervisor and the sweep do it one by one.
+            drop(fs::write(self.path.join("cgroup.kill"), "1"));
+        }
+    }
+
+    /// Removes the empty group.
+    pub(crate) fn remove(&self) {
+        // It may not be empty for a moment yet; the next helper uses it again.
+        drop(fs::remove_dir(&self.path));
+    }
+}
+
+// ----
+// Which life of the machine this is.
+
+/// Returns a text that is another one after a restart, when everything that ran on this host is gone: the
+/// kernel's boot id, and the start of the first process. The first process matters in containers and PID
+/// namespaces: the kernel lives on when such a machine is restarted.
+pub fn life() -> io::Result<String> {
+    let stat = fs::read_to_string("/proc/1/stat")?;
+    // The name may hold spaces and brackets; the last bracket ends it. Field 22 is the start time.
+    let start = stat
+        .rsplit_once(')')
+        .and_then(|(_, fields)| fields.split_ascii_whitespace().nth(19))
+        .ok_or(io::ErrorKind::InvalidData)?;
+    Ok(format!("{}-{start}", boot_id()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn stat_is_read_whatever_the_name_is() {
+        let text = "42 (a) (b) c) S 7 42 41 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 1 2 3";
+        let stat = parse_stat(text).unwrap();
+        assert_eq!((stat.pid, stat.state, stat.parent, stat.start_ticks), (42, 'S', 7, 98765));
+        assert_eq!(stat.session, 41);
+        let leaving = "8 (node) X 0 -1 -1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 0 0 98765 0 0 3";
+        let leaving = parse_stat(leaving).unwrap();
+        assert!(leaving.is_dead() && leaving.start_ticks == 98765);
+        for bad in ["", "42", "42 (x", "42 (x) S", "42 (x) S 7 1 1"] {
+            assert_eq!(parse_stat(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn we_can_be_read() {
+        let own = stat(std::process::id()).unwrap().unwrap();
+        assert!(own.start_ticks > 0 && !own.is_dead());
+        assert!(pids().unwrap().contains(&own.pid));
+        assert!(!arguments(own.pid).unwrap().is_empty());
+        assert!(status_line(own.pid, "Umask").unwrap().is_some());
+        assert!(!boot_id().unwrap().is_empty());
+        assert_eq!(stat(u32::MAX - 1).unwrap(), None);
+    }
+
+    #[test]
+    fn another_process_with_the_same_pid_is_not_taken_for_it() {
+        let own = identify(std::process::id()).unwrap().unwrap();
+        assert_eq!(presence(&own).unwrap(), Presence::Same);
+        let earlier = ProcessIdentity { start_ticks: own.start_ticks - 1, ..own.clone() };
+        assert_eq!(presence(&earlier).unwrap(), Presence::Gone);
+        let other = ProcessIdentity { executable: "/bin/other".into(), ..own.clone() };
+        assert!(matches!(presence(&other).unwrap(), Presence::Changed(_)));
+        let moved = ProcessIdentity { working_directory: "/else".into(), ..own };
+        assert!(matches!(presence(&moved).unwrap(), Presence::Changed(_)));
+    }
+
+    #[test]
+    fn a_zombie_is_gone() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let seen = identify(child.id()).unwrap().unwrap();
+        child.kill().unwrap();
+        let deadline = std::time::Instant::now() + Duration::from_secs(60);
+        while presence(&seen).unwrap() != Presence::Gone {
+            assert!(std::time::Instant::now() < deadline, "{seen:?}");
+            std::thread::yield_now();
+        }
+        assert!(stat_or_error(child.id()).unwrap().is_some(), "it is still to be reaped");
+        child.wait().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_process_is_ended_and_its_end_is_noticed() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let seen = identify(child.id()).unwrap().unwrap();
+        let gone = gone(&seen);
+        assert!(send(&seen, Ending::Terminate).unwrap());
+        tokio::time::timeout(Duration::from_secs(60), gone).await.unwrap().unwrap();
+        child.wait().unwrap();
+        assert!(!send(&seen, Ending::Terminate).unwrap());
+    }
+
+    #[test]
+    fn a_reused_pid_is_spared() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let seen = identify(child.id()).unwrap().unwrap();
+        // What the ledger would hold if the pid had belonged to an earlier process.
+        let earlier = ProcessIdentity { start_ticks: seen.start_ticks - 5, ..seen.clone() };
+        assert!(!send(&earlier, Ending::Kill).unwrap());
+        let other = ProcessIdentity { executable: "/srv/server/node".into(), ..seen.clone() };
+        assert!(matches!(send(&other, Ending::Kill), Err(Error::NotTheSame { .. })));
+        assert!(is_alive(&seen).unwrap(), "it was not touched");
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn the_service_of_a_process_is_found_in_both_versions() {
+        let v2 = "0::/system.slice/ddbcontroller.service\n";
+        assert_eq!(service_of(v2), Some("ddbcontroller.service"));
+        let v1 = "3:cpu,cpuacct:/x\n1:name=systemd:/system.slice/ddbagent.service/sub\n0::/\n";
+        assert_eq!(service_of(v1), Some("ddbagent.service"));
+        assert_eq!(service_of("0::/user.slice/user-0.slice/session-3.scope\n"), None);
+        assert_eq!(service_of(""), None);
+    }
+
+    #[test]
+    fn a_group_holds_what_is_in_it_and_below() {
+        let group = "/system.slice/ddbagent.service";
+        for (text, inside) in [
+            ("0::/system.slice/ddbagent.service\n", true),
+            ("4:cpu:/x\n1:name=systemd:/system.slice/ddbagent.service/nodes\n", true),
+            ("0::/system.slice/ddbagent.service2\n", false),
+            ("0::/user.slice/session-3.scope\n", false),
+        ] {
+            assert_eq!(is_within(text, group), inside, "{text}");
+        }
+        assert!(is_within("0::/\n", "/"));
+    }
+
+    #[test]
+    fn a_node_that_was_started_by_hand_does_not_go_back_into_a_login_session() {
+        assert!(ends_with_login("0::/user.slice/user-1000.slice/session-3.scope"));
+        assert!(ends_with_login("1:name=systemd:/user.slice/user-1000.slice/session-3.scope"));
+        assert!(!ends_with_login("1:name=systemd:/system.slice/ddbagent.service"));
+    }
+
+    #[test]
+    fn hierarchies_are_found_by_controller() {
+        let mounts = "24 1 0:20 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+                      25 1 0:21 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
+                      26 1 0:22 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n";
+        let at = |controllers| mount_of(mounts, controllers).unwrap();
+        assert_eq!(at(""), Path::new("/sys/fs/cgroup/unified"));
+        assert_eq!(at("cpu,cpuacct"), Path::new("/sys/fs/cgroup/cpu"));
+        assert_eq!(at("name=systemd"), Path::new("/sys/fs/cgroup/systemd"));
+        assert_eq!(mount_of(mounts, "memory"), None);
+    }
+
+    #[test]
+    fn it_stays_the_same_while_the_machine_runs() {
+        let life = life().unwrap();
+        assert_eq!(life, super::life().unwrap());
+        assert!(life.len() > 36 + 1, "{life}");
     }
 }

@@ -151,7 +151,7 @@ impl Command {
 }
 
 /// Tells whether a variable can have this name.
-pub(crate) fn is_name(name: &str) -> bool {
+fn is_name(name: &str) -> bool {
     let is_letter = |c: char| c.is_ascii_alphanumeric() || c == '_';
     !name.is_empty()
         && !name.starts_with(|c: char| c.is_ascii_digit())

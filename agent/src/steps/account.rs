@@ -8,24 +8,13 @@ use std::path::Path;
 
 use grayfin_types::Code;
 
-use super::{
-    Context, StepError,
-    host::{HostSteps, process_error, shown},
-};
 use crate::{
+    checks::account::only_root_writes,
     config::Installation,
-    files::{Error as FilesError, LookAt, changeable},
-    process::{
-        HowRun, Owner,
-        how::{account_environment, user_name},
-        launch::Program,
-    },
-    shell::{self, Command, Part},
-    text,
+    process::{HowRun, Owner, how::account_environment, launch::Program},
+    step_context::{Context, StepError, process_error},
+    steps::HostSteps,
 };
-
-/// A start script is smaller.
-const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 impl HostSteps {
     /// The account for one of the site's commands in this lock.
@@ -80,79 +69,6 @@ pub(super) fn not_guessed(
     Err(StepError::new(Code::FactUnknown, text))
 }
 
-/// Refuses a command that would run as root while others can change what it does.
-pub(crate) fn only_root_writes(
-    owner: &Owner,
-    installation: &Installation,
-    command: &[String],
-) -> Result<(), StepError> {
-    if owner.uid != 0 {
-        return Ok(());
-    }
-    let folder = &installation.work_dir;
-    let files = command.iter().map(|word| folder.join(word)).filter(|path| path.is_plain_file());
-    for path in files.chain([folder.clone()]) {
-        let found = changeable(&path).map_err(|e| {
-            let error = FilesError::at("look at", &path)(e);
-            StepError::new(Code::RootScript, crate::files::chain(&error))
-        })?;
-        if let Some(part) = found {
-            let text = format!(
-                "`{}` would run as root, and accounts other than root can change {}: run DolphinDB as its \
-                 own account, named with `user` in agent.toml, or give this to root alone",
-                command.join(" "),
-                part.display()
-            );
-            return Err(StepError::new(Code::RootScript, text));
-        }
-    }
-    Ok(())
-}
-
-/// Refuses a start script that changes to the node's account with `su`: only root may, and it is run as that account.
-pub(crate) fn changes_no_account(
-    owner: &Owner,
-    installation: &Installation,
-    command: &[String],
-) -> Result<(), StepError> {
-    let files = command.iter().map(|word| installation.work_dir.join(word));
-    for file in files.filter(|file| owner.uid != 0 && file.is_plain_file()) {
-        let script = text::read(&file, SCRIPT_BYTES_MAX).ok().flatten();
-        if script.is_some_and(|script| needs_root(&script.text)) {
-            let text = format!(
-                "{} changes the account with `su` or `runuser`, which only root may. Grayfin runs it as {} already, so \
-                 the node could not start again: name a script without that in agent.toml (`start_controller`, \
-                 `start_ddb_agent`) and restart the host agent",
-                shown(&file),
-                user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid)),
-            );
-            return Err(StepError::new(Code::MayNotRestart, text));
-        }
-    }
-    Ok(())
-}
-
-/// Tells whether a script runs a command that only root may use.
-fn needs_root(script: &str) -> bool {
-    if script.starts_with("\u{7f}ELF") {
-        return false;
-    }
-    let commands = shell::read(script).commands;
-    let name_is = |command: &Command, names: &[&str]| {
-        command.name().is_some_and(|name| names.contains(&&*name))
-    };
-    // One that first looks who runs it may do without.
-    let names_user = |part: &Part| matches!(part, Part::Variable(name) if name.contains("USER") || name.contains("UID"));
-    let asks = |command: &Command| {
-        name_is(command, &["whoami", "id"])
-            || name_is(command, &["[", "[[", "test"])
-                && command.words.iter().flat_map(|word| &word.0).any(names_user)
-    };
-    let changes =
-        |command: &Command| name_is(command, &["su", "runuser"]) && !command.is_condition();
-    !commands.iter().any(asks) && commands.iter().any(changes)
-}
-
 #[cfg(test)]
 mod tests {
     use std::{
@@ -160,10 +76,12 @@ mod tests {
         os::unix::fs::{PermissionsExt, chown, symlink},
     };
 
-    use grayfin_types::facts::NodeRole;
+    use grayfin_types::ids::NodeRole;
 
     use super::*;
-    use crate::{probe::files::Site, steps::testing::installation};
+    use crate::{
+        checks::account::changes_no_account, host::config_files::Site, testing::installation,
+    };
 
     fn owner(uid: u32) -> Owner {
         Owner { uid, gid: uid, groups: vec![uid] }

@@ -14,17 +14,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_types::{Code, rule::broken};
+use grayfin_proto::calling::chain;
+use grayfin_types::{Code, Token, rule::broken};
 use serde::{Deserialize, Serialize};
 
-use super::StepError;
 use crate::{
-    backup::HELD,
+    backup::{Backup, Beside, Error, InPlace, Store},
     config::Installation,
     files::{
-        Disk, Error as FilesError, LookAt, chain, create_dir_durably, open_file, remove_tree,
+        Control, Disk, Error as FilesError, LookAt, create_dir_durably, open_file, remove_tree,
         rename_durably, settle_rename, write_durably,
     },
+    process::installation::{HELD, Member, members},
+    step_context::StepError,
+    steps::fail_point,
 };
 
 const NOTE_NAME: &str = "README";
@@ -45,18 +48,18 @@ const RESTORE_MAX: u64 = 1 << 20;
 
 /// A restore in place that has begun.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Restore {
+struct Restore {
     /// The backup.
     pub(super) backup: String,
     /// What is put back.
-    pub(super) parts: Vec<String>,
+    parts: Vec<String>,
     /// The interlock was on before, and stays on.
-    pub(super) held_before: bool,
+    held_before: bool,
 }
 
 /// The interlock of one installation.
 #[derive(Debug, Clone)]
-pub(super) struct Interlock {
+pub(crate) struct Interlock {
     /// Where the executable belongs.
     pub(super) open: PathBuf,
     /// Where it is while the interlock is on.
@@ -77,7 +80,7 @@ pub(super) enum Lock {
 }
 
 impl Interlock {
-    pub(super) fn of(installation: &Installation) -> Self {
+    pub(crate) fn of(installation: &Installation) -> Self {
         let server = &installation.server_dir;
         Self {
             open: server.join(&installation.executable),
@@ -147,7 +150,7 @@ impl Interlock {
     }
 
     /// Reads the note of a restore that was interrupted.
-    pub(super) fn interrupted(&self) -> Result<Option<Restore>, StepError> {
+    fn interrupted(&self) -> Result<Option<Restore>, StepError> {
         Ok(self.read_note()?.map(|(restore, _)| restore))
     }
 
@@ -195,7 +198,7 @@ impl Interlock {
     }
 
     /// Turns it on for a restore; what is to be done is durable before.
-    pub(super) fn begin_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
+    fn begin_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
         let failed = |e: FilesError| {
             StepError::new(Code::RestoreRefused, format!("turn the interlock on: {}", chain(&e)))
         };
@@ -212,7 +215,7 @@ impl Interlock {
     }
 
     /// Everything is in its place: the interlock is as it was before.
-    pub(super) fn end_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
+    fn end_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
         if !what.held_before {
             return self.release(disk);
         }
@@ -259,12 +262,121 @@ fn is_plain(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_plain)
 }
 
+// ----
+// A restore in place: parts of a backup back where they belong, while nothing can be started.
+//
+// Everything is restored beside its place first, which disturbs nothing and takes long. Then the
+// interlock goes on, with a note of what is to be done, and folders are only renamed. Who finds the
+// note after a crash or a power loss starts nothing: the restore has to be done again.
+
+/// What a restore in place works with.
+pub struct Restoring<'a> {
+    /// The disk.
+    pub disk: &'a dyn Disk,
+    /// Stop flag and progress.
+    pub control: &'a Control,
+    /// The installation.
+    pub installation: &'a Installation,
+    /// The lock that is open on it.
+    pub lock: Option<Token>,
+    /// The host agent works under it now.
+    pub at_work: bool,
+    /// Opens the backup, or refuses what may be somebody else's.
+    pub open: &'a dyn Fn(&Store<'_>, &str) -> Result<Backup, Error>,
+}
+
+/// Restores parts of a backup (all but software, if none are named) where they belong; returns their
+/// paths. What was there is moved aside. Refused without an open lock, while the host agent works
+/// under it, and while a process of the installation runs.
+pub fn restore_in_place(
+    how: &Restoring<'_>,
+    name: &str,
+    parts: &[String],
+) -> Result<Vec<PathBuf>, StepError> {
+    let failed = |e: &Error| StepError::new(e.code(), chain(e));
+    let refused = |why: &str| failed(&Error::Refused { name: name.into(), why: why.into() });
+    if how.at_work {
+        return Err(refused(
+            "the host agent works on this host: wait until its sequence has ended",
+        ));
+    }
+    let lock = Interlock::of(how.installation);
+    let before = lock.interrupted()?;
+    let store = Store { disk: how.disk, folder: &how.installation.backup_dir };
+    let running = how.running()?;
+    let allowed = InPlace { lock: how.lock, running: &running };
+    let all = allowed.token(name).and_then(|_| {
+        let backup = (how.open)(&store, name)?;
+        store.restore_beside(&backup, parts, allowed, how.control)
+    });
+    let all = all.map_err(|e| failed(&e))?;
+    let note = Restore {
+        backup: name.to_owned(),
+        parts: all.iter().map(|one| one.id.clone()).collect(),
+        held_before: before
+            .as_ref()
+            .map_or_else(|| lock.look() != Lock::Off, |before| before.held_before),
+    };
+    if before.is_some_and(|before| before.parts.iter().any(|part| !note.parts.contains(part))) {
+        how.discard(&all)?;
+        // It names the parts and the command.
+        return lock.nothing_half_restored().map(|()| Vec::new());
+    }
+    fail_point("restore.beside");
+    how.swap(&store, &lock, &note, &all)?;
+    Ok(all.into_iter().map(|one| one.path).collect())
+}
+
+impl std::fmt::Debug for Restoring<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Restoring").field("lock", &self.lock).finish_non_exhaustive()
+    }
+}
+
+impl Restoring<'_> {
+    fn swap(
+        &self,
+        store: &Store<'_>,
+        lock: &Interlock,
+        note: &Restore,
+        all: &[Beside],
+    ) -> Result<(), StepError> {
+        let again = lock.interrupted()?.is_some();
+        lock.begin_restore(self.disk, note)?;
+        fail_point("restore.locked");
+        // Whoever was quicker than the interlock is seen now; nobody can come after it.
+        let running = self.running()?;
+        if !running.is_empty() {
+            if !again {
+                lock.end_restore(self.disk, note)?;
+            }
+            self.discard(all)?;
+            let text = format!("{} run by now: end them", running.join(", "));
+            return Err(StepError::new(Code::ProcessAppeared, text));
+        }
+        store.swap(all).map_err(|e| StepError::new(Code::RestoreUnfinished, chain(&e)))?;
+        fail_point("restore.swapped");
+        lock.end_restore(self.disk, note)
+    }
+
+    fn running(&self) -> Result<Vec<String>, StepError> {
+        let found = members(&self.installation.server_dir, &self.installation.executable);
+        let found = found.map_err(|e| StepError::new(e.code(), chain(&e)))?;
+        Ok(found.iter().map(Member::describe).collect())
+    }
+
+    fn discard(&self, all: &[Beside]) -> Result<(), StepError> {
+        let gone = all.iter().try_for_each(|one| one.discard(self.disk));
+        gone.map_err(|e| StepError::new(Code::RestoreRefused, chain(&e)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::chown};
 
     use super::*;
-    use crate::steps::testing::installation;
+    use crate::testing::installation;
 
     fn said(note: &str, uid: Option<u32>) -> String {
         let dir = tempfile::tempdir().unwrap();

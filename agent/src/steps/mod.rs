@@ -1,8 +1,8 @@
 //! The steps of a host's sequence: what the runner asks of a step, and what it gives to it.
 //!
-//! The runner (`crate::runner`) decides nothing itself: the pure core (`grayfin_agent_core`) says
+//! The runner ([`crate::host_sequence`]) decides nothing itself: the pure core (`grayfin_agent_core`) says
 //! which step comes next, the runner writes the intent to the ledger and calls an [`Executor`].
-//! The real executor is `steps::host::HostSteps`; each step has a module of its own here. The
+//! The real executor is [`HostSteps`]; each step has a module of its own here. The
 //! runner's tests use scripted executors.
 //!
 //! # How one step is run
@@ -42,76 +42,46 @@
 //!    proves that it changed nothing, and holds the executable, or fails: then there is no way back.
 
 mod account;
-mod attempts;
 mod backup;
-mod changed;
-mod context;
-mod down;
-mod ending;
 mod guard;
-mod hooks;
-pub mod host;
 mod interlock;
 mod join;
-pub mod nodes;
-mod permit;
 mod quiesce;
-mod reach;
-mod restore;
-mod same;
-mod settings;
+mod same_node;
 mod stage;
 mod start;
-mod starting;
 mod stop;
-mod taken;
-pub mod testing;
-mod told;
-mod unstarted;
 mod upgrade;
-mod volume;
-mod waiting;
 
-pub(crate) use account::{changes_no_account, only_root_writes};
-pub use context::{Boxed, Context, Coordination, Records, Reporting, Work};
-pub(crate) use hooks::cannot_run;
-pub use permit::{Denied, GO_FRESH_MAX, StopPermit};
-pub(crate) use reach::ends_only_ours;
-pub use restore::{Restoring, restore_in_place};
-pub use stop::{Stop, Why};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use std::path::Path;
+use grayfin_proto::calling::chain;
+use grayfin_types::{
+    ClusterId, Code, NodeAlias, Token, host_sequence::Step, ids::NodeRole, rule::rule,
+};
+use tokio::time::Instant;
 
-use grayfin_types::{Code, step::Step};
+use self::{interlock::Interlock, start::with_accepted, stop::DOWN};
+use crate::{
+    config::Installation,
+    files::{self, Control, Disk, RealDisk},
+    packages::{self, Staged},
+    probe::for_steps::{NodeHere, Nodes},
+    process::{
+        Helper, Scope,
+        installation::{Member, members},
+        launch::Launcher,
+        units::Systemctl,
+    },
+    step_context::{Context, Pauses, Seen, StepError, process_error},
+};
 
-use crate::config::Installation;
-
-/// What was seen, in words for people: `4 of 4 processes gone after 1.2 s`.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Seen(pub String);
-
-impl<T: Into<String>> From<T> for Seen {
-    fn from(text: T) -> Self {
-        Self(text.into())
-    }
-}
-
-/// Why a step refused or failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{code}: {message}")]
-pub struct StepError {
-    /// The code with a page of its own.
-    pub code: Code,
-    /// In a person's words: what, on which node, file or host, and what to do. No secrets.
-    pub message: String,
-}
-
-impl StepError {
-    /// Makes one.
-    pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
-    }
-}
+pub use interlock::{Restoring, restore_in_place};
 
 /// What a look before a step found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,4 +139,310 @@ pub trait Executor: Send + Sync + 'static {
     /// Cleans up after the lock was closed, or after a rollout's staging is not needed any more:
     /// retention of backups, unpacked packages. Failures are logged and change nothing.
     fn tidy(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
+}
+
+// ----
+// The real executor: the effects of the host sequence on this host.
+
+/// How long it may stay unclear which process is which node. A process that is just being started looks
+/// like its parent, for milliseconds, or for longer if the machine has no free memory.
+const UNCLEAR_MAX: Duration = Duration::from_secs(2);
+
+/// The same once nodes were stopped: giving up could keep the host down. A second process of a node, which a watchdog of
+/// the site has started beside ours, ends by itself; so does a script that is run with the server's executable.
+const UNCLEAR_DOWN_MAX: Duration = Duration::from_secs(60);
+
+/// Places inside steps at which a test can end the process, besides those that the runner and the
+/// ledger have: one before and after each kind of effect.
+pub const FAIL_POINTS: [&str; 21] = [
+    "step.quiesce.copied",
+    "step.quiesce.kept_down",
+    "step.quiesce.going_down",
+    "step.quiesce.agent_down",
+    "step.quiesce.stopped",
+    "step.stop.going_down",
+    "step.stop.stopped",
+    "step.backup.locked",
+    "step.backup.taken",
+    "step.upgrade.listed",
+    "step.upgrade.operation",
+    "step.upgrade.script_ran",
+    "step.upgrade.taken_back",
+    "step.start.unlocked",
+    "step.start.controlling_up",
+    "step.start.working_up",
+    "step.stop.started_again",
+    "step.backup.unlocked",
+    "restore.beside",
+    "restore.locked",
+    "restore.swapped",
+];
+
+/// Ends the process if a test wants it to end here; see [`FAIL_POINTS`].
+fn fail_point(name: &'static str) {
+    debug_assert!(FAIL_POINTS.contains(&name), "{name} is not listed");
+    grayfin_proto::running::reach(&[name]);
+}
+
+/// Carries out steps on this host.
+#[derive(Clone)]
+pub struct HostSteps {
+    nodes: BTreeMap<ClusterId, Arc<dyn Nodes>>,
+    disk: Arc<dyn Disk>,
+    launcher: Launcher,
+    /// The staged package that was read through last; see [`Proven`].
+    proven: Arc<Mutex<Option<Proven>>>,
+}
+
+/// A staged package that the precheck has just read through. Its verification is next and need not read
+/// it again: that takes a second for a package of a gigabyte, under the lock.
+#[derive(Debug)]
+struct Proven {
+    place: PathBuf,
+    pub(crate) token: Token,
+    files: u64,
+    at: Instant,
+}
+
+impl std::fmt::Debug for HostSteps {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HostSteps").field("disk", &self.disk).finish_non_exhaustive()
+    }
+}
+
+impl HostSteps {
+    /// Makes them for the nodes of every installation.
+    pub fn new(nodes: BTreeMap<ClusterId, Arc<dyn Nodes>>) -> Self {
+        Self {
+            nodes,
+            disk: Arc::new(RealDisk),
+            launcher: Launcher::default(),
+            proven: Arc::default(),
+        }
+    }
+
+    /// Uses another disk, for tests.
+    #[must_use]
+    pub fn with_disk(self, disk: Arc<dyn Disk>) -> Self {
+        Self { disk, ..self }
+    }
+
+    /// Uses another launcher, for tests: see [`Launcher::at`].
+    #[must_use]
+    pub fn with_launcher(self, launcher: Launcher) -> Self {
+        Self { launcher, ..self }
+    }
+
+    /// The nodes of the installation that is worked on.
+    pub(crate) fn nodes(&self, ctx: &Context) -> &dyn Nodes {
+        let nodes = self.nodes.get(&ctx.installation().cluster);
+        &**nodes.expect("each installation of the configuration has its nodes")
+    }
+
+    /// Every process of the installation, known node or not.
+    fn members(&self, ctx: &Context) -> Result<Vec<Member>, StepError> {
+        let installation = ctx.installation();
+        members(&installation.server_dir, &installation.executable)
+            .map_err(|e| process_error(&e, "look for processes of the installation"))
+    }
+
+    /// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
+    fn nothing_runs(&self, ctx: &Context) -> Result<(), StepError> {
+        self.interlock(ctx).nothing_half_restored()?;
+        let members = self.members(ctx)?;
+        if rule("nothing-runs", members.is_empty()) {
+            return Ok(());
+        }
+        let shown: Vec<String> = members.iter().map(Member::describe).collect();
+        let text = format!("{} run while none may: end them", shown.join(", "));
+        Err(StepError::new(Code::ProcessAppeared, text))
+    }
+
+    fn interlock(&self, ctx: &Context) -> Interlock {
+        Interlock::of(ctx.installation())
+    }
+
+    fn systemctl(&self, ctx: &Context) -> Systemctl {
+        Systemctl::new(&ctx.installation().units.systemctl)
+    }
+
+    fn helper(&self, ctx: &Context) -> Helper {
+        let scope = Scope::new(&ctx.work().state_dir, ctx.installation().cluster.as_str());
+        Helper::new(self.launcher.clone(), scope)
+    }
+
+    /// Opens the staged package of the plan.
+    fn staged(&self, ctx: &Context) -> Result<Option<Staged>, StepError> {
+        let place = self.stage_place(ctx);
+        let staged = Staged::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
+        let wanted = &ctx.plan().package.sha256;
+        Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(wanted)))
+    }
+
+    fn stage_place(&self, ctx: &Context) -> PathBuf {
+        let (installation, state_dir) = (ctx.installation(), &ctx.work().state_dir);
+        let (cluster, sha256) = (installation.cluster.as_str(), &ctx.plan().package.sha256);
+        packages::stage_place(&installation.server_dir, state_dir, cluster, sha256)
+    }
+
+    /// The nodes of this host, those for which `wanted` says yes. A process that is just being made
+    /// looks like nobody, or like its parent: only what stays unclear counts.
+    async fn nodes_here(
+        &self,
+        ctx: &Context,
+        wanted: impl Fn(NodeRole) -> bool,
+    ) -> Result<Vec<NodeHere>, StepError> {
+        let was_stopped = ctx.captured::<bool>(DOWN)?.is_some();
+        let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
+        let mut pauses = Pauses::default();
+        loop {
+            match ctx.until(self.nodes(ctx).here(ctx)).await? {
+                Ok(all) => {
+                    return Ok(all.into_iter().filter(|node| wanted(node.spec.role)).collect());
+                }
+                Err(e) if ctx.now() >= deadline => return Err(e),
+                Err(e) if matches!(e.code, Code::FactUnknown | Code::NodeUnclaimed) => {
+                    pauses.pause(ctx).await?;
+                }
+                Err(e) => return Err(e),
+            }
+        }
+    }
+
+    /// Those of them that have a process.
+    async fn running_here(
+        &self,
+        ctx: &Context,
+        wanted: impl Fn(NodeRole) -> bool,
+    ) -> Result<Vec<NodeHere>, StepError> {
+        let mut here = self.nodes_here(ctx, wanted).await?;
+        here.retain(|node| node.process.is_some());
+        Ok(here)
+    }
+}
+
+impl Executor for HostSteps {
+    async fn settle(&self, state_dir: &Path, installation: &Installation) -> Result<(), StepError> {
+        let scope = Scope::new(state_dir, installation.cluster.as_str());
+        let swept = Helper::new(self.launcher.clone(), scope).sweep("an earlier helper").await;
+        swept.map(drop).map_err(|e| process_error(&e, "end what earlier helpers left"))
+    }
+
+    async fn precheck(&self, step: Step, ctx: &Context) -> Precheck {
+        let found = match step {
+            Step::Stage => self.check_stage(ctx).await,
+            Step::Guard => self.check_guard(ctx).await,
+            Step::Quiesce => self.check_quiesce(ctx).await,
+            Step::Stop => self.check_stop(ctx).await,
+            Step::Backup => self.check_backup(ctx).await,
+            Step::Upgrade => self.check_upgrade(ctx).await,
+            Step::Start => self.check_start(ctx).await,
+            Step::Join => self.check_join(ctx).await,
+        };
+        found.unwrap_or_else(Precheck::Refused)
+    }
+
+    async fn execute(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+        let done = match step {
+            Step::Stage => self.stage(ctx).await,
+            Step::Guard => self.guard(ctx).await,
+            Step::Quiesce => self.quiesce(ctx).await,
+            Step::Stop => self.stop(ctx).await,
+            Step::Backup => self.back_up(ctx).await,
+            Step::Upgrade => self.upgrade(ctx).await,
+            Step::Start => self.start(ctx).await,
+            Step::Join => self.join(ctx).await,
+        };
+        done.map_err(|error| with_accepted(ctx, error))
+    }
+
+    async fn verify(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+        let done = match step {
+            Step::Stage => self.verify_stage(ctx).await,
+            Step::Guard => self.verify_guard(ctx).await,
+            Step::Quiesce => self.verify_quiesce(ctx).await,
+            Step::Stop => self.verify_stop(ctx).await,
+            Step::Backup => self.verify_backup(ctx).await,
+            Step::Upgrade => self.verify_upgrade(ctx).await,
+            Step::Start => self.verify_start(ctx).await,
+            Step::Join => self.verify_join(ctx).await,
+        };
+        done.map_err(|error| with_accepted(ctx, error))
+    }
+
+    async fn undo(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+        if step == Step::Start {
+            return self.take_start_back(ctx).await;
+        }
+        if ctx.first_start() {
+            let text = "the new version may have been started: Grayfin cannot go back";
+            return Err(StepError::new(Code::UndoImpossible, text));
+        }
+        match step {
+            Step::Upgrade => self.undo_upgrade(ctx).await,
+            Step::Backup => self.undo_backup(ctx).await,
+            Step::Stop => self.undo_stop(ctx).await,
+            Step::Quiesce => {
+                let seen = self.undo_quiesce(ctx).await?;
+                self.back_into_service(ctx, seen).await
+            }
+            Step::Stage | Step::Guard | Step::Start | Step::Join => {
+                Ok(format!("step `{step}` has nothing to undo").into())
+            }
+        }
+    }
+
+    async fn tidy(&self, ctx: &Context) -> Result<(), StepError> {
+        self.tidy_up(ctx).await
+    }
+}
+
+/// A control for work that blocks: it stops when the step has to.
+fn control(ctx: &Context) -> Control {
+    let ctx = ctx.clone();
+    Control::default().stopped_by(move || ctx.check().is_err())
+}
+
+/// The same, and it reports bytes of `total`.
+fn watched(ctx: &Context, total: u64) -> Control {
+    let watched = ctx.clone();
+    control(ctx).watched(move |done| watched.progress(done, total, "bytes"))
+}
+
+/// Says why work with files failed; a stop on request says who asked.
+fn file_error(ctx: &Context, code: Code, error: &files::Error) -> StepError {
+    if matches!(error, files::Error::Stopped) {
+        return stopped(ctx);
+    }
+    let code = if error.is_no_space() { Code::DiskTooSmall } else { code };
+    StepError::new(code, chain(error))
+}
+
+fn package_error(ctx: &Context, error: &packages::Error) -> StepError {
+    if matches!(error, packages::Error::Files(files::Error::Stopped)) {
+        return stopped(ctx);
+    }
+    StepError::new(error.code(), chain(error))
+}
+
+fn backup_error(ctx: &Context, error: &crate::backup::Error) -> StepError {
+    if matches!(error, crate::backup::Error::Files(files::Error::Stopped)) {
+        return stopped(ctx);
+    }
+    StepError::new(error.code(), chain(error))
+}
+
+fn stopped(ctx: &Context) -> StepError {
+    ctx.check().err().unwrap_or_else(|| {
+        StepError::new(Code::Internal, "work was stopped though nobody asked for it")
+    })
+}
+
+/// Names nodes for people.
+fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeAlias>) -> String {
+    nodes.into_iter().map(|alias| format!("`{alias}`")).collect::<Vec<_>>().join(", ")
+}
+
+fn works_on_data(role: NodeRole) -> bool {
+    matches!(role, NodeRole::DataNode | NodeRole::ComputeNode)
 }

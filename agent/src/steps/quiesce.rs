@@ -1,30 +1,33 @@
 //! Step `quiesce`: remember how everything runs, keep it from being restarted behind our back, and
 //! take the DolphinDB agent and the nodes that it starts down.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use grayfin_types::{
-    Code, NodeAlias,
-    facts::{MemoryObject, NodeRole, NodeSpec, Probe, ProcessIdentity},
+    Code,
+    host::{MemoryObject, NodeSpec, ProcessIdentity},
+    ids::NodeRole,
     rule::broken,
+    why::Probe,
 };
 use serde_json::Value;
 
-use super::{
-    Context, Precheck, Seen, StepError, StopPermit,
-    account::{account_of, changes_no_account, not_guessed, only_root_writes},
-    down::{ROUNDS_MAX, aliases},
-    host::{HostSteps, fail_point, file_error, names, process_error, works_on_data},
-    nodes::NodeHere,
-    start::start_command,
-    told::{self, Whom},
-    waiting::Pauses,
-};
 use crate::{
-    backup::Part,
+    checks::account::{changes_no_account, only_root_writes},
     config::StopBy,
     files::write_durably,
-    process::{self, HowRun, boot_id, units::UnitState},
+    host::state_folders::Part,
+    probe::for_steps::NodeHere,
+    process::{HowRun, boot_id, units::UnitState},
+    step_context::{Context, Pauses, Seen, StepError, StopPermit, process_error},
+    steps::{
+        HostSteps, Precheck,
+        account::{account_of, not_guessed},
+        fail_point, file_error, names,
+        start::{environment_file, start_command},
+        stop::{self, DOWN, ROUNDS_MAX, Whom, aliases, controls},
+        works_on_data,
+    },
 };
 
 /// How the nodes ran before anything was touched.
@@ -33,8 +36,7 @@ const HOW: &str = "how-run";
 const UNITS: &str = "units";
 /// What a backup consists of, by the configuration that ran.
 const PARTS: &str = "backup-parts";
-/// Something was stopped in this lock.
-pub(super) const DOWN: &str = "down";
+
 /// What was only in memory (S13).
 const MEMORY: &str = "memory";
 
@@ -261,7 +263,7 @@ impl HostSteps {
     ) -> Result<(), StepError> {
         ctx.going_down(permit)?;
         ctx.capture(DOWN, &true)?;
-        told::to_end(ctx, nodes)
+        stop::to_end(ctx, nodes)
     }
 
     /// Tells whether there is nothing to start again: nothing was stopped in this lock, and nothing
@@ -321,7 +323,7 @@ impl HostSteps {
     }
 
     async fn look_how(&self, ctx: &Context) -> Result<Vec<HowRun>, StepError> {
-        let failed = |e: process::Error| process_error(&e, "see how the nodes run");
+        let failed = |e: crate::process::Error| process_error(&e, "see how the nodes run");
         let boot = boot_id().map_err(|e| {
             StepError::new(Code::FactUnknown, format!("read the machine's boot id: {e}"))
         })?;
@@ -386,7 +388,7 @@ impl HostSteps {
     }
 
     async fn keep_units_down(&self, ctx: &Context) -> Result<(), StepError> {
-        let failed = |e: process::Error| process_error(&e, "keep a systemd unit down");
+        let failed = |e: crate::process::Error| process_error(&e, "keep a systemd unit down");
         let systemctl = self.systemctl(ctx);
         if ctx.captured::<Vec<UnitState>>(UNITS)?.is_none() {
             let mut before = Vec::new();
@@ -441,11 +443,6 @@ fn joined(seen: impl IntoIterator<Item = String>) -> Seen {
     seen.join("; ").into()
 }
 
-/// Where a node's environment is kept.
-pub(super) fn environment_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
-    ctx.work_dir().join(format!("environment-{alias}.json"))
-}
-
 /// The units of the nodes, each once.
 fn units_of(how: &[HowRun]) -> Vec<String> {
     let mut units: Vec<String> =
@@ -458,9 +455,4 @@ fn units_of(how: &[HowRun]) -> Vec<String> {
 /// All but the controllers go down in this step.
 fn goes_first(role: NodeRole) -> bool {
     role != NodeRole::Controller
-}
-
-/// Roles that are not data's or computation's.
-pub(super) fn controls(role: NodeRole) -> bool {
-    !works_on_data(role)
 }

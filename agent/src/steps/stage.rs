@@ -7,30 +7,26 @@ use std::{
     time::Duration,
 };
 
-use grayfin_types::{Code, amount::bytes, facts::BackupClass, plan::UpgradeMode};
+use grayfin_types::{Code, host::BackupClass, packages, plan::UpgradeMode, text::bytes};
 use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
-use super::{
-    Context, Precheck, Seen, StepError,
-    host::{
-        HostSteps, Proven, backup_error, control, file_error, package_error, process_error, shown,
-        watched,
-    },
-    interlock::Interlock,
-    upgrade::OLD_PREFIX,
-    volume::volume_answers,
-};
 use crate::{
-    backup::{InstallationSource, Part, Store, find, room, store::make_folder, weigh},
+    backup::{Store, make_folder, room},
     config::Installation,
-    files::{self, LookAt, Need, remove_tree, settle_rename, shortages},
-    packages::{self, Inspection, Staged, Unpack},
+    files::{self, LookAt, Need, answers, remove_tree, settle_rename, shortages, shown},
+    host::state_folders::{InstallationSource, Part, find_parts, weigh},
+    packages::{Inspection, Staged, Unpack},
     process::Owner,
+    step_context::{Boxed, Context, Seen, StepError, process_error},
+    steps::{
+        HostSteps, Precheck, Proven, backup_error, control, file_error, interlock::Interlock,
+        package_error, upgrade::OLD_PREFIX, watched,
+    },
 };
 
 /// Bytes per second that unpacking may write beside nodes that serve: a disk of the slowest kind
 /// that databases run on does twice that.
-const PACE: u64 = 64 << 20;
+const UNPACK_PACE: u64 = 64 << 20;
 
 /// Room for the ledger and the small files of a sequence. A sequence writes some hundred lines of a
 /// kilobyte; this is a thousand times that.
@@ -146,7 +142,8 @@ impl HostSteps {
         let wanted = &ctx.plan().package;
         let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
         if !plain
-            || wanted.file != packages::file_name(&ctx.plan().target, packages::own_platform())
+            || wanted.file
+                != packages::file_name(&ctx.plan().target, crate::packages::own_platform())
         {
             let text = format!(
                 "the plan's package `{}` is not the one of {} for this machine",
@@ -169,15 +166,15 @@ impl HostSteps {
 
     fn inspect(&self, ctx: &Context, path: &Path) -> Result<Inspection, StepError> {
         let control = watched(ctx, ctx.plan().package.bytes);
-        let failed = |e: packages::Error| package_error(ctx, &e);
+        let failed = |e: crate::packages::Error| package_error(ctx, &e);
         let (found, _) = files::hash_file(&*self.disk, path, &control)
             .map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
         let expected = &ctx.plan().package.sha256;
-        let inspection =
-            packages::inspect(&*self.disk, path, &ctx.plan().target, &control).map_err(failed)?;
+        let inspection = crate::packages::inspect(&*self.disk, path, &ctx.plan().target, &control)
+            .map_err(failed)?;
         if !found.eq_ignore_ascii_case(expected) {
             let (path, expected) = (path.to_path_buf(), expected.clone());
-            return Err(failed(packages::Error::Differs { path, found, expected }));
+            return Err(failed(crate::packages::Error::Differs { path, found, expected }));
         }
         Ok(inspection)
     }
@@ -189,7 +186,7 @@ impl HostSteps {
         let executable = [held, kept].into_iter().find(|path| path.is_plain_file()).unwrap_or(open);
         let owner = Owner::of_file(&executable)
             .map_err(|e| process_error(&e, "find the installation's owner"))?;
-        let control = watched(ctx, total).paced(PACE);
+        let control = watched(ctx, total).paced(UNPACK_PACE);
         let how = Unpack { disk: &*self.disk, control: &control, owner: (owner.uid, owner.gid) };
         let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
         Staged::make(&how, package, sha256, target, &self.stage_place(ctx))
@@ -215,7 +212,10 @@ impl HostSteps {
         let without_should = ctx.plan().overrides.iter().any(|o| o.gate == WITHOUT_SHOULD);
         let least = if without_should { BackupClass::Must } else { BackupClass::Should };
         ctx.blocking(move |_| {
-            Ok(find(&source, &sources).into_iter().filter(|part| part.class <= least).collect())
+            Ok(find_parts(&source, &sources)
+                .into_iter()
+                .filter(|part| part.class <= least)
+                .collect())
         })
         .await
     }
@@ -277,7 +277,9 @@ impl HostSteps {
             let folders = [server.parent(), Some(server), Some(&ctx.work().state_dir)];
             for folder in folders.into_iter().flatten() {
                 for name in names_in(folder) {
-                    if packages::is_stage(server, cluster, &name) || is_older_tree(ctx, &name) {
+                    if crate::packages::is_stage(server, cluster, &name)
+                        || is_older_tree(ctx, &name)
+                    {
                         remove_tree(disk, &folder.join(&name)).map_err(failed)?;
                     }
                 }
@@ -312,7 +314,7 @@ impl HostSteps {
 /// S14: after the first start of the new version it would be too late to find out.
 fn can_be_loaded(ctx: &Context, staged: &Staged) -> Result<(), StepError> {
     let aside = ctx.plan().overrides.iter().any(|aside| aside.gate == CHECKS);
-    let Some(why) = packages::too_old_for(staged).filter(|_| !aside) else { return Ok(()) };
+    let Some(why) = crate::packages::too_old_for(staged).filter(|_| !aside) else { return Ok(()) };
     let text = format!(
         "{why}: the new version would not start here. Update the system, or ask the vendor for a package that runs \
          on it; `--override {CHECKS}=REASON` at the start of a rollout goes on all the same"
@@ -368,14 +370,73 @@ fn names_in(folder: &Path) -> Vec<String> {
     all.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
+// ----
+// The volume of the backups: whether it answers, and is fast enough.
+
+/// Bytes per second that an early copy may move beside nodes that serve; each is written and read back. A
+/// disk of the slowest kind that databases run on does as much.
+pub(super) const COPY_PACE: u64 = 128 << 20;
+
+/// How long the volume of the backups may take to answer.
+const SILENT: Duration = Duration::from_secs(30);
+/// How often in a row it may fail to, while nodes are down. A server that restarts is back by then, and no host stays
+/// down for hours because of its backup.
+const SILENT_TIMES: u64 = 4;
+
+/// Fails if the volume of the backups does not answer: whoever touches it would hang.
+pub(super) fn volume_answers(ctx: &Context) -> Result<(), StepError> {
+    if answers(&ctx.installation().backup_dir, SILENT) { Ok(()) } else { Err(silent(ctx)) }
+}
+
+pub(super) fn silent(ctx: &Context) -> StepError {
+    let text = format!(
+        "the volume of `{}`, where backups go, does not answer: see whether its server runs and it is mounted. If it \
+         never comes back, set `backup_dir` in `agent.toml` to a folder elsewhere and start the host agent again",
+        ctx.installation().backup_dir.display()
+    );
+    StepError::new(Code::BackupIncomplete, text)
+}
+
+/// Tells whether a backup would not be ready in time with the nodes down either: not half of it was copied in as long,
+/// and its volume, not our pace, was what held it up.
+pub(super) const fn is_too_slow(copied: u64, total: u64, limit: Duration) -> bool {
+    let moved = copied.saturating_mul(2);
+    moved < COPY_PACE.saturating_mul(limit.as_secs()) / 2 && moved < total
+}
+
+pub(super) fn too_slow(ctx: &Context, copied: u64, total: u64) -> StepError {
+    let text = format!(
+        "copying to `{}` is too slow: {} of {} MiB were copied in the time that a backup may take, and with the nodes \
+         down it would not be ready in time either. Set `backup_dir` in `agent.toml` to a faster volume, start the \
+         host agent again and retry. Or end the rollout, set a larger `backup_timeout_ms` in `coordinator.toml`, \
+         restart the coordinators, and start it again",
+        ctx.installation().backup_dir.display(),
+        copied >> 20,
+        total >> 20
+    );
+    StepError::new(Code::BackupIncomplete, text)
+}
+
+/// Waits until a volume has not answered several times in a row.
+pub(super) async fn until_silent(answers: &(dyn Fn() -> Boxed<'static, bool> + Sync)) {
+    let mut missed = 0;
+    while missed < SILENT_TIMES {
+        tokio::time::sleep(SILENT).await;
+        missed = if answers().await { 0 } else { missed + 1 };
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
+    use std::{
+        fs::File,
+        sync::atomic::{AtomicU64, Ordering},
+    };
 
     use rustix::fs::ioctl_setflags;
 
     use super::*;
-    use crate::steps::testing::installation;
+    use crate::testing::installation;
 
     #[test]
     fn what_cannot_be_looked_through_is_named_and_does_not_count_as_nothing() {
@@ -410,5 +471,24 @@ mod tests {
         let refused = can_be_replaced(&site);
         ioctl_setflags(&file, before).unwrap();
         assert!(refused.unwrap_err().message.contains("chattr -R -i"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backup_is_given_up_when_its_volume_is_silent_for_long() {
+        let asked = AtomicU64::new(0);
+        let ask = || -> Boxed<'static, bool> {
+            let number = asked.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::ready(number == 2))
+        };
+        until_silent(&ask).await;
+        assert_eq!(asked.load(Ordering::Relaxed), 3 + SILENT_TIMES, "one answer counts");
+    }
+
+    #[test]
+    fn nothing_is_stopped_for_a_backup_that_its_volume_cannot_take_in_time() {
+        let (gib, limit) = (1_u64 << 30, Duration::from_secs(1_800));
+        assert!(is_too_slow(25 * gib, 100 * gib, limit), "a busy file server");
+        assert!(!is_too_slow(55 * gib, 100 * gib, limit), "the rest takes less time");
+        assert!(!is_too_slow(110 * gib, 300 * gib, limit), "it was held up by us");
     }
 }

@@ -1,56 +1,494 @@
-//! Telling a running step to stop.
+//! Step `stop`: the controllers go, until no process of the installation is left.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::watch;
+use grayfin_types::{
+    Code, NodeAlias,
+    host::ProcessIdentity,
+    host_sequence::Step,
+    ids::NodeRole,
+    text::{duration, millis},
+};
 
-/// Why a step has to stop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    /// An operator aborted the rollout or asked for the host to be rolled back.
-    Aborted,
-    /// The step's limit has passed.
-    Deadline,
+use crate::{
+    checks::stop_script::ends_only_ours,
+    config::StopBy,
+    probe::for_steps::NodeHere,
+    process,
+    step_context::{Context, Seen, StepError, StopPermit, process_error},
+    steps::{
+        HostSteps, Precheck, account::site_program, fail_point, interlock::Lock, works_on_data,
+    },
+};
+
+/// Something was stopped in this lock.
+pub(super) const DOWN: &str = "down";
+
+/// Roles that are not data's or computation's.
+pub(super) fn controls(role: NodeRole) -> bool {
+    !works_on_data(role)
 }
 
-/// Asks a running step to stop. The runner keeps it, steps see it through their [`super::Context`].
-#[derive(Debug, Clone)]
-pub struct Stop(Arc<watch::Sender<Option<Why>>>);
+/// How often processes may appear anew while everything is being stopped before it counts as failed:
+/// a controller's own restart of a data node takes one round; three mean that somebody fights us.
+pub(super) const ROUNDS_MAX: u32 = 4;
 
-impl Default for Stop {
-    fn default() -> Self {
-        Self(Arc::new(watch::Sender::new(None)))
+/// For the site's stop script itself: it only sends signals and does not wait.
+const SCRIPT_LIMIT: Duration = Duration::from_secs(60);
+
+impl HostSteps {
+    pub(super) async fn check_stop(&self, ctx: &Context) -> Result<Precheck, StepError> {
+        // Who runs must be known before anything more goes. Where nobody does, because `quiesce` ended the
+        // controller too, systemd is told all the same.
+        self.nodes_here(ctx, |_| true).await?;
+        Ok(Precheck::Ready)
     }
-}
 
-impl Stop {
-    /// Asks for it; the first reason stays.
-    pub fn ask(&self, why: Why) {
-        self.0.send_if_modified(|now| {
-            let first = now.is_none();
-            if first {
-                *now = Some(why);
+    pub(crate) async fn stop(&self, ctx: &Context) -> Result<Seen, StepError> {
+        let begun = ctx.now();
+        let mut count = 0;
+        for _ in 0..ROUNDS_MAX {
+            let running = self.running_here(ctx, |_| true).await?;
+            if running.is_empty() {
+                self.settle_units(ctx, |_| true).await?;
+                if count == 0 {
+                    return Ok("no process of the installation runs".into());
+                }
+                let took = duration(millis(ctx.now().duration_since(begun)));
+                let what = if count == 1 { "process" } else { "processes" };
+                return Ok(format!("{count} {what} ended after {took}").into());
             }
-            first
+            count += running.len();
+            match &ctx.installation().stop {
+                StopBy::Signal => self.stop_by_signal(ctx, &running).await?,
+                StopBy::Script(script) => self.stop_by_script(ctx, script, &running).await?,
+            }
+            // Whoever was quicker is seen in the next round.
+            self.hold_executable(ctx).await?;
+        }
+        let text = "processes of the installation keep coming back while they are stopped: find out \
+            what starts them";
+        Err(StepError::new(Code::ProcessAppeared, text))
+    }
+
+    pub(super) async fn verify_stop(&self, ctx: &Context) -> Result<Seen, StepError> {
+        self.nothing_runs(ctx)?;
+        Ok("no process of the installation runs".into())
+    }
+
+    /// Turns the interlock on before the backup does: some sites have a supervisor that starts a node again at once.
+    /// Nodes that run have to be looked for again: they are told apart by the path of their executable, too.
+    pub(super) async fn hold_executable(&self, ctx: &Context) -> Result<(), StepError> {
+        let this = self.clone();
+        ctx.blocking(move |ctx| this.interlock(ctx).turn_on(&*this.disk)).await
+    }
+
+    /// Turns the interlock off, so that nodes can start.
+    pub(super) async fn put_executable_back(&self, ctx: &Context) -> Result<(), StepError> {
+        self.software_is_there(ctx).await?;
+        let this = self.clone();
+        ctx.blocking(move |ctx| this.interlock(ctx).turn_off(&*this.disk)).await
+    }
+
+    /// After a reboot the volume of the software may be mounted late.
+    pub(super) async fn software_is_there(&self, ctx: &Context) -> Result<(), StepError> {
+        if self.interlock(ctx).look() == Lock::Neither {
+            self.data_are_there(ctx).await?;
+        }
+        Ok(())
+    }
+
+    /// Controllers up again, and the DolphinDB agent.
+    pub(super) async fn undo_stop(&self, ctx: &Context) -> Result<Seen, StepError> {
+        self.release_units(ctx).await?;
+        if self.untouched(ctx).await? {
+            return Ok("nothing was stopped".into());
+        }
+        self.put_executable_back(ctx).await?;
+        self.start_controlling_nodes(ctx).await?;
+        if self.told_are_gone(ctx, controls, Whom::Unwatched).await? {
+            self.start_controlling_nodes(ctx).await?;
+        }
+        fail_point("step.stop.started_again");
+        Ok("controllers and DolphinDB agent run again".into())
+    }
+
+    /// Each controller goes on its own; a DolphinDB agent that runs again, or still (an older host agent
+    /// stopped it here), with the first one. Data nodes that came back go first, with a permit and a guard of their
+    /// own: the host agent may have been away since, and chunks may need them by now.
+    async fn stop_by_signal(&self, ctx: &Context, running: &[NodeHere]) -> Result<(), StepError> {
+        let role = |wanted: fn(NodeRole) -> bool| -> Vec<NodeHere> {
+            running.iter().filter(|node| wanted(node.spec.role)).cloned().collect()
+        };
+        self.take_down(ctx, &role(|role| !controls(role))).await?;
+        let mut first = role(|role| role == NodeRole::DdbAgent);
+        let mut controllers = role(|role| role == NodeRole::Controller).into_iter();
+        first.extend(controllers.next());
+        self.take_down(ctx, &first).await?;
+        for controller in controllers {
+            self.take_down(ctx, &[controller]).await?;
+        }
+        Ok(())
+    }
+
+    /// One down action: permit, guard, intent, and at once the act. Nothing to do for no nodes.
+    pub(super) async fn take_down(
+        &self,
+        ctx: &Context,
+        nodes: &[NodeHere],
+    ) -> Result<String, StepError> {
+        if nodes.is_empty() {
+            return Ok(String::new());
+        }
+        // The guard may have looked long ago: a host agent that died since goes on here.
+        if ctx.captured::<bool>(DOWN)?.is_none() {
+            self.could_start_again(ctx).await?;
+        }
+        let (permit, _seen) = self.may_stop(ctx, &aliases(nodes)).await?;
+        self.tell_to_end(ctx, permit, nodes)?;
+        self.see_end(ctx, nodes).await
+    }
+
+    /// The first half of a down action: the intent, and at once the act.
+    pub(super) fn tell_to_end(
+        &self,
+        ctx: &Context,
+        permit: StopPermit,
+        nodes: &[NodeHere],
+    ) -> Result<(), StepError> {
+        self.going_down(ctx, permit, nodes)?;
+        fail_point(if ctx.step() == Step::Quiesce {
+            "step.quiesce.going_down"
+        } else {
+            "step.stop.going_down"
         });
+        nodes.iter().for_each(|node| ctx.node(&node.spec.alias, "stopping"));
+        tell(&endings(nodes))
     }
 
-    /// Returns the reason, once it was asked for.
-    pub fn asked(&self) -> Option<Why> {
-        *self.0.borrow()
+    /// The second half: waiting until they are gone. SIGKILL only where the policy allows it.
+    pub(super) async fn see_end(
+        &self,
+        ctx: &Context,
+        nodes: &[NodeHere],
+    ) -> Result<String, StepError> {
+        let ended = end(ctx, &endings(nodes)).await;
+        if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
+            outlived(ctx, nodes)?;
+        }
+        let ended = ended?;
+        fail_point(if ctx.step() == Step::Quiesce {
+            "step.quiesce.stopped"
+        } else {
+            "step.stop.stopped"
+        });
+        nodes.iter().for_each(|node| ctx.node(&node.spec.alias, "stopped"));
+        Ok(ended)
     }
 
-    /// Waits until it is asked for.
-    pub async fn wait(&self) -> Why {
-        let mut seen = self.0.subscribe();
-        loop {
-            if let Some(why) = *seen.borrow_and_update() {
-                return why;
-            }
-            if seen.changed().await.is_err() {
-                // Cannot be: the sender lives in `self`.
-                std::future::pending::<()>().await;
+    async fn stop_by_script(
+        &self,
+        ctx: &Context,
+        script: &[String],
+        running: &[NodeHere],
+    ) -> Result<(), StepError> {
+        let installation = ctx.installation();
+        let owner = self.account(ctx, script)?;
+        let controllers = running.iter().filter(|node| node.spec.role == NodeRole::Controller);
+        let controllers: Vec<u32> =
+            controllers.filter_map(|node| Some(node.process.as_ref()?.pid)).collect();
+        ends_only_ours(installation, script, owner.uid, &controllers)?;
+        let program = site_program(installation, owner, script, &installation.work_dir);
+        let (permit, _seen) = self.may_stop(ctx, &aliases(running)).await?;
+        self.going_down(ctx, permit, running)?;
+        fail_point("step.stop.going_down");
+        let helper = self.helper(ctx);
+        let ran = ctx.until(helper.run(&program, "", SCRIPT_LIMIT)).await?;
+        ran.map_err(|e| process_error(&e, "run the stop script"))?;
+        // Its exit code says nothing (123 when there was nothing to do), so what it was to end is
+        // waited for, and asked once more by identity.
+        let what = endings(running);
+        tell(&what)?;
+        end(ctx, &what).await.map(drop)
+    }
+
+    /// With their processes gone, units are told to be down; otherwise systemd would still think of
+    /// restarting them.
+    pub(super) async fn settle_units(
+        &self,
+        ctx: &Context,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), StepError> {
+        for unit in self.units_before(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
+            let stopped = ctx.until(self.systemctl(ctx).stop(&unit.name)).await?;
+            stopped.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
+        }
+        Ok(())
+    }
+}
+
+/// The names of nodes.
+pub(super) fn aliases(nodes: &[NodeHere]) -> Vec<NodeAlias> {
+    nodes.iter().map(|node| node.spec.alias.clone()).collect()
+}
+
+/// Those that have a process.
+fn endings(nodes: &[NodeHere]) -> Vec<Ending> {
+    let one = |node: &NodeHere| {
+        let identity = node.process.clone()?;
+        Some(Ending { node: node.spec.alias.clone(), identity })
+    };
+    nodes.iter().filter_map(one).collect()
+}
+
+// ----
+// Ending processes: by identity, with patience, and with force only where it is allowed.
+
+/// What is left of the step's limit for SIGKILL to take effect and for looking again.
+const KILL_MARGIN: Duration = Duration::from_secs(30);
+
+/// Between two words about a process that is still on its way down.
+const STILL: Duration = Duration::from_secs(10);
+
+/// A controller that is known not to end gets this part of the time: it needs none to write out data.
+const DEAF_SHARE: u32 = 10;
+
+/// A process to be ended.
+#[derive(Debug, Clone)]
+struct Ending {
+    /// Whose it is.
+    pub(super) node: NodeAlias,
+    /// Tells this process from any other one that gets its number later.
+    pub(crate) identity: ProcessIdentity,
+}
+
+/// Tells each to end, with SIGTERM. Who was told is durable before (`told`): undoing waits for them.
+fn tell(processes: &[Ending]) -> Result<(), StepError> {
+    for one in processes {
+        process::send(&one.identity, process::Ending::Terminate)
+            .map_err(|e| process_error(&e, "end a process"))?;
+    }
+    Ok(())
+}
+
+/// Waits until all that were told are gone, at most `stop_timeout_ms`; then SIGKILL where the plan allows
+/// it, else fails with the names of those that remain.
+async fn end(ctx: &Context, processes: &[Ending]) -> Result<String, StepError> {
+    let begun = ctx.now();
+    let failed = |e: process::Error| process_error(&e, "end a process");
+    let policy = &ctx.plan().policy;
+    // Those that are known not to end, and that an operator gave up by name.
+    let deaf = |one: &Ending| ctx.host_plan().may_kill.contains(&one.node);
+    let limit = Duration::from_millis(policy.stop_timeout_ms);
+    let limit = if processes.iter().all(deaf) { limit / DEAF_SHARE } else { limit };
+    let patience = limit.min(ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2));
+    let left = wait_gone(ctx, processes, patience).await?;
+    if left.is_empty() {
+        let took = duration(millis(ctx.now().duration_since(begun)));
+        return Ok(format!("{} ended after {took}", names(processes)));
+    }
+    let outlived: Vec<Ending> =
+        left.iter().filter(|one| !policy.allow_kill && !deaf(one)).cloned().collect();
+    if !outlived.is_empty() {
+        let text = format!(
+            "{} did not end within {} after SIGTERM; SIGKILL is not allowed by the policy \
+             (`--allow-kill`): wait for it, or end it by hand, and retry",
+            names(&outlived),
+            duration(millis(patience))
+        );
+        return Err(StepError::new(Code::StopFailed, text));
+    }
+    for one in &left {
+        process::send(&one.identity, process::Ending::Kill).map_err(failed)?;
+    }
+    let shown = names(&left);
+    let still = wait_gone(ctx, &left, KILL_MARGIN).await?;
+    if still.is_empty() {
+        return Ok(format!("{shown} ended with SIGKILL, as the plan allows"));
+    }
+    let text = format!(
+        "{shown} do not even end with SIGKILL: they wait for a disk or a network volume that does not answer. See to \
+         that, or restart the machine, and retry"
+    );
+    Err(StepError::new(Code::StopFailed, text))
+}
+
+/// Waits for each, and says now and then who still runs; returns those that remain.
+async fn wait_gone(
+    ctx: &Context,
+    processes: &[Ending],
+    limit: Duration,
+) -> Result<Vec<Ending>, StepError> {
+    let begun = ctx.now();
+    let deadline = begun + limit;
+    let mut left = processes.to_vec();
+    loop {
+        let until = deadline.min(ctx.now() + STILL);
+        let mut remain = Vec::new();
+        for one in left {
+            let waiting = tokio::time::timeout_at(until, process::gone(&one.identity));
+            match ctx.until(waiting).await? {
+                Ok(gone) => gone.map_err(|e| process_error(&e, "wait for a process's end"))?,
+                Err(_) => remain.push(one),
             }
         }
+        left = remain;
+        if left.is_empty() || ctx.now() >= deadline {
+            return Ok(left);
+        }
+        let passed = duration(millis(ctx.now().duration_since(begun)));
+        for one in &left {
+            let text = format!("is still stopping: {passed} of {}", duration(millis(limit)));
+            ctx.node(&one.node, &text);
+        }
+    }
+}
+
+fn names(processes: &[Ending]) -> String {
+    let names: Vec<&str> = processes.iter().map(|one| one.node.as_str()).collect();
+    names.join(", ")
+}
+
+// ----
+// Nodes that were told to end and may still be on their way down (S4).
+//
+// A node that has its signal goes on answering until it has written out what it holds, for minutes on a
+// loaded host. Who undoes a step meanwhile would find it up, say so, and see it go a moment later. So
+// it is durable who was told, by process and not by name, and undoing waits for them.
+
+/// Told to end.
+const TOLD: &str = "told-to-end";
+/// Told to end, and did not for as long as the policy waits.
+const OUTLIVED: &str = "outlived-its-end";
+
+/// Whom undoing waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Whom {
+    /// Those for whom nobody has waited to the end. While others of the host are still down, no time is
+    /// spent on one that hears no signal.
+    Unwatched,
+    /// Everybody who was told.
+    All,
+}
+
+/// Captured values belong to one lock; a process of a later boot is told apart well enough by the time
+/// of its start, and is waited for in vain at worst.
+fn key(what: &str, process: &ProcessIdentity) -> String {
+    format!("{what}/{}/{}", process.pid, process.start_ticks)
+}
+
+fn mark(ctx: &Context, what: &str, nodes: &[NodeHere]) -> Result<(), StepError> {
+    for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
+        ctx.capture(&key(what, process), &true)?;
+    }
+    Ok(())
+}
+
+/// Makes durable that these nodes are told to end now.
+pub(super) fn to_end(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
+    mark(ctx, TOLD, nodes)
+}
+
+/// Makes durable that some of these nodes did not end for as long as the policy waits.
+fn outlived(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
+    mark(ctx, OUTLIVED, nodes)
+}
+
+impl HostSteps {
+    /// Waits until what was told to end has ended, as long as a stop may take. Returns whether any did:
+    /// it is to be started again. One that still runs then hears no signal, and counts as up.
+    pub(super) async fn told_are_gone(
+        &self,
+        ctx: &Context,
+        wanted: impl Fn(NodeRole) -> bool,
+        whom: Whom,
+    ) -> Result<bool, StepError> {
+        let mut told = Vec::new();
+        for node in self.nodes_here(ctx, wanted).await? {
+            let Some(identity) = node.process else { continue };
+            let is =
+                |what| ctx.captured::<bool>(&key(what, &identity)).map(|found| found.is_some());
+            if is(TOLD)? && (whom == Whom::All || !is(OUTLIVED)?) {
+                ctx.node(&node.spec.alias, "watched: it was told to end");
+                told.push(Ending { node: node.spec.alias.clone(), identity });
+            }
+        }
+        if told.is_empty() {
+            return Ok(false);
+        }
+        let limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
+        let left = wait_gone(ctx, &told, limit.min(ctx.remaining() / 2)).await?;
+        Ok(left.len() < told.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read,
+        process::{Command, Stdio},
+        sync::Arc,
+    };
+
+    use grayfin_types::host_sequence::Happened;
+
+    use super::*;
+    use crate::{process::identify, step_context::Stop, testing};
+
+    /// The clock runs ahead as soon as everybody waits.
+    #[tokio::test(start_paused = true)]
+    async fn who_takes_long_to_stop_is_named_with_the_time_that_is_left() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let identity = identify(child.id()).unwrap().unwrap();
+        let double = Arc::new(testing::Double::default());
+        let ctx = double.context(testing::work(), Step::Quiesce);
+        let one = Ending { node: "node43".parse().unwrap(), identity };
+        let left = wait_gone(&ctx, &[one], Duration::from_secs(25)).await.unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(left.len(), 1);
+        let said: Vec<String> = double
+            .passing()
+            .into_iter()
+            .filter_map(|(_, _, happened)| match happened {
+                Happened::Node { alias, state } => Some(format!("{alias} {state}")),
+                Happened::Started
+                | Happened::Progress { .. }
+                | Happened::Finished { .. }
+                | Happened::Failed { .. }
+                | Happened::State { .. } => None,
+            })
+            .collect();
+        assert_eq!(
+            said,
+            ["node43 is still stopping: 10 s of 25 s", "node43 is still stopping: 20 s of 25 s"]
+        );
+    }
+
+    /// Under load it first writes out what it holds.
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_needs_minutes_to_stop_gets_them() {
+        let mut child = Command::new("sh")
+            .args(["-c", "trap '' TERM; echo; read -r x"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        // Once it has said something, it does not end on the signal.
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let identity = identify(child.id()).unwrap().unwrap();
+        let nodes = [Ending { node: "node43".parse().unwrap(), identity }];
+        let ctx = Arc::new(testing::Double::default()).context(testing::work(), Step::Quiesce);
+        let limit = Duration::from_secs(1_200);
+        let ctx = ctx.for_step(Step::Quiesce, false, limit, Stop::default());
+        let writes_out = async {
+            tokio::time::sleep(Duration::from_secs(300)).await;
+            child.kill().unwrap();
+            child.wait().unwrap();
+        };
+        tell(&nodes).unwrap();
+        let (ended, ()) = tokio::join!(end(&ctx, &nodes), writes_out);
+        let ended = ended.unwrap();
+        assert!(ended.starts_with("node43 ended after 5m"), "{ended}");
     }
 }

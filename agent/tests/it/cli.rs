@@ -7,19 +7,21 @@ use std::{
 
 use crate::double::{self, CLUSTER, HOST, Site, coordinator::Coordinator, plan};
 use grayfin_agent::{
-    backup::{Header, InstallationSource, NodeSource, Taking, select, take},
-    failpoint,
+    backup::{Header, Taking, take},
     files::{Control, RealDisk},
-    ledger::Ledger,
+    host::state_folders::{InstallationSource, NodeSource, select},
+    ledger::{self, Ledger},
 };
 use grayfin_agent_core::{
     Body,
-    entry::{Answer, Authority, BACKUP_TAKEN, Event, Order, Task},
-    sequence::{self, Action, Checked, Outcome, Seen},
-    state::Failure,
+    entries::{Answer, Authority, BACKUP_TAKEN, Event, Order, Task},
+    host_sequence::{self, Action, Checked, Failure, Outcome, Seen},
 };
-use grayfin_proto::{identity::Identity, pki};
-use grayfin_types::{Code, Incarnation, OrderNumber, Term, Token, step::Step};
+use grayfin_proto::{
+    certificates::{self, Identity},
+    running,
+};
+use grayfin_types::{Code, Incarnation, OrderNumber, Term, Token, host_sequence::Step};
 
 fn program() -> Command {
     Command::new(env!("CARGO_BIN_EXE_grayfin-agent"))
@@ -59,7 +61,7 @@ fn a_bad_line_a_strange_certificate_and_the_forbidden_word_are_refused_with_2() 
     assert!(said(&output).contains("GF0101") && said(&output).contains("line 12"), "{output:?}");
 
     let ca = site.path().join("pki");
-    pki::issue(&ca, &Identity::Operator("ann".to_owned()), &ca.join("ann")).unwrap();
+    certificates::issue(&ca, &Identity::Operator("ann".to_owned()), &ca.join("ann")).unwrap();
     std::fs::write(&config, good.replace("/agent.pem", "/ann.pem")).unwrap();
     for verb in ["check-config", "run"] {
         let output = run(&mut program(), &[verb], &config);
@@ -94,7 +96,7 @@ fn the_fail_points_are_the_codes_own_list() {
     let output = program().arg("fail-points").output().unwrap();
     let listed: Vec<String> =
         String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
-    assert_eq!(listed, failpoint::all());
+    assert_eq!(listed, ledger::all());
 }
 
 #[test]
@@ -159,7 +161,7 @@ fn open_lock(site: &Site) {
     let mut outcome = None;
     loop {
         let seen = Seen { boot_id: "b", outcome: outcome.take() };
-        match ledger.state(|state| sequence::next(state.lock.as_ref().unwrap(), &seen)) {
+        match ledger.state(|state| host_sequence::next(state.lock.as_ref().unwrap(), &seen)) {
             Action::Write(event) => {
                 ledger.append(Body::Sequence { token: Token(5), event }).unwrap();
             }
@@ -238,10 +240,10 @@ fn a_restore_in_place_that_was_killed_is_done_again_before_anything_else() {
     let executable = site.path().join("server/dolphindb");
     let restore = |part: &str, place: &str| {
         let args = ["backup", "restore", "b1", "--in-place", "--part", part];
-        run(program().env(failpoint::VARIABLE, place), &args, &config)
+        run(program().env(running::VARIABLE, place), &args, &config)
     };
     let killed = restore("ctl43-raft", "restore.locked");
-    assert_eq!(killed.status.code(), Some(failpoint::EXIT_CODE), "{killed:?}");
+    assert_eq!(killed.status.code(), Some(running::EXIT_CODE), "{killed:?}");
     assert!(!executable.exists(), "nobody can start it");
     let other = restore("config", "");
     assert_eq!(other.status.code(), Some(1), "{other:?}");

@@ -2,14 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use grayfin_agent::steps::{
-    Context, Coordination, Denied, GO_FRESH_MAX, Records, Reporting, StepError, Stop, Why,
+use grayfin_agent::{
+    step_context::{
+        Context, Coordination, Denied, GO_FRESH_MAX, Records, Reporting, StepError, Stop, Why,
+    },
     testing::{Double, work},
 };
-use grayfin_agent_core::entry::Event;
+use grayfin_agent_core::entries::Event;
 use grayfin_types::{
     Code, NodeAlias,
-    step::{Happened, Step},
+    host_sequence::{Happened, Step},
 };
 
 fn start() -> (Arc<Double>, Context) {

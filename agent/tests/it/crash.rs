@@ -19,11 +19,11 @@ use crate::double::{
     coordinator::{Coordinator, World},
     plan,
 };
-use grayfin_agent::{config::Settings, failpoint};
-use grayfin_proto::v1::OrderKind;
+use grayfin_agent::{config::Settings, ledger};
+use grayfin_proto::{running, v1::OrderKind};
 use grayfin_types::{
+    host_sequence::{SequenceState, Step},
     plan::Plan,
-    step::{SequenceState, Step},
 };
 use tokio::{
     process::{Child, Command},
@@ -60,7 +60,7 @@ fn child() {
         .with_ansi(false)
         .with_writer(std::io::stderr)
         .init();
-    grayfin_proto::tls::install_provider();
+    grayfin_proto::certificate_files::install_provider();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(double::serve(Path::new(&config))).unwrap();
 }
@@ -76,15 +76,15 @@ fn start(site: &Site, fail_point: Option<&String>, stops: &[String]) -> Child {
     command
         .args(["--exact", "crash::child", "--nocapture"])
         .env(CHILD, site.path().join("agent.toml"))
-        .env_remove(failpoint::VARIABLE)
+        .env_remove(running::VARIABLE)
         .kill_on_drop(true)
         .stdout(Stdio::null())
         .stderr(log);
     if let Some(place) = fail_point {
-        command.env(failpoint::VARIABLE, place);
+        command.env(running::VARIABLE, place);
     }
     if !stops.is_empty() {
-        command.env(failpoint::STOPS, stops.join(","));
+        command.env(running::STOPS, stops.join(","));
     }
     let process = command.spawn().unwrap();
     std::fs::write(site.path().join("agent.pid"), process.id().unwrap().to_string()).unwrap();
@@ -222,7 +222,7 @@ async fn keep(site: Arc<Site>, blows: Blows) {
         let status = process.wait().await.unwrap();
         let log = log_of(&site);
         let log: Vec<_> = log.lines().filter(|line| !line.contains("TRACE")).collect();
-        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "ended by itself: {log:#?}");
+        assert_eq!(status.code(), Some(running::EXIT_CODE), "ended by itself: {log:#?}");
         process = start(&site, deaths.next(), &[]);
     }
 }
@@ -349,7 +349,7 @@ fn passed(log: &str) -> Vec<String> {
     let mut places = Vec::new();
     for line in log.lines() {
         let place = line
-            .split_once(failpoint::TARGET)
+            .split_once(running::TARGET)
             .and_then(|(_, after)| after.split_once("place=\""))
             .and_then(|(_, place)| place.split_once('"'));
         if let Some((place, _)) = place
@@ -409,7 +409,7 @@ async fn dying_twice_at_any_places_changes_nothing() {
             }
         }
     }
-    let known: BTreeSet<String> = failpoint::all().into_iter().collect();
+    let known: BTreeSet<String> = ledger::all().into_iter().collect();
     let unknown: Vec<_> = seen.difference(&known).collect();
     assert!(unknown.is_empty(), "places that `fail-points` does not list: {unknown:?}");
     let missed: Vec<_> = known

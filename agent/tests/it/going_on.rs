@@ -4,11 +4,13 @@ use std::{fs, io};
 
 use grayfin_agent::{
     backup::Store,
-    files::{Control, RealDisk, fault::Fault},
+    files::{Control, RealDisk},
     process::launch::Program,
-    steps::{Executor, Precheck, Restoring, Stop, restore_in_place},
+    step_context::Stop,
+    steps::{Executor, Precheck, Restoring, restore_in_place},
+    testing::Fault,
 };
-use grayfin_types::{Code, step::Step};
+use grayfin_types::{Code, host_sequence::Step};
 
 use crate::common::{Host, launcher, specs, within_some_limit};
 

@@ -7,8 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{asking::TOKEN, identity::Identity, pki};
-use grayfin_types::{Code, Generation, facts::HostFacts};
+use grayfin_proto::{
+    certificates::{self, Identity},
+    command_line::TOKEN,
+};
+use grayfin_types::{Code, Generation, host::HostFacts};
 
 use crate::double::{HOST, Site, connected, coordinator::Coordinator};
 
@@ -131,9 +134,9 @@ fn a_certificate_that_has_ended_is_told_before_anybody_refuses_it() {
     let site = Site::new();
     let host = HOST.parse().unwrap();
     let identity = Identity::HostAgent { host, generation: Generation(1) };
-    let terms = pki::Terms { identity: &identity, clusters: &[], life: Duration::ZERO };
+    let terms = certificates::Terms { identity: &identity, clusters: &[], life: Duration::ZERO };
     let out = site.path().join("pki/ended");
-    pki::issue_as(&site.path().join("pki"), &terms, &out).unwrap();
+    certificates::issue_as(&site.path().join("pki"), &terms, &out).unwrap();
     let own = site.files("agent");
     fs::copy(out.with_extension("pem"), &own.cert).unwrap();
     fs::copy(out.with_extension("key"), &own.key).unwrap();

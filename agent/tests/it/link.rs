@@ -9,15 +9,16 @@ use crate::double::{
     plan,
 };
 use grayfin_proto::{
-    document,
+    documents,
     v1::{self, OrderKind, host_agent_link_client::HostAgentLinkClient, to_host},
 };
 use grayfin_types::{
     Code, Token,
-    facts::{ClusterFacts, HostFacts},
-    plan::{Effect, Plan, RecoveryPolicy},
-    step::{Happened, SequenceState, Step},
-    temporary::{TemporaryFacts, TemporarySettings},
+    cluster::ClusterFacts,
+    host::HostFacts,
+    host_sequence::{Happened, SequenceState, Step},
+    plan::{Plan, RecoveryPolicy},
+    temporary_settings::{Effect, TemporaryFacts, TemporarySettings},
 };
 
 const NOTHING: Option<&Plan> = None;
@@ -56,7 +57,8 @@ async fn a_host_is_staged_upgraded_and_closed_and_all_of_it_is_reported() {
             })
         };
         assert!(Step::ALL.into_iter().all(done));
-        let node = |r: &grayfin_types::step::Report| matches!(r.happened, Happened::Node { .. });
+        let node =
+            |r: &grayfin_types::host_sequence::Report| matches!(r.happened, Happened::Node { .. });
         assert!(world.passing.iter().any(node), "passing reports come too");
     });
     assert_eq!(site.host().violations(), None);
@@ -116,7 +118,7 @@ async fn orders_and_promises_are_answered_again_but_run_once() {
         token: 5,
         kind: OrderKind::Run.into(),
         rollout: "r1".to_owned(),
-        document: Some(document::wrap(&plan())),
+        document: Some(documents::wrap(&plan())),
     };
     coordinator.send(to_host::Message::Order(again.clone()));
     let answers = coordinator
@@ -165,7 +167,7 @@ async fn commands_of_an_older_or_foreign_authority_are_refused() {
             token: 5,
             kind: OrderKind::Run.into(),
             rollout: "r1".to_owned(),
-            document: Some(document::wrap(&plan())),
+            document: Some(documents::wrap(&plan())),
         };
         coordinator.send(to_host::Message::Order(order));
         let answer = coordinator.until("answer", |world| world.answers.remove(&50)).await;
@@ -216,7 +218,7 @@ async fn asked(coordinator: &Coordinator, version: u64, lock: Option<u64>) -> Te
     let wire = v1::TemporarySettings {
         authority: Some(coordinator.world(|world| world.authority())),
         cluster: CLUSTER.to_owned(),
-        document: Some(document::wrap(&asked)),
+        document: Some(documents::wrap(&asked)),
     };
     coordinator.send(to_host::Message::Temporary(wire));
     confirmed(coordinator, version).await
@@ -256,7 +258,7 @@ async fn a_host_agent_sets_and_restores_its_own_controller() {
     coordinator.send(to_host::Message::Temporary(v1::TemporarySettings {
         authority: Some(coordinator.world(|world| world.authority())),
         cluster: CLUSTER.to_owned(),
-        document: Some(document::wrap(&late)),
+        document: Some(documents::wrap(&late)),
     }));
     coordinator.until("three looks", |world| (world.host_facts.len() > 3).then_some(())).await;
     confirmed(&coordinator, 3).await;

@@ -3,9 +3,10 @@
 use std::fs;
 
 use data_encoding::HEXLOWER;
-use grayfin_agent::packages::{Platform, own_platform};
+use grayfin_agent::packages::own_platform;
 use grayfin_proto::v1::PackageFile;
-use grayfin_types::package::{Arrival, file_name};
+use grayfin_types::packages::Platform;
+use grayfin_types::packages::{Arrival, file_name};
 use sha2::{Digest, Sha256};
 
 use crate::double::{

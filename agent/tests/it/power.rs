@@ -14,15 +14,14 @@ use std::{
 
 use crate::common::{Host, NEW};
 use grayfin_agent::{
-    backup::{BeforeStop, Part, Store, copy_before_stop, store::make_folder},
-    files::{
-        Attributes, Control, RealDisk,
-        fault::{Fault, FaultyDisk},
-        walk,
-    },
-    steps::{Executor, Precheck, Restoring, Seen, StepError, restore_in_place},
+    backup::{BeforeStop, Store, copy_before_stop, make_folder},
+    files::{Attributes, Control, RealDisk, walk},
+    host::state_folders::Part,
+    step_context::{Seen, StepError},
+    steps::{Executor, Precheck, Restoring, restore_in_place},
+    testing::{Fault, FaultyDisk},
 };
-use grayfin_types::{Code, Token, plan::UpgradeMode, step::Step};
+use grayfin_types::{Code, Token, host_sequence::Step, plan::UpgradeMode};
 
 /// How a life of the host agent ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,14 +9,16 @@ use std::{
 };
 
 use grayfin_agent::process::{
-    Error, Helper, HowRun, Presence, Scope,
+    Ending, Error, Helper, HowRun, Presence, Scope, gone,
     installation::{members, with_terminals},
     launch::{Launcher, Program},
-    presence,
-    signal::{Ending, gone, send},
+    presence, send,
     units::{Kept, Systemctl},
 };
-use grayfin_types::facts::{NodeRole, NodeSpec, ProcessIdentity};
+use grayfin_types::{
+    host::{NodeSpec, ProcessIdentity},
+    ids::NodeRole,
+};
 
 use crate::{
     programs::write_program,

@@ -10,8 +10,8 @@ use crate::{
     common::{Host, NEW},
     programs::write_program,
 };
-use grayfin_agent::steps::{Executor, Stop};
-use grayfin_types::{Code, plan::UpgradeMode, step::Step};
+use grayfin_agent::{step_context::Stop, steps::Executor};
+use grayfin_types::{Code, host_sequence::Step, plan::UpgradeMode};
 
 /// Reads the three answers as the vendor's script does and checks them.
 const ANSWERS: &str = r#"#!/bin/bash
@@ -213,7 +213,8 @@ async fn configuration_that_the_script_has_changed_is_named_before_the_old_versi
 
 #[tokio::test]
 async fn the_stand_ins_own_script_is_driven_as_it_is() {
-    let text = include_str!("../../../integration-tests/standin/src/package/scripts/upgrade.sh");
+    let text =
+        include_str!("../../../integration-tests/standin/server/src/package/scripts/upgrade.sh");
     let host = host(text).await;
     upgrade(&host).await.unwrap();
     assert!(host.installation.server_dir.join("lib200812.so").exists());

@@ -9,17 +9,18 @@ use std::{
 };
 
 use grayfin_agent::{
-    again::{self, Asked, Running},
-    process::{installation::members, signal},
-    steps::{
-        Boxed, Context, Coordination, Denied, Executor, StepError, Stop, Work, nodes::Nodes,
-        testing::Double,
-    },
+    checks::{self, Asked},
+    host::Running,
+    probe::for_steps::Nodes,
+    process::{self, installation::members},
+    step_context::{Boxed, Context, Coordination, Denied, StepError, Stop, Work},
+    steps::Executor,
+    testing::Double,
 };
 use grayfin_types::{
     Code, NodeAlias,
+    host_sequence::{Happened, Step},
     plan::Package,
-    step::{Happened, Step},
 };
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
@@ -127,8 +128,8 @@ async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_sta
     let mut host = Host::up().await;
     host.run_to(Step::Start).await;
     let node = host.running("node43").await;
-    signal::send(&node, signal::Ending::Kill).unwrap();
-    signal::gone(&node).await.unwrap();
+    process::send(&node, process::Ending::Kill).unwrap();
+    process::gone(&node).await.unwrap();
     // No clock is ahead of this.
     let words = "2100-01-01 00:00:00.000 <ERROR> :The port is taken.\n";
     host.fake.set(|inner| inner.dies_with = Some(words));
@@ -162,7 +163,7 @@ async fn a_dolphindb_agent_that_may_open_fewer_files_than_its_node_is_found_befo
     });
     let nodes: Vec<Running> = nodes.collect();
     let few = || {
-        let found = again::obstacles(&host.installation, &[], &nodes, &Asked::default());
+        let found = checks::obstacles(&host.installation, &[], &nodes, &Asked::default());
         found.sure.iter().any(|it| it.subject == "node43" && it.detail.contains("may open only 64"))
     };
     assert!(!few());

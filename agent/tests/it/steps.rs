@@ -9,15 +9,19 @@ use crate::{
 use grayfin_agent::{
     backup::Store,
     config::StopBy,
-    files::{Control, RealDisk, fault::Fault},
-    process::{Presence, launch::Program, presence, signal},
-    steps::{Denied, Executor, Precheck, StepError, Stop, Why, nodes::Nodes},
+    files::{Control, RealDisk},
+    probe::for_steps::Nodes,
+    process::{self, Presence, launch::Program, presence},
+    step_context::{Denied, StepError, Stop, Why},
+    steps::{Executor, Precheck},
+    testing::Fault,
 };
 use grayfin_types::{
     Code, NodeAlias, Token,
-    facts::{MemoryObject, Problem, RaftGroup},
-    step::Step,
-    time::millis,
+    cluster::RaftGroup,
+    host::{MemoryObject, Problem},
+    host_sequence::Step,
+    text::millis,
 };
 
 fn version(host: &Host, alias: &str) -> String {
@@ -259,7 +263,7 @@ async fn a_process_that_appears_blocks_backup_and_upgrade() {
         launcher().start(&program, &host.path("stray-said")).await.unwrap();
         let server = host.installation.server_dir.clone();
         wait_for("the stray", || {
-            let all = grayfin_agent::process::installation::members(&server, "testnode").unwrap();
+            let all = process::installation::members(&server, "testnode").unwrap();
             (!all.is_empty()).then_some(())
         })
         .await;
@@ -485,8 +489,8 @@ async fn nothing_is_stopped_beside_a_node_that_has_ended_by_itself() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
     let controller = host.running("ctl43").await;
-    signal::send(&controller, signal::Ending::Kill).unwrap();
-    signal::gone(&controller).await.unwrap();
+    process::send(&controller, process::Ending::Kill).unwrap();
+    process::gone(&controller).await.unwrap();
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert_eq!(error.code, Code::NodeDown, "{error}");
     assert!(error.message.contains("`ctl43` has ended"), "{error}");
@@ -723,8 +727,8 @@ async fn a_controller_that_an_operator_gave_up_is_killed_and_nobody_else() {
     })
     .await;
     let node = host.running("node43").await;
-    signal::send(&node, signal::Ending::Kill).unwrap();
-    signal::gone(&node).await.unwrap();
+    process::send(&node, process::Ending::Kill).unwrap();
+    process::gone(&node).await.unwrap();
     host.run(Step::Quiesce).await.unwrap();
     host.run(Step::Stop).await.unwrap();
     assert_eq!(host.count(), 0);

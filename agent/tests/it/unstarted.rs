@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::symlink, time::Instant};
 
 use grayfin_types::{
     Code,
-    step::{Happened, Step},
+    host_sequence::{Happened, Step},
 };
 
 use crate::common::{Host, OLD, version_of};

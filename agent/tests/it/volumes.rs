@@ -3,8 +3,8 @@
 use std::fs;
 
 use crate::common::{Host, within_some_limit};
-use grayfin_agent::steps::{Executor, Stop};
-use grayfin_types::{Code, step::Step};
+use grayfin_agent::{step_context::Stop, steps::Executor};
+use grayfin_types::{Code, host_sequence::Step};
 
 #[tokio::test]
 async fn nothing_is_started_while_data_of_a_node_are_not_there() {

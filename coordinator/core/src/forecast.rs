@@ -3,11 +3,11 @@
 
 use grayfin_types::{
     ClusterId, RolloutId,
-    amount::some,
-    facts::BackupPart,
+    host::BackupPart,
     plan::{HostPlan, Plan},
+    rollout::HostPhase,
     situation::Estimate,
-    status::HostPhase,
+    text::some,
 };
 
 use crate::state::{HostRun, Rollout, State};

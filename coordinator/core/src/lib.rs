@@ -1,18 +1,15 @@
 //! What the coordinator decides, and nothing else: no IO, no clock, no randomness, no logging.
 //!
-//! - [`state`] is what the coordinators agree on and never lose. It changes only by
-//!   [`apply::apply`], which is deterministic and total, and which numbers and chains the events.
-//! - [`view`] is what is seen right now. It is never stored: a coordinator that takes the lead
-//!   starts with an empty one and holds until it is fresh (S9).
-//! - [`decide::decide`] says what should happen next: commands to propose, and what to ask for.
-//!   [`permit::permit`] answers a host agent that wants to take nodes down.
-//! - [`readmit`] judges whether a host's state is proven, so that an operator may readmit it.
-//! - [`gates`] are the named checks, [`plan`] makes plans, [`status`] and [`explain`] say where
-//!   things stand, [`invariant`] says what must hold in every state.
-//! - [`situation`] and [`preflight`] say all of that in words: the model that every view draws.
+//! - [`State`] is what the coordinators agree on and never lose. It changes only by [`apply()`], which is deterministic
+//!   and total, and which numbers and chains the events.
+//! - [`View`] is what is seen right now. It is never stored: a coordinator that takes the lead starts with an empty one
+//!   and holds until it is fresh (S9).
+//! - [`decide()`] says what should happen next: commands to propose, and what to ask for. [`permit()`] answers a host
+//!   agent that wants to take nodes down. Both go by the [`gates`].
+//! - [`situation`] says all of that in words: the model that every view draws.
 //!
 //! The driver (in `grayfin-coordinator`) does the rest: it puts observations into the view, calls
-//! [`view::View::tick`] and `decide`, proposes the commands, and sends what is wanted. Nothing here
+//! [`View::tick`] and `decide`, proposes the commands, and sends what is wanted. Nothing here
 //! acts, and whatever is decided becomes true only when it is applied.
 
 #![cfg_attr(
@@ -25,39 +22,37 @@
 
 pub mod apply;
 pub mod assess;
-pub mod cmd;
-pub mod compat;
+mod canary;
+mod control;
 pub mod decide;
-pub mod event;
-pub mod explain;
 pub mod fleet;
 mod forecast;
 pub mod gates;
-pub mod invariant;
-pub mod lock;
-mod meanwhile;
+mod host_agents;
+mod joining;
+pub mod locks;
+pub mod lost_state;
 pub mod notices;
 pub mod operator_actions;
-pub mod order;
 pub mod packages;
 pub mod permit;
 pub mod plan;
-pub mod preflight;
-pub mod proof;
-pub mod readmit;
-pub mod reason;
+mod proofs;
+mod rollout;
 pub mod situation;
+mod staging;
 pub mod state;
-pub mod status;
-mod temporary;
-pub mod topology;
+mod temporary_settings;
 pub mod view;
+pub mod windows;
 
 pub use apply::{Applied, TOKEN_LEAP, apply, restore};
-pub use cmd::{Cmd, Response, Stamped};
 pub use decide::{Decision, decide};
 pub use permit::permit;
-pub use state::State;
+pub use state::{
+    State,
+    commands::{Cmd, Response, Stamped},
+};
 pub use view::View;
 
 /// The form of what coordinators store and send each other: commands, the state, and what applying a

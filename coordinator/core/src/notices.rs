@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, RolloutId,
     fleet::{CampaignState, ClusterState},
-    gate::Reason,
-    notice::{NOTICE_FORM, Notice, Occasion},
-    situation::Who,
-    status::RolloutState,
+    notices::{NOTICE_FORM, Notice, Occasion},
+    rollout::RolloutState,
+    why::{Reason, Who},
 };
 
 use crate::{
-    cmd::NoticeAct,
-    state::{Campaign, Member, Rollout, State},
+    apply::Applier,
+    state::{
+        Campaign, Member, Rollout, State, WAITING_MAX,
+        commands::{NoticeAct, Response},
+    },
 };
 
 /// Tells whether a wait for this ends by itself, also after a long time.
@@ -103,7 +105,7 @@ fn of_campaign(campaign: &Campaign) -> Option<Notice> {
     };
     let (code, why, remedy) = if stands {
         let seen = campaign.against.as_ref().map_or_else(String::new, |against| {
-            format!(": {}: {}", against.cluster, grayfin_types::cut(&against.reason.evidence))
+            format!(": {}: {}", against.cluster, grayfin_types::text::cut(&against.reason.evidence))
         });
         let remedy = "`grayfin fleet status` says why, and which command helps";
         (Code::CampaignHeld, format!("does not go on and needs you{seen}"), remedy)
@@ -138,7 +140,7 @@ fn stands_since(rollout: &Rollout) -> Option<u64> {
 }
 
 /// Makes the notice of what has just happened to a rollout.
-pub(crate) fn of(rollout: &Rollout, event: Occasion, at_ms: u64) -> Notice {
+fn of(rollout: &Rollout, event: Occasion, at_ms: u64) -> Notice {
     let reason = reason(rollout, event);
     let host = rollout.host_in_turn().map(|run| run.host.clone());
     Notice {
@@ -179,7 +181,7 @@ fn reason(rollout: &Rollout, event: Occasion) -> Option<&Reason> {
 fn text(rollout: &Rollout, event: Occasion, reason: Option<&Reason>) -> String {
     let what = format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target);
     let because = reason.map_or_else(String::new, |reason| {
-        let evidence = grayfin_types::cut(&reason.evidence);
+        let evidence = grayfin_types::text::cut(&reason.evidence);
         if reason.subject.is_empty() {
             format!(": {evidence}")
         } else {
@@ -203,5 +205,52 @@ fn text(rollout: &Rollout, event: Occasion, reason: Option<&Reason>) -> String {
             | RolloutState::Aborting
             | RolloutState::Verifying => format!("{what} has failed{because}"),
         },
+    }
+}
+
+// ----
+// What the site is to be told is stored with what happened, so that no change of the leader loses it.
+
+impl Applier<'_> {
+    pub(crate) fn notice(&mut self, act: &NoticeAct) -> Response {
+        match act {
+            NoticeAct::Overdue { rollout, since_ms } => self.overdue(rollout, *since_ms),
+            NoticeAct::Told { ids } => {
+                self.state.notices.pending.retain(|notice| !ids.contains(&notice.id));
+                Response::Done
+            }
+        }
+    }
+
+    /// A rollout has just come to a state; some are worth a notice.
+    pub(crate) fn note_state(&mut self, rollout: &RolloutId, to: RolloutState) {
+        if to == RolloutState::Halted {
+            self.tell_site(rollout, Occasion::Halted);
+        } else if to.is_final() {
+            self.tell_site(rollout, Occasion::Ended);
+            self.state.notices.waits.remove(rollout);
+        }
+    }
+
+    fn overdue(&mut self, id: &RolloutId, since_ms: u64) -> Response {
+        let waits = self.state.rollouts.get(id).is_some_and(|rollout| {
+            !rollout.state.is_final() && rollout.waiting_since_ms == Some(since_ms)
+        });
+        if !waits || self.state.notices.waits.get(id) == Some(&since_ms) {
+            return Response::ignored("it does not wait any more, or that was told");
+        }
+        self.state.notices.waits.insert(id.clone(), since_ms);
+        self.tell_site(id, Occasion::Waiting);
+        Response::Done
+    }
+
+    fn tell_site(&mut self, id: &RolloutId, event: Occasion) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let notice: Notice = of(rollout, event, self.at_ms);
+        let pending = &mut self.state.notices.pending;
+        pending.push_back(notice);
+        while pending.len() > WAITING_MAX {
+            pending.pop_front();
+        }
     }
 }

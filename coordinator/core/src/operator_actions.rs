@@ -1,17 +1,63 @@
 //! What an operator can do: which commands are accepted in which state, and what remains where there is no way back.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias,
-    facts::NodeRole,
-    gate::Reason,
-    status::{HostPhase, RolloutState},
-    step::{SequenceState, Step},
+    ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
+    host_sequence::{SequenceState, Step},
+    ids::NodeRole,
+    rollout::{HostPhase, RolloutState},
+    why::Reason,
 };
 
-use crate::{
-    reason::reason,
-    state::{HostLock, HostRun, Rollout, Staging, State},
-};
+use crate::state::{HostLock, HostRun, Rollout, Staging, State};
+
+/// Says with which commands an operator goes on after a halt.
+pub fn way_on(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
+    match sequence {
+        Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
+            "fix the cause, then `grayfin rollout retry {rollout}`; Grayfin cannot go back: the metadata of the host differs from its backup"
+        ),
+        Some(SequenceState::Failed { first_start: true, .. }) => format!(
+            "fix the cause, then `grayfin rollout retry {rollout}`; if that does not help, see `grayfin explain {rollout}`"
+        ),
+        Some(SequenceState::Failed { .. }) => format!(
+            "fix the cause, then `grayfin rollout retry {rollout}`; or go back to the old version with `grayfin rollout rollback-host {rollout}`"
+        ),
+        Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => format!(
+            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host on the old version with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`"
+        ),
+        Some(SequenceState::Up) => format!(
+            "fix the cause, then `grayfin rollout resume {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`; the host is up"
+        ),
+        Some(SequenceState::Running { .. } | SequenceState::Closed) | None => format!(
+            "`grayfin rollout retry {rollout}`, or end the rollout with `grayfin rollout abort {rollout}`"
+        ),
+    }
+}
+
+/// Returns the command that declares a host dead. It names the token, so that nobody types it by heart.
+pub(crate) fn declare_dead(state: &State, host: &HostId) -> String {
+    let token = tokens_of(state, host).pop_first().unwrap_or(state.last_token);
+    format!("grayfin host declare-dead {host} --token {token}")
+}
+
+/// Returns the tokens that an operator may have seen for a host: of the lock that stands on each of
+/// its clusters, of those that were broken, or the last one allotted where there is none.
+pub fn tokens_of(state: &State, host: &HostId) -> BTreeSet<Token> {
+    let mut tokens = BTreeSet::new();
+    let clusters = state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
+    for cluster in clusters {
+        let held = state.locks.get(&cluster).map(|held| held.token);
+        let broken = state.broken.iter().filter(|b| b.cluster == cluster).map(|b| b.token);
+        let before = tokens.len();
+        tokens.extend(held.into_iter().chain(broken));
+        if tokens.len() == before {
+            tokens.insert(state.last_token);
+        }
+    }
+    tokens
+}
 
 /// What an operator can do about a rollout as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -264,4 +310,33 @@ const fn of_role(role: NodeRole) -> &'static str {
             "fix the cause and retry; it keeps no data and can be installed again"
         }
     }
+}
+
+// ----
+// Reasons why something waits: code, subject, what was seen and what clears it.
+
+/// Makes a reason.
+pub fn reason(
+    code: Code,
+    subject: impl Into<String>,
+    evidence: impl Into<String>,
+    remedy: impl Into<String>,
+) -> Reason {
+    Reason { code, subject: subject.into(), evidence: evidence.into(), remedy: remedy.into() }
+}
+
+/// Says how a host agent comes back that is not connected.
+pub(crate) fn start_agent(host: &HostId) -> String {
+    format!(
+        "`systemctl start grayfin-agent` on {host}; if it ends again or is not let in, `sudo grayfin-agent check-config` there says why"
+    )
+}
+
+/// Says where to look when a host agent does not look.
+pub(crate) fn looks_again(host: Option<&HostId>) -> String {
+    let place = host.map_or_else(
+        || "`grayfin hosts`".to_owned(),
+        |host| format!("`journalctl -u grayfin-agent` on {host}"),
+    );
+    format!("Grayfin looks again by itself; if this stays, see {place}")
 }

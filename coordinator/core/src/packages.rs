@@ -1,15 +1,22 @@
 //! Packages that were added: which host needs which, and how far they are.
 
 use grayfin_types::{
-    ClusterId, DdbVersion, HostId,
-    package::{Arrival, HostCopy, PackageLine, Platform, parse_name},
+    ClusterId, Code, HostId,
+    events::Body,
+    packages::{Arrival, HostCopy, PackageLine, parse_name},
     plan::Package,
 };
 
 use crate::{
-    assess::is_other_line,
-    gates::{Input, is_target, version_of},
-    state::{Added, State},
+    apply::Applier,
+    gates::{
+        Input,
+        software::{arrival, is_needed, of_version},
+    },
+    state::{
+        Added, State,
+        commands::{PackageAct, PackageWish, Response},
+    },
     view::View,
 };
 
@@ -40,26 +47,6 @@ pub fn offered(state: &State, view: &View, host: &HostId) -> Vec<Offered> {
     all
 }
 
-/// Tells whether an installation could be upgraded to a package. None before anything was seen of it.
-fn is_needed(view: &View, host: &HostId, cluster: &ClusterId, file: &str) -> Option<bool> {
-    let (platform, target) = parse_name(file)?;
-    let facts = &view.facts(host, cluster)?.value;
-    // A package too many does no harm; one too few does.
-    let Ok(from) = version_of(host, facts) else { return Some(true) };
-    Some(
-        from.numbers() < target.numbers()
-            && !is_other_line(&from, &target)
-            && target.continues(&from, platform == Platform::Arm64),
-    )
-}
-
-/// How far a package is at an installation.
-pub(crate) fn arrival(view: &View, host: &HostId, cluster: &ClusterId, file: &str) -> Arrival {
-    let said = view.packages.of(host, cluster, file).cloned().unwrap_or(Arrival::Unknown);
-    let past = is_needed(view, host, cluster, file) == Some(false);
-    if said == Arrival::Unknown && past { Arrival::NotNeeded } else { said }
-}
-
 /// Lists every package with how far it is at each host. The coordinators' own copies are not known here.
 pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
     let line = |(file, package): (&String, &Added)| {
@@ -87,15 +74,6 @@ pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
     state.packages.iter().filter_map(line).collect()
 }
 
-/// Returns the packages of a version that were added: there is one for each kind of processor.
-pub(crate) fn of_version<'a>(
-    state: &'a State,
-    target: &'a DdbVersion,
-) -> impl Iterator<Item = (&'a String, &'a Added)> {
-    let is_of = |file: &str| parse_name(file).is_some_and(|(_, found)| is_target(&found, target));
-    state.packages.iter().filter(move |(file, _)| is_of(file))
-}
-
 /// Returns the package that a plan will have once it is on the hosts.
 pub(crate) fn coming(input: &Input<'_>) -> Option<Package> {
     let fits = |file: &str| {
@@ -104,4 +82,70 @@ pub(crate) fn coming(input: &Input<'_>) -> Option<Package> {
     };
     let (file, added) = of_version(input.state, input.target).find(|(file, _)| fits(file))?;
     Some(Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes })
+}
+
+// ----
+// Packages are added and removed.
+
+/// Packages that are there at the same time: a handful are needed.
+const ADDED_MAX: usize = 50;
+
+impl Applier<'_> {
+    pub(crate) fn package(&mut self, wish: &PackageWish) -> Response {
+        let file = &wish.file;
+        let (word, done) = match &wish.what {
+            PackageAct::Add { sha256, bytes } => ("add", self.add_package(wish, sha256, *bytes)),
+            PackageAct::Remove => ("remove", self.remove_package(file)),
+        };
+        if done == Response::Done {
+            let (action, reason) = (format!("package {word} {file}"), wish.reason.clone());
+            self.emit_act_everywhere(&wish.by, &Body::Operator { action, reason });
+        }
+        done
+    }
+
+    fn add_package(&mut self, wish: &PackageWish, sha256: &str, bytes: u64) -> Response {
+        let file = &wish.file;
+        if parse_name(file).is_none() {
+            return Response::refused(Code::BadRequest, format!("`{file}` is no package's name"));
+        }
+        if let Some(known) = self.state.packages.get(file) {
+            if known.sha256 == sha256 {
+                return Response::Done;
+            }
+            return Response::refused(
+                Code::PackageDiffers,
+                format!(
+                    "another `{file}` was added before, with SHA-256 {}: `grayfin package remove {file}` first",
+                    known.sha256
+                ),
+            );
+        }
+        if self.state.packages.len() >= ADDED_MAX {
+            return Response::refused(
+                Code::WrongState,
+                format!(
+                    "{ADDED_MAX} packages are there already: `grayfin package remove` old ones"
+                ),
+            );
+        }
+        let (sha256, by, at_ms) = (sha256.to_owned(), wish.by.clone(), self.at_ms);
+        self.state.packages.insert(file.clone(), Added { sha256, bytes, by, at_ms });
+        Response::Done
+    }
+
+    fn remove_package(&mut self, file: &str) -> Response {
+        if !self.state.packages.contains_key(file) {
+            return Response::refused(Code::NoSuchObject, format!("no package `{file}` was added"));
+        }
+        let user = self.state.unfinished().find(|rollout| rollout.plan.package.file == file);
+        if let Some(user) = user {
+            return Response::refused(
+                Code::WrongState,
+                format!("rollout `{}` needs `{file}` and has not ended", user.id),
+            );
+        }
+        self.state.packages.remove(file);
+        Response::Done
+    }
 }

@@ -3,20 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, Token,
-    facts::{ClusterNode, NodeRole},
-    gate::Reason,
-    rule::broken,
-    status::RolloutState,
+    ClusterId, Code, HostId, NodeAlias, Token, cluster::ClusterNode, ids::NodeRole,
+    rollout::RolloutState, rule::broken, why::Reason,
 };
 
 use crate::{
-    cmd::{Cmd, GoDecided},
     gates::{self, Input, Moment},
-    lock, operator_actions,
-    reason::reason,
-    state::{HostLock, LockStage, Rollout, State},
-    temporary::unprotected,
+    locks,
+    operator_actions::{self, reason},
+    state::{
+        HostLock, LockStage, Rollout, State,
+        commands::{Cmd, GoDecided},
+    },
+    temporary_settings::unprotected,
     view::View,
 };
 
@@ -63,7 +62,7 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
     let stale_ledger = state.hosts.get(&ask.host).and_then(|e| e.stale_ledger.as_ref());
     let reasons = if let Some(why) = stale_ledger {
         vec![no_go(ask, &format!("its host agent is read-only until it is readmitted: {why}"))]
-    } else if let Some(why) = lock::outdated(state, held) {
+    } else if let Some(why) = locks::outdated(state, held) {
         vec![no_go(ask, &why)]
     } else {
         evaluate(state, view, held, rollout, ask, now_ms)
@@ -186,7 +185,7 @@ fn follows_data_nodes(
 /// A host agent that lost its ledger has forgotten its promise (S2). It could obey another copy of these
 /// coordinators.
 pub(crate) fn lost_promises(state: &State, held: &HostLock) -> Vec<Reason> {
-    let mut promised = lock::required(state, &held.host, &held.covers);
+    let mut promised = locks::required(state, &held.host, &held.covers);
     // A host may have promised for several clusters.
     promised.dedup_by(|(one, _), (next, _)| one == next);
     let lost = promised.iter();

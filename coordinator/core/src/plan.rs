@@ -1,24 +1,30 @@
 //! Making a plan: what stands against it, which host when, what stays alive meanwhile.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias,
-    facts::{BackupClass, HostFacts, NodeRole, Probe},
-    gate::{Decision, Finding, Reason},
-    outage::Outage,
+    cluster::{ClusterFacts, Outage},
+    host::{BackupClass, HostFacts},
+    ids::NodeRole,
     plan::{
         HostPlan, Override, Package, Plan, PlanAnswer, PlanRequest, Policy, RecoveryPolicy,
         StaysAlive, UpgradeMode,
     },
-    preflight::Preflight,
+    situation::Preflight,
+    why::{Decision, Finding, Probe, Reason},
 };
 
 use crate::{
-    Hasher, assess, compat,
-    gates::{self, Gate, Input, Moment, WITHOUT_SHOULD, is_target, package_of, version_of},
-    meanwhile, order, packages, preflight, proof,
-    reason::reason,
+    Hasher, assess,
+    decide::next_host,
+    gates::{
+        self, Gate, Input, Moment, WITHOUT_SHOULD, is_target, known_problems, package_of, proofs,
+        version_of,
+    },
+    operator_actions::reason,
+    packages,
+    situation::lists,
     state::State,
     view::View,
 };
@@ -80,7 +86,7 @@ pub fn build(
     let ready = plan.is_some() && findings.iter().all(gates::lets_start);
     let assessment = Some(assess::assess(&input));
     let answer = PlanAnswer { plan, findings, ready, assessment, preflight: None };
-    let preflight = Preflight { notes: meanwhile::notes(&input), ..preflight::of(state, &answer) };
+    let preflight = Preflight { notes: notes(&input), ..lists::of(state, &answer) };
     PlanAnswer { preflight: Some(preflight), ..answer }
 }
 
@@ -163,7 +169,7 @@ fn stopped(gate: &str, reason: Reason) -> PlanAnswer {
     let findings = vec![blocks(gate, reason)];
     let answer =
         PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    PlanAnswer { preflight: Some(preflight::bare(&answer)), ..answer }
+    PlanAnswer { preflight: Some(lists::bare(&answer)), ..answer }
 }
 
 /// An override must name a gate that can be set aside. Otherwise an operator would believe that a rule no
@@ -245,7 +251,7 @@ fn make(
         target: input.target.clone(),
         mode: request.mode,
         package: pinned(input, done)?,
-        compatibility: compat::accepted(proof::worst(input), request),
+        compatibility: known_problems::accepted(proofs::worst(input), request),
         hosts,
         overrides: overrides.to_vec(),
         down: accepted_down(input),
@@ -301,7 +307,7 @@ fn host_plan(
         None => "which DolphinDB controller leads is not known now".to_owned(),
         Some(leader) => {
             let left = if has_leader { 1 } else { input.hosts.len() };
-            order::why(has_leader, leader, left)
+            next_host::why(has_leader, leader, left)
         }
     };
     let backup_dir = facts
@@ -339,9 +345,9 @@ fn host_plan(
 /// Says why a host comes first that is upgraded as it is, and what is at stake there.
 fn first(input: &Input<'_>, host: &HostId) -> String {
     if input.has_ended_data_nodes(host) && gates::copies_are_down(input) {
-        format!("{}. {}", order::DOWN, gates::at_stake(input, host))
+        format!("{}. {}", next_host::DOWN, gates::at_stake(input, host))
     } else {
-        order::DOWN.to_owned()
+        next_host::DOWN.to_owned()
     }
 }
 
@@ -373,4 +379,66 @@ fn stays(input: &Input<'_>, host: &HostId) -> StaysAlive {
         replicas_min: None,
         groups: groups.collect(),
     }
+}
+
+// ----
+// What people of the site notice while a host is down, although every check passes. A plan says it, so that nobody
+// learns it from a program that has stopped.
+
+const CLIENTS: &str = "programs that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
+
+/// The vendor's page on zones names them: they need all replicas, or all data nodes.
+const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
+
+/// Says it, one sentence for each thing.
+fn notes(input: &Input<'_>) -> Vec<String> {
+    let mut notes = vec![CLIENTS.to_owned()];
+    let Ok(facts) = input.cluster_facts() else { return notes };
+    if !facts.zones.is_empty() {
+        notes.push(ZONES.to_owned());
+    }
+    notes.extend(compute_groups(input));
+    notes.extend(unseen_members(facts));
+    notes
+}
+
+/// Compute groups that have nodes on one host alone. A query runs on the nodes of one group, and users may be bound to it.
+fn compute_groups(input: &Input<'_>) -> Vec<String> {
+    let owners = input.hosts_of_nodes();
+    let mut groups: BTreeMap<&str, BTreeSet<Option<&HostId>>> = BTreeMap::new();
+    for node in input.nodes().unwrap_or_default() {
+        let (role, group) = (node.spec.role, node.spec.compute_group.as_str());
+        if role == NodeRole::ComputeNode && !group.is_empty() {
+            groups.entry(group).or_default().insert(owners.get(&node.spec.alias));
+        }
+    }
+    let alone = groups.into_iter().filter_map(|(group, hosts)| match hosts.first() {
+        Some(Some(host)) if hosts.len() == 1 && input.hosts.contains(host) => Some(format!(
+            "all nodes of compute group `{group}` are on {host}: whoever uses this group waits while {host} is down"
+        )),
+        Some(_) | None => None,
+    });
+    alone.collect()
+}
+
+/// Raft groups of which nobody can tell whether a member has caught up after its restart.
+fn unseen_members(facts: &ClusterFacts) -> Vec<String> {
+    let groups = facts.raft_groups.known().map_or(0, Vec::len);
+    let Some(progress) = &facts.group_progress else {
+        let old = "whether members of Raft groups have caught up after a restart is not seen: upgrade the host agents";
+        return if groups == 0 { Vec::new() } else { vec![old.to_owned()] };
+    };
+    let mut unseen: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for group in progress {
+        if let Probe::Unknown(why) = &group.behind {
+            unseen.entry(why).or_default().push(format!("{} {}", group.kind, group.id));
+        }
+    }
+    let words = |(why, groups): (&str, Vec<String>)| {
+        format!(
+            "whether members of the Raft groups {} have caught up after a restart is not seen ({why}): `--pause-after each` lets you look before the next host",
+            groups.join(", ")
+        )
+    };
+    unseen.into_iter().map(words).collect()
 }

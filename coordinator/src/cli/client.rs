@@ -2,42 +2,82 @@
 //! sent again with the same id.
 
 use std::{
+    env,
+    fs::{self, File},
+    io,
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
+use clap::Args;
 use grayfin_proto::{
     MESSAGE_MAX,
-    clock::system_ms,
-    dial::Caller,
-    document,
-    fit::Misfit,
-    identity::Identity,
-    revoked::Revoked,
-    tls,
-    trouble::{Trouble, Why},
+    calling::{self, Caller, Trouble, Why},
+    certificate_files::{self, Misfit, Revoked},
+    certificates::Identity,
+    documents,
+    running::system_ms,
+    service::Service,
     v1::{
         Document, Empty, Greeting, admission_client::AdmissionClient,
         operator_client::OperatorClient,
     },
 };
 use grayfin_types::Code;
-use serde::de::DeserializeOwned;
+use rustix::{fs::access, io::Errno};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status, transport::Channel};
 
-use super::{
-    access::Access,
-    args::Common,
-    error::{Error, Exit},
-    output::Output,
-    revoked,
-    setup::how_to_start,
+use crate::{
+    calls::{CODE, LEADER, STALE},
+    cli::output::{Error, Exit, Output},
+    raft::sha256_hex,
 };
-use crate::server::status::{CODE, LEADER, STALE};
+
+/// What every command needs that talks to coordinators.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Common {
+    /// Addresses of the coordinators, `host:port`, separated by commas
+    #[arg(long, global = true, env = "GRAYFIN_COORDINATORS", value_delimiter = ',')]
+    pub(crate) coordinators: Vec<String>,
+    /// The folder with your access, if it is not `~/.config/grayfin`
+    #[arg(long, global = true, env = "GRAYFIN_ACCESS", value_name = "FOLDER")]
+    pub(crate) access: Option<PathBuf>,
+    /// The CA's certificate
+    #[arg(long, global = true, env = "GRAYFIN_CA", value_name = "FILE")]
+    pub(crate) ca: Option<PathBuf>,
+    /// Your certificate
+    #[arg(long, global = true, env = "GRAYFIN_CERT", value_name = "FILE")]
+    pub(crate) cert: Option<PathBuf>,
+    /// Your private key
+    #[arg(long, global = true, env = "GRAYFIN_KEY", value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
+    /// Print one JSON document on stdout (with `watch` one per line), everything else on stderr
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// Print only results and errors
+    #[arg(short, long, global = true)]
+    pub(crate) quiet: bool,
+}
+
+/// The coordinator as a service.
+pub(super) const SERVICE: Service = Service {
+    unit: "grayfin-coordinator.service",
+    shipped: include_str!("../../../deploy/systemd/grayfin-coordinator.service"),
+};
+
+/// Says how the coordinator of this machine is started, if there is one and it does not run.
+fn how_to_start() -> Option<String> {
+    let service = SERVICE.here().filter(|_| Path::new("/etc/grayfin/coordinator.toml").exists())?;
+    (!service.is_active()).then(|| service.how_to_start())
+}
 
 /// A failover takes 1 to 3 s with the default timing; five of them are enough patience.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -65,7 +105,7 @@ pub(crate) type Operator = OperatorClient<Channel>;
 /// The coordinators, as the command line names them.
 #[derive(Debug)]
 pub(crate) struct Client {
-    files: tls::Files,
+    files: certificate_files::Files,
     /// What they had when the command began: a view that runs for hours does not change its mind with them.
     caller: Caller,
     own: Identity,
@@ -121,7 +161,7 @@ impl Client {
             Error::from_chain(Exit::Usage, &e).hint("`grayfin pki issue` makes one")
         })?;
         let caller = files.caller().map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-        let revoked = revoked::load(&files.ca);
+        let revoked = load(&files.ca);
         let preferred = Mutex::new(addresses.first().cloned().unwrap_or_default());
         let (learned, worked, silent) =
             (Mutex::default(), AtomicBool::new(false), AtomicBool::new(false));
@@ -233,7 +273,7 @@ impl Client {
         call: impl AsyncFn(Channel) -> Result<Response<Document>, Status>,
     ) -> Result<T, Error> {
         let answer = self.call(limit, call).await?;
-        document::read(what, Some(&answer)).map_err(|e| Error::from_chain(Exit::Internal, &e))
+        documents::read(what, Some(&answer)).map_err(|e| Error::from_chain(Exit::Internal, &e))
     }
 
     /// Asks one coordinator whether it is there, once.
@@ -292,7 +332,7 @@ impl Client {
     /// Learns which certificates were revoked, if that is due.
     pub(crate) async fn refresh(&self) {
         if let Some(revoked) = &self.revoked {
-            revoked::refresh(self, revoked).await;
+            refresh(self, revoked).await;
         }
     }
 
@@ -488,47 +528,344 @@ pub(crate) fn start() -> String {
     )
 }
 
-#[cfg(test)]
-mod tests {
-    use tonic::metadata::MetadataValue;
+// ----
+// How a command reaches the coordinators: by what the command line and the environment say, and otherwise by
+// what `grayfin setup` has put into the caller's own folder.
 
-    use super::*;
+/// The name of the file in the caller's folder.
+const FILE: &str = "access.toml";
 
-    fn with_code(code: Code, kind: tonic::Code) -> Status {
-        let mut status = Status::new(kind, format!("{code}: words"));
-        status.metadata_mut().insert(CODE, MetadataValue::from_static(code.as_str()));
-        status
+/// What a command needs.
+#[derive(Debug, Clone)]
+pub(crate) struct Access {
+    /// Where the coordinators are; never empty.
+    pub(crate) addresses: Vec<String>,
+    /// Certificate files.
+    pub(crate) files: certificate_files::Files,
+}
+
+/// What the file says. Relative paths start at its folder.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Kept {
+    coordinators: Vec<String>,
+    ca: PathBuf,
+    cert: PathBuf,
+    key: PathBuf,
+}
+
+impl Access {
+    /// Puts together what is given and what is kept; what is given counts.
+    pub(crate) fn of(common: &Common) -> Result<Self, Error> {
+        let kept = Self::kept(common)?;
+        let given: Vec<&str> =
+            common.coordinators.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
+        let named = given.into_iter().map(calling::read).collect::<Result<Vec<_>, _>>();
+        let named = named.map_err(|e| Error::usage(e.to_string()))?;
+        let addresses = if named.is_empty() {
+            kept.as_ref().map(|it| it.addresses.clone()).unwrap_or_default()
+        } else {
+            named
+        };
+        let mut missing = Vec::new();
+        if addresses.is_empty() {
+            missing.push("GRAYFIN_COORDINATORS");
+        }
+        let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+        match files.filter(|_| missing.is_empty()) {
+            Some(files) => Ok(Self { addresses, files }),
+            None => Err(not_set_up(&missing)),
+        }
     }
 
-    #[test]
-    fn a_follower_sends_us_to_the_leader() {
-        let mut status = with_code(Code::NotLeader, tonic::Code::FailedPrecondition);
-        status.metadata_mut().insert(LEADER, MetadataValue::from_static("h:1"));
-        assert!(
-            matches!(evaluate::<()>("h:1", &status), Attempt::Elsewhere(Some(leader)) if leader == "h:1")
-        );
+    /// Reads what is kept in the folder that is named, or else in the caller's own, or in that of whoever typed `sudo`;
+    /// none if there is nothing.
+    fn kept(common: &Common) -> Result<Option<Self>, Error> {
+        if let Some(folder) = common.access.as_ref().filter(|it| !it.as_os_str().is_empty()) {
+            let none = || {
+                Error::usage(format!("there is no access in `{}`", folder.display()))
+                    .hint("`--access` and GRAYFIN_ACCESS name a folder with `access.toml`")
+            };
+            return Self::read(folder)?.map(Some).ok_or_else(none);
+        }
+        for person in [Person::who_asks(), Person::current()] {
+            if let Some(kept) = Self::read(&person.folder())? {
+                return Ok(Some(kept));
+            }
+        }
+        Ok(None)
     }
 
-    #[test]
-    fn whoever_reaches_no_coordinator_is_told_how_one_is_started() {
-        let lost = [("h:1".to_owned(), Loss::passing("h:1", "no answer in 2 s"))];
-        let hints = unreachable(&lost).hints.concat();
-        assert!(hints.contains(" start grayfin-coordinator`"), "{hints}");
+    /// Reads what is kept in a folder.
+    pub(crate) fn read(folder: &Path) -> Result<Option<Self>, Error> {
+        let file = folder.join(FILE);
+        let text = match fs::read_to_string(&file) {
+            Ok(text) => text,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            // Somebody else's, behind `sudo -u`.
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
+            Err(e) => {
+                return Err(Error::from_chain(Exit::Usage, &e).cause(file.display().to_string()));
+            }
+        };
+        let bad = |why: &str| Error::usage(format!("`{}`: {why}", file.display()));
+        let kept: Kept = toml::from_str(&text).map_err(|e| bad(e.message()))?;
+        let files = certificate_files::Files {
+            ca: folder.join(kept.ca),
+            cert: folder.join(kept.cert),
+            key: folder.join(kept.key),
+        };
+        Ok(Some(Self { addresses: kept.coordinators, files }))
     }
 
-    #[test]
-    fn an_outcome_that_is_unknown_is_asked_for_again_and_a_refusal_is_not() {
-        let lost = with_code(Code::NoQuorum, tonic::Code::DeadlineExceeded);
-        assert!(matches!(evaluate::<()>("h:1", &lost), Attempt::Lost(_)));
-        assert!(matches!(evaluate::<()>("h:1", &Status::unavailable("x")), Attempt::Lost(_)));
-        let refused = with_code(Code::NoSuchObject, tonic::Code::NotFound);
-        assert!(matches!(
-            evaluate::<()>("h:1", &refused),
-            Attempt::Refused(e) if e.code == Some(Code::NoSuchObject) && e.message == "words"
-        ));
-        let internal = Status::internal("x");
-        assert!(
-            matches!(evaluate::<()>("h:1", &internal), Attempt::Refused(e) if e.exit == Exit::Internal)
-        );
+    /// Renames a folder if it is for coordinators of another CA. Returns its new name then.
+    pub(crate) fn set_aside(folder: &Path, ca: &str) -> io::Result<Option<PathBuf>> {
+        let known = match fs::read_to_string(folder.join("ca.pem")) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            other => other?,
+        };
+        if known == ca {
+            return Ok(None);
+        }
+        let free = Self::free_beside(folder);
+        fs::rename(folder, &free)?;
+        Ok(Some(free))
+    }
+
+    /// Returns a name beside a folder that nothing has yet.
+    pub(crate) fn free_beside(folder: &Path) -> PathBuf {
+        let beside = |number: u32| folder.with_file_name(format!("grayfin-{number}"));
+        (1..).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0))
+    }
+
+    /// Writes certificate, key and addresses into a folder, for this person.
+    pub(crate) fn keep(
+        person: &Person,
+        folder: &Path,
+        coordinators: &[String],
+        (ca, cert, key): (&str, &str, &str),
+    ) -> io::Result<Self> {
+        let missing: Vec<&Path> = folder.ancestors().take_while(|it| !it.exists()).collect();
+        for made in missing.into_iter().rev() {
+            fs::DirBuilder::new().mode(0o700).create(made)?;
+            person.own(made)?;
+        }
+        let kept = Kept {
+            coordinators: coordinators.to_vec(),
+            ca: "ca.pem".into(),
+            cert: "operator.pem".into(),
+            key: "operator.key".into(),
+        };
+        let text = toml::to_string(&kept).map_err(io::Error::other)?;
+        let note = "# Made by `grayfin setup`. Options and the variables GRAYFIN_* count before this file.\n";
+        let text = format!("{note}{text}");
+        for (name, text) in
+            [("ca.pem", ca), ("operator.pem", cert), ("operator.key", key), (FILE, text.as_str())]
+        {
+            let file = folder.join(name);
+            write(&file, text, 0o600)?;
+            person.own(&file)?;
+        }
+        let file = |name: &str| folder.join(name);
+        let files = certificate_files::Files {
+            ca: file("ca.pem"),
+            cert: file("operator.pem"),
+            key: file("operator.key"),
+        };
+        Ok(Self { addresses: kept.coordinators, files })
     }
 }
+
+/// The certificate files alone, for what is done to the files of a coordinator.
+pub(crate) fn certificates(common: &Common) -> Result<certificate_files::Files, Error> {
+    let (kept, mut missing) = (Access::kept(common)?, Vec::new());
+    let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+    files.ok_or_else(|| not_set_up(&missing))
+}
+
+fn files(
+    common: &Common,
+    kept: Option<&certificate_files::Files>,
+    missing: &mut Vec<&'static str>,
+) -> Option<certificate_files::Files> {
+    let mut one = |given: &Option<PathBuf>, kept: Option<&PathBuf>, name: &'static str| {
+        let found = given.clone().or_else(|| kept.cloned());
+        if found.is_none() {
+            missing.push(name);
+        }
+        found
+    };
+    let ca = one(&common.ca, kept.map(|it| &it.ca), "GRAYFIN_CA");
+    // One of them alone would be half of somebody else.
+    let own = kept.filter(|_| common.cert.is_none() && common.key.is_none());
+    let cert = one(&common.cert, own.map(|it| &it.cert), "GRAYFIN_CERT");
+    let key = one(&common.key, own.map(|it| &it.key), "GRAYFIN_KEY");
+    Some(certificate_files::Files { ca: ca?, cert: cert?, key: key? })
+}
+
+fn not_set_up(missing: &[&str]) -> Error {
+    if let [one @ ("GRAYFIN_CERT" | "GRAYFIN_KEY")] = missing {
+        return Error::usage(format!("certificate and key belong together: {one} is missing"));
+    }
+    Error::usage(format!("`grayfin` is not set up for this user yet; missing: {}", missing.join(", ")))
+        .hint("run `sudo grayfin setup` on the coordinator's machine; to work from another machine, copy `~/.config/grayfin` there")
+}
+
+/// Writes a file whole, or leaves the old one. It has this mode whatever `umask` says: the coordinator's account reads
+/// a configuration that root has written.
+pub(crate) fn write(file: &Path, text: &str, mode: u32) -> io::Result<()> {
+    use io::Write;
+    let mut beside = file.as_os_str().to_owned();
+    beside.push(".new");
+    match fs::remove_file(&beside) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        Ok(()) | Err(_) => {}
+    }
+    let mut new = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+    new.set_permissions(fs::Permissions::from_mode(mode))?;
+    new.write_all(text.as_bytes())?;
+    new.sync_all()?;
+    fs::rename(&beside, file)?;
+    File::open(file.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
+}
+
+// ----
+// The command line remembers which certificates were revoked, for each account: whoever has a coordinator's
+// stolen key must not fool it either.
+
+/// What is known gets old after this.
+const GOOD_FOR: Duration = Duration::from_secs(86_400);
+
+/// Nobody waits longer for news, after the work is done.
+const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// Finds what is known of the group with this CA; nothing for an account without a home.
+fn load(ca: &Path) -> Option<Revoked> {
+    let home = || own_home().map(|home| home.join(".local/state"));
+    let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
+    let group = sha256_hex(&fs::read(ca).ok()?);
+    Some(Revoked::new(state.join("grayfin").join(format!("revoked-{group}"))))
+}
+
+/// Returns the caller's home. `sudo` may leave root with somebody else's, who could not read what root writes there.
+fn own_home() -> Option<PathBuf> {
+    let home = env::var_os("HOME").map(PathBuf::from)?;
+    let owner = fs::metadata(&home).map_or(0, |it| it.uid());
+    if owner != 0 && rustix::process::geteuid().is_root() {
+        return Person::find("0").map(|root| root.home);
+    }
+    Some(home)
+}
+
+/// Asks for news, once a day. If that fails it is tried after the next command.
+async fn refresh(client: &Client, revoked: &Revoked) {
+    let asked = fs::metadata(revoked.file()).and_then(|it| it.modified());
+    if asked.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
+        return;
+    }
+    let Some(Ok(mut operator)) = client.in_order().first().map(|address| client.to(address)) else {
+        return;
+    };
+    // An older coordinator does not know the question.
+    if let Ok(Ok(answer)) = timeout(ASK_MAX, operator.revoked(Empty {})).await {
+        drop(remember(revoked, &answer.into_inner().revoked));
+    }
+}
+
+fn remember(revoked: &Revoked, told: &[String]) -> io::Result<()> {
+    if let Some(folder) = revoked.file().parent() {
+        fs::create_dir_all(folder)?;
+    }
+    revoked.learn(told)?;
+    let file = File::options().append(true).create(true).open(revoked.file())?;
+    file.set_modified(SystemTime::now())
+}
+
+// ----
+// Accounts of this machine: whoever typed the command, and the one that a service runs as.
+
+/// An account.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Person {
+    pub(crate) name: String,
+    uid: u32,
+    gid: u32,
+    home: PathBuf,
+}
+
+impl Person {
+    /// Finds an account by its name or number, wherever the machine has its accounts from.
+    pub(crate) fn find(name: &str) -> Option<Self> {
+        let asked = Command::new("getent").args(["passwd", name]).stdin(Stdio::null()).output();
+        let told = asked.ok().filter(|done| done.status.success());
+        let text = match told {
+            Some(done) => String::from_utf8_lossy(&done.stdout).into_owned(),
+            None => fs::read_to_string("/etc/passwd").unwrap_or_default(),
+        };
+        text.lines().filter_map(Self::read).find(|it| it.name == name || it.uid.to_string() == name)
+    }
+
+    fn read(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.split(':').collect();
+        let [name, _, uid, gid, _, home, ..] = fields.as_slice() else { return None };
+        let (uid, gid) = (uid.parse().ok()?, gid.parse().ok()?);
+        Some(Self { name: (*name).to_owned(), uid, gid, home: PathBuf::from(home) })
+    }
+
+    /// Who typed the command: behind `sudo` it is not root, unless root may not write into their home.
+    pub(crate) fn who_asks() -> Self {
+        match Self::behind_sudo() {
+            Some(person) if is_closed(&person.home) => {
+                Self::find("0").unwrap_or_else(Self::current)
+            }
+            Some(person) => person,
+            None => Self::current(),
+        }
+    }
+
+    /// Returns the home of whoever typed `sudo`, if root may not write there.
+    pub(crate) fn closed_home() -> Option<PathBuf> {
+        Self::behind_sudo().map(|person| person.home).filter(|home| is_closed(home))
+    }
+
+    fn behind_sudo() -> Option<Self> {
+        let is_root = rustix::process::geteuid().is_root();
+        let name = env::var("SUDO_USER").ok().filter(|name| is_root && name != "root")?;
+        Self::find(&name)
+    }
+
+    /// The account that this process runs as.
+    pub(crate) fn current() -> Self {
+        let uid = rustix::process::geteuid();
+        let (number, gid) = (uid.as_raw(), rustix::process::getegid().as_raw());
+        let found = Self::find(&number.to_string());
+        let home = env::var_os("HOME").map(PathBuf::from);
+        let home = home.or_else(|| found.as_ref().map(|it| it.home.clone()));
+        let name = found.map_or_else(|| number.to_string(), |it| it.name);
+        Self { name, uid: number, gid, home: home.unwrap_or_else(|| PathBuf::from("/")) }
+    }
+
+    /// Where this person keeps what `grayfin` needs.
+    pub(crate) fn folder(&self) -> PathBuf {
+        let own = self.uid == rustix::process::geteuid().as_raw();
+        let named = env::var_os("XDG_CONFIG_HOME").filter(|_| own).map(PathBuf::from);
+        let named = named.filter(|folder| folder.is_absolute());
+        named.unwrap_or_else(|| self.home.join(".config")).join("grayfin")
+    }
+
+    /// Gives a file or folder to this account; only root can give anything away.
+    pub(crate) fn own(&self, path: &Path) -> io::Result<()> {
+        if !rustix::process::geteuid().is_root() {
+            return Ok(());
+        }
+        chown(path, Some(self.uid), Some(self.gid))
+    }
+}
+
+/// Tells whether a folder refuses this process. An NFS server takes root for nobody (`root_squash`).
+fn is_closed(folder: &Path) -> bool {
+    access(folder, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK) == Err(Errno::ACCESS)
+}
+
+#[cfg(test)]
+mod tests;

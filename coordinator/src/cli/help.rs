@@ -6,11 +6,10 @@ use clap::CommandFactory;
 use grayfin_types::Code;
 use serde_json::json;
 
-use super::{
-    args::Cli,
-    error::{Error, Exit},
-    output::Output,
-    render::page,
+use crate::cli::{
+    Cli,
+    output::{Error, Exit, Output},
+    text::{Row, Text, Tone},
 };
 
 /// Pages of the manual by name.
@@ -57,8 +56,151 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
             .hint("a code is GF and four digits, such as GF0303"));
     };
     let document = json!({ "topic": topic, "text": text });
-    output.either(&document, || page::page(text, output.width()).paint(output.colour))?;
+    output.either(&document, || page(text, output.width()).paint(output.colour))?;
     Ok(Exit::Done)
+}
+
+// ----
+// A page of the manual on a terminal. Its form is the Markdown of `docs`, and no more of it than is used there.
+
+/// Draws a page.
+fn page(markdown: &str, width: usize) -> Text {
+    let mut page = Page { out: Text::default(), width, block: Block::None };
+    let mut fenced = false;
+    for line in markdown.lines() {
+        if line.trim_start().starts_with("```") {
+            page.end();
+            fenced = !fenced;
+        } else if fenced {
+            page.out.line(Tone::Plain, format!("    {line}"));
+        } else {
+            page.take(line);
+        }
+    }
+    page.end();
+    page.out
+}
+
+/// What the lines before belong to.
+enum Block {
+    None,
+    /// A paragraph or an item of a list: its label and its text.
+    Words(String, String),
+    Rows(Vec<Row>),
+    Code,
+}
+
+struct Page {
+    out: Text,
+    width: usize,
+    block: Block,
+}
+
+impl Page {
+    fn take(&mut self, line: &str) {
+        let text = line.trim_start();
+        let indent = line.len() - text.len();
+        if text.is_empty() {
+            self.end();
+            self.out.gap();
+        } else if let Some(title) = text.strip_prefix('#') {
+            self.end();
+            self.out.paragraph(Tone::Title, "", &plain(title.trim_start_matches('#')), self.width);
+        } else if let Some(cells) = text.strip_prefix('|') {
+            self.row(cells.trim_end().trim_end_matches('|'));
+        } else if indent >= 4 && matches!(self.block, Block::None | Block::Code) {
+            self.block = Block::Code;
+            self.out.line(Tone::Plain, line);
+        } else if let Some((label, text)) = item(text) {
+            self.end();
+            let label = format!("{:indent$}{label}", "");
+            self.block = Block::Words(label, text.to_owned());
+        } else if let Block::Words(_, words) = &mut self.block {
+            words.push(' ');
+            words.push_str(text);
+        } else {
+            self.end();
+            self.block = Block::Words(" ".repeat(indent), text.to_owned());
+        }
+    }
+
+    fn row(&mut self, line: &str) {
+        // The line between head and body.
+        if line.chars().all(|letter| "-|: ".contains(letter)) {
+            return;
+        }
+        let cells: Vec<String> = line.split('|').map(|cell| plain(cell.trim())).collect();
+        let tone = if matches!(self.block, Block::Rows(_)) { Tone::Plain } else { Tone::Title };
+        if tone == Tone::Title {
+            self.end();
+            self.block = Block::Rows(Vec::new());
+        }
+        if let Block::Rows(rows) = &mut self.block {
+            rows.push(Row::of(tone, cells));
+        }
+    }
+
+    /// Draws what the lines before were.
+    fn end(&mut self) {
+        match std::mem::replace(&mut self.block, Block::None) {
+            Block::None | Block::Code => {}
+            Block::Words(label, words) => {
+                self.out.paragraph(Tone::Plain, &label, &plain(&words), self.width);
+            }
+            Block::Rows(rows) => {
+                let size = |at: usize| -> usize {
+                    rows.iter().filter_map(|row| row.cells.get(at)).map(String::len).sum()
+                };
+                let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
+                let widest = (0..columns).max_by_key(|at| size(*at)).unwrap_or(0);
+                self.out.table(&rows, widest, self.width);
+            }
+        }
+    }
+}
+
+/// Splits the mark of a list's item from its text.
+fn item(text: &str) -> Option<(&str, &str)> {
+    let end = text.find(' ')? + 1;
+    let (mark, rest) = text.split_at_checked(end)?;
+    let number = mark.trim_end().strip_suffix('.');
+    let counts = number.is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
+    (mark == "- " || counts).then_some((mark, rest))
+}
+
+/// Removes marks that only a browser shows. A link to another page becomes the command that prints it.
+fn plain(text: &str) -> String {
+    let mut out = String::new();
+    let mut rest = text.trim();
+    while let Some((before, link)) = rest.split_once('[') {
+        out.push_str(before);
+        let parts = link.split_once("](").and_then(|(name, target)| {
+            let (target, after) = target.split_once(')')?;
+            Some((name, target, after))
+        });
+        let Some((name, target, after)) = parts else {
+            out.push('[');
+            rest = link;
+            continue;
+        };
+        let file = target.rsplit('/').next().unwrap_or(target);
+        match file.split_once(".md") {
+            _ if target.starts_with("http") => out.push_str(&format!("{name} ({target})")),
+            Some((page, _)) if page.starts_with("GF") => {
+                out.push_str(&format!("`grayfin help {page}`"));
+            }
+            Some((page, _)) => out.push_str(&format!("`grayfin help {page}.md`")),
+            None => out.push_str(name),
+        }
+        rest = after;
+    }
+    out.push_str(rest);
+    // Stars are meant only in code.
+    let parts = out.split('`').enumerate();
+    let parts: Vec<String> = parts
+        .map(|(at, part)| if at % 2 == 0 { part.replace('*', "") } else { part.to_owned() })
+        .collect();
+    parts.join("`")
 }
 
 #[cfg(test)]
@@ -119,15 +261,52 @@ mod tests {
     fn every_page_fits_a_terminal_and_leads_to_others_that_are_there() {
         let pages = Code::ALL.iter().map(|code| code.page());
         for text in pages.chain(PAGES.iter().map(|(_, text)| *text)) {
-            let all = page::page(text, usize::MAX).paint(false);
+            let all = page(text, usize::MAX).paint(false);
             for line in all.split('`').filter(|part| part.starts_with("grayfin help ")) {
                 let words: Vec<_> = line.split(' ').map(OsString::from).collect();
                 assert!(asked(&words).is_some(), "`{line}` prints nothing");
             }
-            let drawn = page::page(text, 80).paint(false);
+            let drawn = page(text, 80).paint(false);
             let title = text.lines().next().unwrap().trim_start_matches("# ");
             assert!(drawn.starts_with(title.get(..20).unwrap_or(title)), "{drawn}");
             assert!(!drawn.contains("**") && !drawn.contains(".md)"), "{drawn}");
         }
+    }
+
+    #[test]
+    fn a_page_is_broken_anew_and_its_links_are_commands() {
+        let text = "\
+# GF1: a thing
+
+**What happened.** It broke
+in two ([GF0604](GF0604.md), [backups.md](../operate/backups.md#one)).
+
+1. Mend it:
+
+       grayfin mend
+
+   and look [again](#top).
+
+| a | what it means |
+|---|---|
+| `x` | one two three four five |
+";
+        let expected = "\
+GF1: a thing
+
+What happened. It broke in two
+(`grayfin help GF0604`,
+`grayfin help backups.md`).
+
+1. Mend it:
+
+       grayfin mend
+
+   and look again.
+
+a    what it means
+`x`  one two three four five
+";
+        assert_eq!(page(text, 34).paint(false), expected);
     }
 }

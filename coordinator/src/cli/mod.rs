@@ -1,49 +1,44 @@
 //! The operator's command line. Most commands ask the coordinators.
 
-mod access;
-mod args;
-mod assess;
+mod certificates;
 mod client;
-mod coordinator;
-mod error;
+mod coordinators;
 mod fleet;
+mod fleet_drawn;
 mod help;
-mod live;
-mod lock;
-mod notify;
+mod joining;
+mod lost_state;
+mod notices;
 mod output;
-mod package;
-mod person;
-mod pki;
+mod packages;
 mod plan;
-mod plan_args;
-mod render;
-mod revoked;
 mod rollout;
-mod screen;
 mod setup;
 mod show;
-mod state;
-mod steer;
-mod token;
-mod upload;
-pub(crate) mod values;
+mod situation;
+mod text;
 mod watch;
+mod windows;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
-use clap::{CommandFactory, Parser, error::ErrorKind};
-use grayfin_types::letters;
+use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
+use grayfin_types::RolloutId;
 
 use self::{
-    args::{Cli, Command, join_canary},
-    client::Client,
-    coordinator::Coordinator,
-    error::{Error, Exit},
-    lock::{Host, Lock},
-    notify::Notify,
-    output::Output,
+    certificates::Pki,
+    client::{Client, Common},
+    coordinators::Coordinator,
+    joining::Token,
+    lost_state::{Host, Lock, State},
+    notices::Notify,
+    output::{Error, Exit, Output},
+    packages::Package,
+    plan::{Assess, PlanArgs},
+    rollout::Rollout,
+    setup::Setup,
 };
+use crate::config;
 
 /// Runs the program with its arguments, the program's name first.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -66,7 +61,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let output = Output::new(cli.common.json, cli.common.quiet);
-    grayfin_proto::tls::install_provider();
+    grayfin_proto::certificate_files::install_provider();
     ended(run(&cli, output), output.json)
 }
 
@@ -112,8 +107,9 @@ fn in_our_words(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
     }
     // A reason in Chinese has such letters by right.
     let typed = args.iter().filter_map(|arg| arg.to_str());
-    let misleading =
-        typed.filter(|arg| letters::plain(arg).is_ascii()).find_map(letters::misleading);
+    let misleading = typed
+        .filter(|arg| grayfin_types::text::plain(arg).is_ascii())
+        .find_map(grayfin_types::text::misleading);
     if let Some(tip) = misleading.filter(|_| refused.use_stderr()) {
         refused.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
@@ -138,20 +134,20 @@ fn for_programs(refused: &clap::Error) -> Error {
 fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
     match &cli.command {
         Command::Setup(asked) => setup::run(asked, output),
-        Command::Pki(pki) => pki::run(pki, output),
-        Command::State(verb) => state::run(&cli.common, verb, output),
+        Command::Pki(pki) => certificates::run(pki, output),
+        Command::State(verb) => lost_state::run(&cli.common, verb, output),
         Command::Coordinator(Coordinator::ForceRecover(recover)) => {
-            state::force_recover(&cli.common, recover, output)
+            lost_state::force_recover(&cli.common, recover, output)
         }
         Command::FailPoints => {
-            output.result(&(crate::failpoint::all().join("\n") + "\n")).map(|()| Exit::Done)
+            output.result(&(crate::raft::all().join("\n") + "\n")).map(|()| Exit::Done)
         }
-        Command::Generate { share } => grayfin_proto::manual::write(&Cli::command(), share)
+        Command::Generate { share } => grayfin_proto::command_line::write(&Cli::command(), share)
             .map(|()| Exit::Done)
             .map_err(|e| Error::usage(format!("write below `{}`: {e}", share.display()))),
         Command::Relied { config } => setup::relied(config, output),
         Command::Serve { config } => {
-            grayfin_proto::telemetry::init();
+            grayfin_proto::running::init();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
             runtime
                 .map_err(|e| no_runtime(&e))?
@@ -200,7 +196,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, Error> {
 
 async fn ask(client: &Client, command: &Command, output: Output) -> Result<Exit, Error> {
     match command {
-        Command::Assess(asked) => assess::run(client, asked, output).await,
+        Command::Assess(asked) => plan::run(client, asked, output).await,
         Command::Preflight(asked) => plan::preflight(client, asked, output).await,
         Command::Plan { plan: asked, verbose } => plan::plan(client, asked, *verbose, output).await,
         Command::Rollout(verb) => rollout::run(client, verb, output).await,
@@ -209,26 +205,26 @@ async fn ask(client: &Client, command: &Command, output: Output) -> Result<Exit,
             show::locks(client, cluster.as_ref(), output).await
         }
         Command::Lock(Lock::Break { cluster, token, sure }) => {
-            lock::break_lock(client, cluster, *token, sure, output).await
+            lost_state::break_lock(client, cluster, *token, sure, output).await
         }
         Command::Lock(Lock::Attest(dead)) | Command::Host(Host::DeclareDead(dead)) => {
-            lock::declare_dead(client, dead, output).await
+            lost_state::declare_dead(client, dead, output).await
         }
         Command::Host(Host::Readmit { place, sure }) => {
-            lock::readmit(client, place, sure, output).await
+            lost_state::readmit(client, place, sure, output).await
         }
         Command::Host(Host::Remove { host, reason }) => {
-            token::remove_host(client, host, reason, output).await
+            joining::remove_host(client, host, reason, output).await
         }
-        Command::Token(verb) => token::run(client, verb, output).await,
+        Command::Token(verb) => joining::run(client, verb, output).await,
         Command::Explain { id } => show::explain(client, id.as_ref(), output).await,
-        Command::Package(verb) => package::run(client, verb, output).await,
+        Command::Package(verb) => packages::run(client, verb, output).await,
         Command::Fleet(verb) => fleet::run(client, verb, output).await,
-        Command::Freeze(verb) => fleet::freeze(client, verb, output).await,
-        Command::Window(verb) => fleet::window(client, verb, output).await,
-        Command::Notify(Notify::Test) => notify::test(client, output).await,
-        Command::Coordinators => coordinator::list(client, output).await,
-        Command::Coordinator(verb) => coordinator::run(client, verb, output).await,
+        Command::Freeze(verb) => windows::freeze(client, verb, output).await,
+        Command::Window(verb) => windows::window(client, verb, output).await,
+        Command::Notify(Notify::Test) => notices::test(client, output).await,
+        Command::Coordinators => coordinators::list(client, output).await,
+        Command::Coordinator(verb) => coordinators::run(client, verb, output).await,
         Command::Setup(_)
         | Command::Pki(_)
         | Command::State(_)
@@ -244,7 +240,7 @@ fn no_runtime(error: &std::io::Error) -> Error {
 }
 
 fn serve_error(error: &crate::serve::Error) -> Error {
-    use crate::{read_only, serve::Error as Serve, store::Error as Store};
+    use crate::{raft::Error as Store, serve::Error as Serve};
     let exit = match error {
         Serve::Config(_) | Serve::Tls(_) | Serve::Misfit(_) => Exit::Usage,
         Serve::Store(_) | Serve::Listen { .. } | Serve::System { .. } => Exit::Refused,
@@ -253,46 +249,138 @@ fn serve_error(error: &crate::serve::Error) -> Error {
     };
     let told = Error::from_chain(exit, error);
     if let Serve::Store(Store::Folder { folder, source }) = error
-        && let Some(remedy) = read_only::remedy(folder, source)
+        && let Some(remedy) = config::remedy(folder, source)
     {
         return told.hint(remedy);
     }
     told
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+// ----
+// The command line, as `--help` shows it. The options of a verb are beside what it does.
 
-    fn refused(line: &str) -> clap::Error {
-        let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        in_our_words(Cli::try_parse_from(&args).unwrap_err(), &args)
-    }
-
-    #[test]
-    fn a_command_of_the_other_program_is_named_with_it() {
-        for (line, meant) in [
-            ("grayfin join db1:7430", "'grayfin-agent join'"),
-            ("grayfin doctor", "'grayfin-agent doctor'"),
-            ("grayfin pause", "'rollout pause'"),
-            ("grayfin rollout status 4f1c —json", "tip: `—` is not `-`"),
-        ] {
-            let text = refused(line).to_string();
-            assert!(text.contains(meant), "{text}");
-        }
-        let other = refused("grayfin rollout abort --reason 停止，重启 --jsn").to_string();
-        assert!(!other.contains("type it anew"), "{other}");
-    }
-
-    #[test]
-    fn a_bad_command_line_is_a_document_for_programs() {
-        let error = for_programs(&refused("grayfin --json join"));
-        assert_eq!(error.message, "unrecognized subcommand 'join'");
-        assert!(error.hints.concat().contains("'grayfin-agent join'"), "{error:?}");
-        let error = for_programs(&refused("grayfin --json preflight trade"));
-        assert!(error.message.contains("--to <VERSION>"), "{error:?}");
-        assert_eq!((error.exit, error.code), (Exit::Usage, None));
-        let error = for_programs(&refused("grayfin --json rollout"));
-        assert!(error.message.contains("command"), "{error:?}");
-    }
+/// Rolling upgrades of DolphinDB clusters, one host at a time, while they are being written to.
+#[derive(Debug, Parser)]
+#[command(
+    name = "grayfin",
+    version,
+    after_help = "`grayfin help GF0303` explains a code, `grayfin help when-it-waits` prints a page of the manual.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C."
+)]
+struct Cli {
+    #[command(flatten)]
+    common: Common,
+    #[command(subcommand)]
+    pub(crate) command: Command,
 }
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the known problems of a version that concern this cluster; changes nothing
+    #[command(
+        after_help = "Exit codes: 0 nothing must be fixed first; 1 something must be fixed first; 3 some facts are unknown."
+    )]
+    Assess(Assess),
+    /// Check whether a rollout could start now; changes nothing
+    Preflight(PlanArgs),
+    /// Show what a rollout would do, host by host; changes nothing
+    Plan {
+        #[command(flatten)]
+        plan: PlanArgs,
+        /// Show more: every folder that is backed up, checksums, defaults
+        #[arg(long)]
+        verbose: bool,
+    },
+    /// Start, watch, pause and end rollouts
+    #[command(subcommand)]
+    Rollout(Rollout),
+    /// List hosts, their host agents and nodes
+    Hosts,
+    /// Let a host work again whose agent is read-only; declare a host dead; remove a host
+    #[command(subcommand)]
+    Host(Host),
+    /// Show which host is locked, or break the lock
+    #[command(subcommand, alias = "hold")]
+    Lock(Lock),
+    /// Say why a rollout waits, which host is next, and whether you can go back
+    Explain {
+        /// The rollout; the newest if none is named
+        id: Option<RolloutId>,
+    },
+    /// Add DolphinDB packages; every host fetches them by itself
+    #[command(subcommand)]
+    Package(Package),
+    /// Upgrade many clusters, in waves and within their maintenance windows
+    #[command(subcommand)]
+    Fleet(fleet::Fleet),
+    /// Forbid upgrades for some days, such as the end of the year
+    #[command(subcommand)]
+    Freeze(windows::Freeze),
+    /// Show when hosts may be stopped
+    #[command(subcommand)]
+    Window(windows::Window),
+    /// Test the notices that Grayfin sends
+    #[command(subcommand)]
+    Notify(Notify),
+    /// List the coordinators and who leads
+    Coordinators,
+    /// Show, add and remove coordinators
+    #[command(subcommand)]
+    Coordinator(Coordinator),
+    /// Back up or restore a coordinator, on its own machine
+    #[command(subcommand)]
+    State(State),
+    /// Set up a coordinator on this machine, and your access to it. Run again, it only reports
+    Setup(Setup),
+    /// Make, list and revoke tokens; a server needs one to join
+    #[command(subcommand)]
+    Token(Token),
+    /// Make your own CA and certificates
+    #[command(subcommand)]
+    Pki(Pki),
+    /// Run a coordinator
+    Serve {
+        /// The configuration file
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// List the fail points of this build
+    #[command(hide = true)]
+    FailPoints,
+    /// Say who needs the coordinator of this server; the script that removes Grayfin asks it
+    #[command(hide = true)]
+    Relied {
+        /// The coordinator's configuration file
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Write manual pages and completions below a `share` folder, such as `/usr/local/share`
+    #[command(hide = true)]
+    Generate {
+        /// The folder
+        share: PathBuf,
+    },
+}
+
+/// Joins `--canary table DB.TABLE` into one value, so that no value swallows the cluster's name.
+fn join_canary(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut joined: Vec<OsString> = Vec::new();
+    for arg in args {
+        let table_follows = joined.last().is_some_and(|last| {
+            last == "--canary=table"
+                || (last == "table"
+                    && joined.len() >= 2
+                    && joined.get(joined.len() - 2).is_some_and(|before| before == "--canary"))
+        });
+        match (table_follows, joined.last_mut()) {
+            (true, Some(last)) => {
+                last.push(":");
+                last.push(arg);
+            }
+            (true, None) | (false, _) => joined.push(arg),
+        }
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,14 +1,18 @@
 //! What goes where: results to stdout, everything else to stderr.
 
-use std::io::{self, BufRead, IsTerminal, Write};
-
-use grayfin_proto::terminal;
-use serde::Serialize;
-
-use super::{
-    error::{Error, Exit},
-    render::text::Text,
+use std::{
+    io::{self, BufRead, IsTerminal, Write},
+    process::ExitCode,
+    str::FromStr,
 };
+
+use grayfin_coordinator_core::situation::together;
+use grayfin_proto::{command_line, v1::ControlAnswer};
+use grayfin_types::{ClusterId, Code, HostId, why::Reason};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::cli::text::Text;
 
 /// The widest that text gets, in characters.
 pub(crate) const WIDTH: usize = 100;
@@ -36,7 +40,7 @@ impl Output {
 
     /// Prints a result. A terminal obeys nothing in it.
     pub(crate) fn result(self, text: &str) -> Result<(), Error> {
-        self.drawn(&terminal::harmless(text))
+        self.drawn(&command_line::harmless(text))
     }
 
     /// Prints what was drawn for a terminal: it has colours and moves the cursor. What hosts and people have said came
@@ -49,7 +53,7 @@ impl Output {
     pub(crate) fn document<T: Serialize>(self, document: &T) -> Result<(), Error> {
         let line =
             serde_json::to_string(document).map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-        self.drawn(&format!("{}\n", terminal::harmless_json(&line)))
+        self.drawn(&format!("{}\n", command_line::harmless_json(&line)))
     }
 
     /// Prints a result, as a document or for people.
@@ -77,14 +81,14 @@ impl Output {
     pub(crate) fn note(self, text: &str) {
         if !self.quiet {
             // Nobody can be told that stderr is gone.
-            drop(writeln!(io::stderr().lock(), "{}", terminal::for_stderr(text)));
+            drop(writeln!(io::stderr().lock(), "{}", command_line::for_stderr(text)));
         }
     }
 
     /// Returns how many columns text may have: those of the terminal, and not so many that lines are
     /// hard to read.
     pub(crate) fn width(self) -> usize {
-        terminal::columns(io::stdout()).unwrap_or(WIDTH).min(WIDTH)
+        command_line::columns(io::stdout()).unwrap_or(WIDTH).min(WIDTH)
     }
 
     /// Tells whether a person can be asked.
@@ -111,7 +115,7 @@ impl Output {
     pub(crate) fn ask(self, question: &str) -> Result<String, Error> {
         let failed = |e: io::Error| Error::from_chain(Exit::Internal, &e);
         let mut stderr = io::stderr().lock();
-        write!(stderr, "{}", terminal::harmless(question))
+        write!(stderr, "{}", command_line::harmless(question))
             .and_then(|()| stderr.flush())
             .map_err(failed)?;
         // A terminal may have another encoding, or leave half a letter behind when one is deleted.
@@ -126,7 +130,7 @@ pub(crate) fn error(error: &Error, json: bool) {
     let text = if json {
         format!("{}\n", error.document())
     } else {
-        terminal::for_stderr(&error.render())
+        command_line::for_stderr(&error.render())
     };
     drop(write!(io::stderr().lock(), "{text}"));
 }
@@ -139,5 +143,357 @@ fn write(out: &mut impl Write, text: &str) -> Result<(), Error> {
             Err(Error { exit: Exit::Done, ..Error::usage("") })
         }
         Err(e) => Err(Error::from_chain(Exit::Internal, &e).hint("the disk may be full")),
+    }
+}
+
+// ----
+// What goes wrong, as a person sees it: `error:`, `cause:`, `hint:`, and an exit code.
+
+/// How a run ended; the number is the exit code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exit {
+    /// What was asked for is done.
+    Done = 0,
+    /// Refused or failed, and the operator can fix it.
+    Refused = 1,
+    /// Bad command line or configuration.
+    Usage = 2,
+    /// It waits, nothing is wrong.
+    Held = 3,
+    /// This coordinator was removed from its group: starting it again is of no use.
+    Removed = 4,
+    /// The rollout that was watched halted: a person has to decide.
+    Halted = 5,
+    /// A fault of ours.
+    Internal = 70,
+    /// Somebody pressed CTRL-C; the number that shells give.
+    Interrupted = 130,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+/// An error with everything that is printed about it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Error {
+    /// The exit code.
+    pub(crate) exit: Exit,
+    /// The error code, if it has a page.
+    pub(crate) code: Option<Code>,
+    /// What failed, and on what.
+    pub(crate) message: String,
+    /// Why, outermost first.
+    pub(crate) causes: Vec<String>,
+    /// What to do, with the exact command where there is one.
+    pub(crate) hints: Vec<String>,
+}
+
+impl Error {
+    /// Makes an error that the operator can act on.
+    pub(crate) fn refused(code: Code, message: impl Into<String>) -> Self {
+        let exit = if code == Code::Internal { Exit::Internal } else { Exit::Refused };
+        Self {
+            exit,
+            code: Some(code),
+            message: message.into(),
+            causes: Vec::new(),
+            hints: Vec::new(),
+        }
+    }
+
+    /// Makes an error about the command line or a file that it names.
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self {
+            exit: Exit::Usage,
+            code: None,
+            message: message.into(),
+            causes: Vec::new(),
+            hints: Vec::new(),
+        }
+    }
+
+    /// Makes the error of a question that nobody can answer.
+    pub(crate) fn no_terminal(hint: impl Into<String>) -> Self {
+        Self::usage("cannot ask you: this is not a terminal").hint(hint)
+    }
+
+    /// Makes an error from a source with its chain of causes.
+    pub(crate) fn from_chain(exit: Exit, error: &dyn std::error::Error) -> Self {
+        let mut causes = Vec::new();
+        let mut source = error.source();
+        while let Some(cause) = source {
+            causes.push(cause.to_string());
+            source = cause.source();
+        }
+        Self { exit, code: None, message: error.to_string(), causes, hints: Vec::new() }
+    }
+
+    /// Makes an error from the reasons of checks: their evidence is the cause, their remedies the hints.
+    pub(crate) fn from_reasons(message: impl Into<String>, reasons: &[Reason]) -> Self {
+        let code = reasons.first().map_or(Code::WrongState, |first| first.code);
+        let mut error = Self::refused(code, message);
+        // What is the same on many hosts is said once.
+        for (at, reason) in reasons.iter().enumerate() {
+            let alike =
+                |other: &&Reason| other.code == reason.code && other.evidence == reason.evidence;
+            if !reasons.iter().take(at).any(|before| alike(&before)) {
+                let all: Vec<&Reason> = reasons.iter().filter(alike).collect();
+                error.causes.push(format!("{} {}", reason.code, together(&all)));
+            }
+            let same = |other: &&Reason| other.remedy == reason.remedy;
+            if !reason.remedy.is_empty() && !reasons.iter().take(at).any(|before| same(&before)) {
+                let alone = reasons.iter().filter(same).all(|it| it.subject == reason.subject);
+                let subject = if alone { format!("{}: ", reason.subject) } else { String::new() };
+                error.hints.push(format!("{subject}{}", reason.remedy));
+            }
+        }
+        error
+    }
+
+    /// Tells whether it may pass by itself: another coordinator is about to lead.
+    pub(crate) const fn may_pass(&self) -> bool {
+        matches!(self.code, Some(Code::Unreachable | Code::NoQuorum))
+    }
+
+    /// Adds a cause.
+    pub(crate) fn cause(mut self, cause: impl Into<String>) -> Self {
+        self.causes.push(cause.into());
+        self
+    }
+
+    /// Adds a hint.
+    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hints.push(hint.into());
+        self
+    }
+
+    /// Writes it as a person sees it.
+    pub(crate) fn render(&self) -> String {
+        let mut text = String::from("error");
+        let mut line = |args: std::fmt::Arguments<'_>| text.push_str(&args.to_string());
+        match self.code {
+            Some(code) => line(format_args!(" {code}: {}\n", self.message)),
+            None => line(format_args!(": {}\n", self.message)),
+        }
+        for cause in &self.causes {
+            line(format_args!("  cause: {cause}\n"));
+        }
+        for hint in &self.hints {
+            line(format_args!("hint: {hint}\n"));
+        }
+        if let Some(code) = self.code {
+            line(format_args!("hint: `grayfin help {code}` explains: {}\n", code.title()));
+        }
+        text
+    }
+
+    /// Makes a document of it, for programs.
+    pub(crate) fn document(&self) -> serde_json::Value {
+        json!({
+            "error": {
+                "code": self.code,
+                "message": self.message,
+                "causes": self.causes,
+                "hints": self.hints,
+                "exit": self.exit as u8,
+            }
+        })
+    }
+}
+
+/// Returns an error if an answer refuses what was asked for; `otherwise` says what did not happen.
+pub(crate) fn accepted(answer: ControlAnswer, otherwise: impl Into<String>) -> Result<(), Error> {
+    if answer.accepted {
+        return Ok(());
+    }
+    let code = Code::from_text(&answer.code).unwrap_or(Code::WrongState);
+    Err(Error::refused(code, otherwise).cause(answer.why))
+}
+
+// ----
+// Values of the command line.
+
+/// Reads a version as people write it: the vendor's package names begin it with a V.
+pub(crate) fn version(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let number = text.strip_prefix(['V', 'v']).filter(|rest| rest.starts_with(char::is_numeric));
+    Ok(number.unwrap_or(text).to_owned())
+}
+
+/// `CHECK=REASON`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Override {
+    pub(crate) gate: String,
+    pub(crate) reason: String,
+}
+
+impl FromStr for Override {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.split_once('=') {
+            Some((gate, reason)) if !gate.is_empty() && !reason.trim().is_empty() => {
+                Ok(Self { gate: gate.to_owned(), reason: reason.trim().to_owned() })
+            }
+            _ => Err(format!("`{text}` is not of the form CHECK=REASON")),
+        }
+    }
+}
+
+/// Which canary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CanaryChoice {
+    /// A database of its own.
+    New,
+    /// Nothing is written.
+    Off,
+    /// A table that the site provides.
+    Table { database: String, table: String },
+}
+
+impl FromStr for CanaryChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "new" => return Ok(Self::New),
+            "off" => return Ok(Self::Off),
+            _ => {}
+        }
+        let named = text.strip_prefix("table:").and_then(|name| name.rsplit_once('.'));
+        match named {
+            Some((database, table)) if !database.is_empty() && !table.is_empty() => {
+                let database = if database.starts_with("dfs://") {
+                    database.to_owned()
+                } else {
+                    format!("dfs://{database}")
+                };
+                Ok(Self::Table { database, table: table.to_owned() })
+            }
+            _ => Err(format!("`{text}` is not one of `new`, `off`, `table DB.TABLE`")),
+        }
+    }
+}
+
+/// A host of a cluster: `CLUSTER/HOST`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HostOf {
+    pub(crate) cluster: ClusterId,
+    pub(crate) host: HostId,
+}
+
+impl FromStr for HostOf {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let both = text.split_once('/').and_then(|(cluster, host)| {
+            Some(Self { cluster: cluster.parse().ok()?, host: host.parse().ok()? })
+        });
+        both.ok_or_else(|| format!("`{text}` does not name cluster and host: write `CLUSTER/HOST`"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Duration;
+
+    #[test]
+    fn an_error_names_code_cause_and_hint() {
+        let error = Error::refused(Code::WrongState, "rollout `4f1c` cannot be resumed")
+            .cause("it is not paused but running")
+            .hint("`grayfin rollout status 4f1c` shows its state");
+        let expected = "\
+error GF0705: rollout `4f1c` cannot be resumed
+  cause: it is not paused but running
+hint: `grayfin rollout status 4f1c` shows its state
+hint: `grayfin help GF0705` explains: the rollout's state does not allow this
+";
+        assert_eq!(error.render(), expected);
+        assert_eq!(error.exit, Exit::Refused);
+    }
+
+    #[test]
+    fn what_is_the_same_on_many_hosts_is_said_once() {
+        let reason = |host: &str, evidence: &str, remedy: &str| Reason {
+            code: Code::PackageMissing,
+            subject: host.to_owned(),
+            evidence: evidence.to_owned(),
+            remedy: remedy.to_owned(),
+        };
+        let mut reasons: Vec<Reason> = (1..=50)
+            .map(|number| reason(&format!("db{number}"), "it has none", "add it"))
+            .collect();
+        reasons.push(reason("db51", "it is damaged", "copy it again"));
+        let error = Error::from_reasons("not started", &reasons);
+        let (first, last) = (error.causes.first().unwrap(), error.causes.last().unwrap());
+        assert!(
+            first.starts_with("GF0303 db1, db2, ") && first.ends_with(": it has none"),
+            "{first}"
+        );
+        assert_eq!((error.causes.len(), last.as_str()), (2, "GF0303 db51: it is damaged"));
+        assert_eq!(error.hints, ["add it", "db51: copy it again"]);
+    }
+
+    #[test]
+    fn a_usage_error_has_no_code() {
+        assert_eq!(Error::usage("bad").render(), "error: bad\n");
+        let document = Error::usage("bad").hint("good").document().to_string();
+        let expected =
+            r#"{"error":{"causes":[],"code":null,"exit":2,"hints":["good"],"message":"bad"}}"#;
+        assert_eq!(document, expected);
+    }
+
+    #[test]
+    fn a_host_of_a_cluster_has_one_slash() {
+        let place: HostOf = "trade/db2".parse().unwrap();
+        assert_eq!((place.cluster.as_str(), place.host.as_str()), ("trade", "db2"));
+        for bad in ["", "db2", "trade/", "/db2", "a/b/c"] {
+            assert!(bad.parse::<HostOf>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_version_may_begin_with_a_letter() {
+        for (text, read) in [
+            ("V2.00.8.12", "2.00.8.12"),
+            (" v3.00.5", "3.00.5"),
+            ("2.00.8", "2.00.8"),
+            ("vx", "vx"),
+        ] {
+            assert_eq!(version(text).as_deref(), Ok(read));
+        }
+    }
+
+    #[test]
+    fn durations_have_units() {
+        for (text, ms) in [("500ms", 500), ("2", 2_000), ("2s", 2_000), ("3m", 180_000)] {
+            assert_eq!(text.parse(), Ok(Duration { ms }), "{text}");
+        }
+        for bad in ["", "s", "1.5s", "-1s", "2 s", "99999999999999999999h"] {
+            assert!(bad.parse::<Duration>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn an_override_needs_a_gate_and_a_reason() {
+        assert!("partition-capacity=we know".parse::<Override>().is_ok());
+        for bad in ["", "room", "room=", "room= ", "=why"] {
+            assert!(bad.parse::<Override>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_canary_is_new_off_or_a_table() {
+        assert_eq!("new".parse(), Ok(CanaryChoice::New));
+        let table = CanaryChoice::Table { database: "dfs://c".to_owned(), table: "t".to_owned() };
+        assert_eq!("table:dfs://c.t".parse(), Ok(table.clone()));
+        assert_eq!("table:c.t".parse(), Ok(table));
+        for bad in ["", "yes", "table", "table:", "table:c", "table:.t"] {
+            assert!(bad.parse::<CanaryChoice>().is_err(), "{bad}");
+        }
     }
 }

@@ -1,28 +1,41 @@
-//! `preflight`, `plan`, `rollout start`: what a rollout would do, and what speaks against it.
+//! `preflight`, `plan`, `rollout start` and `assess`: what a rollout would do, and what speaks against it.
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use grayfin_proto::{
-    document,
+    documents,
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
-    amount::some,
-    gate::{Decision, Finding},
-    plan::{Plan, PlanAnswer, PlanRequest},
-    preflight::Outcome,
+    ClusterId, Code, DdbVersion, NodeAlias,
+    fleet::Terms,
+    host::{BackupClass, BackupPart},
+    known_problems::{self, Assessment, Risk, Severity},
+    plan::{
+        self, CanarySpec, HostPlan, Plan, PlanAnswer, PlanRequest, RecoveryPolicy, StaysAlive,
+        UpgradeMode,
+    },
+    proofs::{Compatibility, Evidence, EvidenceKind},
+    situation::{CheckResult, Outcome, Preflight},
+    text::{about, bytes, duration, some},
+    why::{Decision, Finding, Probe},
 };
 use serde_json::json;
 
-use super::{
-    client::{Client, new_id, operator},
-    error::{Error, Exit},
-    output::Output,
-    plan_args::PlanArgs,
-    render::{self, text::Text},
-    watch,
+use crate::{
+    cli::{
+        client::{Client, new_id, operator},
+        output::{CanaryChoice, Error, Exit, Output, Override, version},
+        show, situation,
+        text::{Row, Text, Tone},
+        watch,
+    },
+    config,
 };
+
+// ----
+// `preflight`, `plan`, `rollout start`: what a rollout would do, and what speaks against it.
 
 /// The coordinator looks for up to 45 s (a package is hashed and read through) and then answers.
 const PLAN_MAX: Duration = Duration::from_secs(75);
@@ -35,7 +48,7 @@ pub(crate) async fn preflight(
 ) -> Result<Exit, Error> {
     let answer = look(client, &asked.request(client, "preflight").await?, output).await?;
     output.view(&answer, |width| {
-        let mut text = render::preflight::whole(&answer, width);
+        let mut text = situation::whole(&answer, width);
         known(&mut text, &answer, width);
         text
     })?;
@@ -86,7 +99,7 @@ pub(crate) async fn start(
         // Whoever can be asked need not know the option.
         let given = std::mem::replace(&mut request.accept_proof, true);
         let answer = look(client, &request, output).await?;
-        let said = render::preflight::of(&answer);
+        let said = situation::preflight_of(&answer);
         if said.outcome == Outcome::NothingToDo {
             output.note(&said.text);
             return Ok(Exit::Done);
@@ -115,7 +128,7 @@ pub(crate) async fn start(
             return Ok(Exit::Interrupted);
         }
     };
-    let answer: PlanAnswer = document::read("PlanAnswer", started.answer.as_ref())
+    let answer: PlanAnswer = documents::read("PlanAnswer", started.answer.as_ref())
         .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let Ok(id) = started.rollout.parse() else {
         return Err(not_started(&request, &answer.findings));
@@ -147,18 +160,14 @@ async fn send(
     request_id: String,
     plan_hash: String,
 ) -> Result<StartAnswer, Error> {
-    let request = StartRequest { request_id, request: Some(document::wrap(request)), plan_hash };
+    let request = StartRequest { request_id, request: Some(documents::wrap(request)), plan_hash };
     client.call(PLAN_MAX, async |channel| operator(channel).start(request.clone()).await).await
 }
 
 /// Has the coordinator look at the cluster closely and say what it makes of the request.
-pub(crate) async fn look(
-    client: &Client,
-    request: &PlanRequest,
-    output: Output,
-) -> Result<PlanAnswer, Error> {
+async fn look(client: &Client, request: &PlanRequest, output: Output) -> Result<PlanAnswer, Error> {
     output.note("Checking the cluster and its packages. This can take a minute.");
-    let request = document::wrap(request);
+    let request = documents::wrap(request);
     client
         .document("PlanAnswer", PLAN_MAX, async |channel| {
             operator(channel).plan(request.clone()).await
@@ -168,15 +177,15 @@ pub(crate) async fn look(
 
 /// Adds what is known about the versions, in short.
 fn known(text: &mut Text, answer: &PlanAnswer, width: usize) {
-    let nothing = render::preflight::of(answer).outcome == Outcome::NothingToDo;
+    let nothing = situation::preflight_of(answer).outcome == Outcome::NothingToDo;
     if let Some(known) = answer.assessment.as_ref().filter(|_| !nothing) {
         text.gap();
-        text.append(render::assessment::short(known, width));
+        text.append(short(known, width));
     }
 }
 
 fn shown(answer: &PlanAnswer, verbose: bool, width: usize) -> Text {
-    let mut text = render::plan::whole(answer, verbose, width);
+    let mut text = draw_plan(answer, verbose, width);
     known(&mut text, answer, width);
     text
 }
@@ -185,7 +194,7 @@ fn verdict(answer: &PlanAnswer) -> Exit {
     let stops = |finding: &Finding| {
         finding.overridden.is_none() && matches!(finding.decision, Decision::Block { .. })
     };
-    let nothing = render::preflight::of(answer).outcome == Outcome::NothingToDo;
+    let nothing = situation::preflight_of(answer).outcome == Outcome::NothingToDo;
     if answer.ready || nothing {
         Exit::Done
     } else if answer.findings.iter().any(stops) {
@@ -217,64 +226,613 @@ fn not_started(asked: &PlanRequest, findings: &[Finding]) -> Error {
     error
 }
 
-#[cfg(test)]
-mod tests {
-    use grayfin_types::{Code, gate::Reason};
+// ----
+// What is asked for when planning or starting: options, and the request that they make.
 
-    use super::*;
-    use crate::cli::render::tests::plans::sample_plan;
+/// What is asked for when planning or starting.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct PlanArgs {
+    /// The cluster; not needed if there is only one
+    #[arg(env = "GRAYFIN_CLUSTER")]
+    pub(crate) cluster: Option<ClusterId>,
+    /// The new version, e.g. `2.00.8.12`
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    to: String,
+    #[command(flatten)]
+    terms: TermArgs,
+    /// Accept that the restart loses something that is only in memory; may be repeated
+    #[arg(long, value_name = "NODE/KIND/NAME")]
+    accept_loss: Vec<String>,
+    /// Who replaces the software; if not given, `upgrade_mode` in each `agent.toml` decides
+    #[arg(long, value_enum)]
+    mode: Option<Mode>,
+    /// Pause after a host
+    #[arg(long, value_enum, default_value_t = PauseAfter::Never)]
+    pause_after: PauseAfter,
+}
 
-    fn finding(stop: bool, code: Code) -> Finding {
-        let reasons = vec![Reason {
-            code,
-            subject: "db1".to_owned(),
-            evidence: "seen".to_owned(),
-            remedy: "do".to_owned(),
-        }];
-        let decision = if stop { Decision::Block { reasons } } else { Decision::Wait { reasons } };
-        Finding {
-            gate: "g".to_owned(),
-            rule: "S4".to_owned(),
-            decision,
-            overridden: None,
-            note: None,
-        }
-    }
+/// What can be asked for one cluster and for many alike.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct TermArgs {
+    /// Upgrade although the vendor does not support a rolling upgrade between these versions
+    #[arg(long, value_name = "REASON")]
+    accept_compat_risk: Option<String>,
+    /// Rely on another cluster of yours that has proven this upgrade; needed once, and only where nobody can be asked
+    #[arg(long)]
+    accept_proof: bool,
+    /// Ignore a check, with a reason for the event log; may be repeated
+    #[arg(long = "override", value_name = "CHECK=REASON")]
+    overrides: Vec<Override>,
+    /// The canary writes test rows and proves that none is lost: `new`, `off`, or `table DB.TABLE`
+    #[arg(long, value_name = "new|off|table DB.TABLE", default_value = "new")]
+    canary: CanaryChoice,
+    /// How many rows the canary writes per second
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    rate: u32,
+    /// How long the cluster must be healthy before the next host, e.g. `60s`; if not given, the
+    /// coordinator's policy decides
+    #[arg(long, value_name = "DURATION")]
+    soak: Option<config::Duration>,
+    /// What DolphinDB does with the chunks of a host that is down; if not given, it copies none
+    #[arg(long, value_enum)]
+    recovery: Option<Recovery>,
+    /// Allow SIGKILL for a process that does not end in time
+    #[arg(long)]
+    allow_kill: bool,
+}
 
-    #[test]
-    fn what_a_person_must_fix_goes_before_what_clears_by_itself() {
-        let asked = PlanRequest::new("trade".parse().unwrap(), "2.00.8.12".to_owned());
-        let findings = [finding(false, Code::FactStale), finding(true, Code::NodeDown)];
-        let error = not_started(&asked, &findings);
-        assert_eq!((error.code, error.exit), (Some(Code::NodeDown), Exit::Refused));
-        let error = not_started(&asked, &findings[..1]);
-        assert_eq!((error.code, error.exit), (Some(Code::FactStale), Exit::Held));
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    /// Grayfin does it
+    Native,
+    /// Your upgrade.sh does it
+    Script,
+}
 
-    #[test]
-    fn the_question_names_cluster_version_and_hosts() {
-        let mut plan = sample_plan();
-        plan.hosts[0].already_done = true;
-        let expected = "Upgrade trade to 2.00.8.12 now, 2 hosts, one at a time?";
-        assert_eq!(question(&plan), expected);
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Recovery {
+    /// Refuse the rollout if DolphinDB would copy them
+    Refuse,
+    /// Copy them, and wait until that is done
+    Allow,
+    /// Copy none while a host is down
+    Suspend,
+}
 
-    #[test]
-    fn a_verdict_is_done_refused_or_held() {
-        let answer = |ready, findings| PlanAnswer {
-            plan: None,
-            findings,
-            ready,
-            assessment: None,
-            preflight: None,
-        };
-        assert_eq!(verdict(&answer(true, vec![finding(false, Code::FactStale)])), Exit::Done);
-        assert_eq!(verdict(&answer(false, vec![finding(true, Code::NodeDown)])), Exit::Refused);
-        assert_eq!(verdict(&answer(false, vec![finding(false, Code::NodeDown)])), Exit::Held);
-        let mut plan = sample_plan();
-        plan.hosts.iter_mut().for_each(|host| host.already_done = true);
-        let refused = answer(false, vec![finding(true, Code::PackageMissing)]);
-        let done = PlanAnswer { plan: Some(plan), ..refused };
-        assert_eq!(verdict(&done), Exit::Done, "there is nothing to do");
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum PauseAfter {
+    /// Never
+    Never,
+    /// After the first host
+    First,
+    /// After each host
+    Each,
+}
+
+impl PlanArgs {
+    /// Makes the request; `verb` is the command, for a person who has to say which cluster.
+    pub(crate) async fn request(&self, client: &Client, verb: &str) -> Result<PlanRequest, Error> {
+        let again = |cluster: &ClusterId| format!("grayfin {verb} {cluster} --to {}", self.to);
+        let cluster = show::cluster(client, self.cluster.as_ref(), again).await?;
+        Ok(request(self, cluster))
     }
 }
+
+impl TermArgs {
+    /// Returns them as requests have them.
+    pub(crate) fn terms(&self) -> Terms {
+        let rows_per_second = self.rate;
+        Terms {
+            accept_compat_risk: self.accept_compat_risk.clone(),
+            accept_proof: self.accept_proof,
+            overrides: self.overrides.iter().map(|o| (o.gate.clone(), o.reason.clone())).collect(),
+            canary: match self.canary.clone() {
+                CanaryChoice::Off => CanarySpec::Off,
+                CanaryChoice::New => CanarySpec::New { rows_per_second },
+                CanaryChoice::Table { database, table } => {
+                    CanarySpec::Table { database, table, rows_per_second }
+                }
+            },
+            soak_ms: self.soak.map(|soak| soak.ms),
+            recovery: self.recovery.map(|recovery| match recovery {
+                Recovery::Refuse => RecoveryPolicy::Refuse,
+                Recovery::Allow => RecoveryPolicy::Allow,
+                Recovery::Suspend => RecoveryPolicy::Suspend,
+            }),
+            allow_kill: self.allow_kill,
+        }
+    }
+}
+
+/// Makes the request from the command line.
+fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
+    let Terms {
+        accept_compat_risk,
+        accept_proof,
+        overrides,
+        canary,
+        soak_ms,
+        recovery,
+        allow_kill,
+    } = asked.terms.terms();
+    PlanRequest {
+        cluster,
+        target: asked.to.clone(),
+        mode: match asked.mode {
+            None | Some(Mode::Native) => UpgradeMode::Native,
+            Some(Mode::Script) => UpgradeMode::Script,
+        },
+        mode_of_hosts: asked.mode.is_none(),
+        accept_compat_risk,
+        accept_proof,
+        overrides,
+        accept_losses: asked.accept_loss.clone(),
+        canary,
+        soak_ms,
+        recovery,
+        allow_kill,
+        pause_after: match asked.pause_after {
+            PauseAfter::Never => plan::PauseAfter::Never,
+            PauseAfter::First => plan::PauseAfter::First,
+            PauseAfter::Each => plan::PauseAfter::Each,
+        },
+        // The coordinator knows it from the certificate.
+        by: String::new(),
+    }
+}
+
+// ----
+// A plan: on one screen, or with every folder.
+
+/// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every folder.
+/// When the way back ends.
+const NO_RETURN: &str = "After the new version has started on a host, this host cannot go back";
+
+pub(crate) fn draw_plan(answer: &PlanAnswer, verbose: bool, width: usize) -> Text {
+    let said = situation::preflight_of(answer);
+    let mut out = Text::default();
+    if let Some(plan) = answer.plan.as_ref().filter(|_| said.outcome != Outcome::NothingToDo) {
+        order(&mut out, plan, &said, width);
+        out.gap();
+        terms(&mut out, plan, verbose, width);
+        for note in &said.notes {
+            out.paragraph(Tone::Plain, "note            ", note, width);
+        }
+        let mut text = NO_RETURN.to_owned();
+        if verbose {
+            for host in plan.hosts.iter().filter(|host| !host.already_done) {
+                out.gap();
+                folders(&mut out, host, width);
+            }
+            out.gap();
+            // What follows from it would not fit on a screen.
+            let more = plan.point_of_no_return.split_once(". ").map(|(_, more)| more);
+            text.extend(more.map(|more| format!(". {more}")));
+        }
+        out.paragraph(Tone::Title, "", &text, width);
+        if answer.preflight.is_none() {
+            out.paragraph(Tone::Faint, "", situation::NO_TIMES, width);
+        }
+        out.gap();
+    }
+    let open = said.checks.iter().any(|check| check.result != CheckResult::Pass);
+    if open && said.outcome != Outcome::NothingToDo {
+        situation::in_the_way(&mut out, &said.checks, width);
+    }
+    out.paragraph(situation::outcome_tone(said.outcome), "", &said.text, width);
+    out
+}
+
+/// Draws the order of the hosts, its reasons, and what stays up meanwhile.
+fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
+    let todo: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
+    let time =
+        said.time.as_ref().map_or_else(String::new, |time| format!(", about {}", about(time.ms)));
+    let title = format!(
+        "{} to {}: {}, one at a time{time}",
+        plan.cluster,
+        plan.target,
+        some(todo.len(), "host")
+    );
+    out.paragraph(Tone::Title, "", &title, width);
+    if let Some(time) = &said.time {
+        out.paragraph(Tone::Faint, "time: ", &time.basis, width);
+    }
+    out.gap();
+    let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
+    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut groups: Vec<(usize, [String; 4], Vec<&HostPlan>)> = Vec::new();
+    for (at, host) in todo.iter().enumerate() {
+        let ms = said.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
+        let StaysAlive {
+            controllers, controllers_of, data_nodes, data_nodes_of, replicas_min, ..
+        } = &host.stays;
+        let cells = [
+            ms.map_or_else(String::new, about),
+            format!("{controllers} of {controllers_of} up"),
+            format!("{data_nodes} of {data_nodes_of} up"),
+            replicas_min.map_or_else(|| "-".to_owned(), |least| format!("{least} left")),
+        ];
+        match groups.last_mut() {
+            Some((_, same, hosts)) if *same == cells && todo.len() > ROWS_MAX => hosts.push(host),
+            Some(_) | None => groups.push((at + 1, cells, vec![*host])),
+        }
+    }
+    for (number, [time, controllers, data_nodes, copies], hosts) in &groups {
+        let names = names(hosts);
+        let cells = [&number.to_string(), &names, time, controllers, data_nodes, copies];
+        rows.push(Row::new(Tone::Plain, cells.map(String::as_str)));
+    }
+    out.table(&rows, 1, width);
+    reasons(out, &todo, width);
+    let done: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
+    if !done.is_empty() {
+        let text = format!("{}: already on {}", names(&done), plan.target);
+        out.paragraph(Tone::Plain, "", &text, width);
+    }
+}
+
+/// So many hosts have a row each; of more, those that are alike share one.
+const ROWS_MAX: usize = 12;
+
+fn names(hosts: &[&HostPlan]) -> String {
+    match hosts {
+        [] => String::new(),
+        [one] => one.host.to_string(),
+        [first, second] => format!("{}, {}", first.host, second.host),
+        [first, .., last] => {
+            format!("{} to {} ({})", first.host, last.host, some(hosts.len(), "host"))
+        }
+    }
+}
+
+/// Draws the reasons for the order; hosts with the same reason share a line.
+fn reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
+    let mut groups: Vec<(&str, Vec<&HostPlan>)> = Vec::new();
+    for host in hosts {
+        match groups.iter_mut().find(|(reason, _)| *reason == host.reason) {
+            Some((_, same)) => same.push(host),
+            None => groups.push((&host.reason, vec![*host])),
+        }
+    }
+    for (reason, hosts) in groups {
+        out.paragraph(Tone::Plain, &format!("{}: ", names(&hosts)), reason, width);
+    }
+}
+
+/// Draws what is the same for all hosts. Defaults are left out unless asked for.
+fn terms(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
+    let mut line = |label: &str, text: &str| {
+        out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
+    };
+    let package = &plan.package;
+    line("package", &format!("{}, {}", package.file, bytes(package.bytes)));
+    line("compatibility", &compatibility(&plan.compatibility));
+    line("canary", &canary(&plan.canary));
+    let soak = format!("the cluster must be healthy for {}", duration(plan.policy.soak_ms));
+    line("after each host", &soak);
+    if verbose {
+        line("SHA-256", &package.sha256);
+        line("plan", &plan.hash);
+        line("recovery", recovery(plan.policy.recovery));
+    }
+    let script = replaced_by_script(plan);
+    if verbose || !script.is_empty() {
+        line("replaced by", &replaced_by(plan, &script));
+    }
+    let sigkill = sigkill(plan);
+    if verbose || sigkill != NEVER {
+        line("SIGKILL", &sigkill);
+    }
+    for one in &plan.overrides {
+        line("ignored check", &format!("{}: {} ({})", one.gate, one.reason, one.by));
+    }
+    for loss in &plan.accepted_losses {
+        line("accepted loss", loss);
+    }
+    let memory = plan.hosts.iter().flat_map(|host| &host.memory);
+    let lost =
+        memory.filter(|it| !it.provided_for && !plan.accepted_losses.contains(&it.loss_name()));
+    for object in lost {
+        line("will be lost", &object.loss_name());
+    }
+}
+
+/// Draws what is stopped and backed up on a host.
+fn folders(out: &mut Text, host: &HostPlan, width: usize) {
+    let from = host.from.as_ref().map_or_else(|| "unknown".to_owned(), ToString::to_string);
+    out.line(Tone::Title, format!("{} (now {from})", host.host));
+    let nodes: Vec<String> =
+        host.nodes.iter().map(|n| format!("{} ({})", n.alias, n.role)).collect();
+    out.paragraph(Tone::Plain, "  stopped        ", &nodes.join(", "), width);
+    for (id, stay, of) in &host.stays.groups {
+        let text = format!("{id}: {stay} of {of} members");
+        out.paragraph(Tone::Plain, "  stays up       ", &text, width);
+    }
+    for object in host.memory.iter().filter(|object| object.provided_for) {
+        let text = format!("{}, made again at the start", object.loss_name());
+        out.paragraph(Tone::Plain, "  only in memory ", &text, width);
+    }
+    let backup = format!("{} to {}", total(&host.backup), host.backup_dir);
+    out.paragraph(Tone::Plain, "  backed up      ", &backup, width);
+    let mut rows = vec![Row::new(Tone::Title, ["   ", "SIZE", "NODE", "FOLDER"])];
+    for part in host.backup.iter().filter(|part| part.bytes != Probe::Known(None)) {
+        let node = if part.node.is_empty() { "installation" } else { &part.node };
+        let size = if is_copied(part) { size(part) } else { "left out".to_owned() };
+        let what = format!("{} ({})", part.path, part.what);
+        rows.push(Row::new(Tone::Plain, ["   ", &size, node, &what]));
+    }
+    if rows.len() > 1 {
+        out.table(&rows, 3, width);
+    }
+}
+
+const NEVER: &str = "never";
+
+fn sigkill(plan: &Plan) -> String {
+    let named: Vec<&str> =
+        plan.hosts.iter().flat_map(|host| &host.may_kill).map(NodeAlias::as_str).collect();
+    match (plan.policy.allow_kill, named.as_slice()) {
+        (true, _) => "allowed".to_owned(),
+        (false, []) => NEVER.to_owned(),
+        (false, named) => format!("only {}, which may not end without it", named.join(", ")),
+    }
+}
+
+fn total(parts: &[BackupPart]) -> String {
+    let mut sum = 0u64;
+    let mut unknown = false;
+    for part in parts.iter().filter(|part| is_copied(part)) {
+        match &part.bytes {
+            Probe::Known(found) => sum = sum.saturating_add(found.unwrap_or(0)),
+            Probe::Unknown(_) => unknown = true,
+        }
+    }
+    if unknown { format!("{} or more", bytes(sum)) } else { bytes(sum) }
+}
+
+/// Host agents never copy what is optional.
+fn is_copied(part: &BackupPart) -> bool {
+    part.class != BackupClass::Optional
+}
+
+fn size(part: &BackupPart) -> String {
+    match &part.bytes {
+        Probe::Known(Some(count)) => bytes(*count),
+        Probe::Known(None) => "absent".to_owned(),
+        Probe::Unknown(why) => format!("unknown ({why})"),
+    }
+}
+
+fn compatibility(found: &Compatibility) -> String {
+    let known = match (found.patch, found.level) {
+        (true, _) => "only the fourth number changes: DolphinDB supports that".to_owned(),
+        (false, Some(level)) => format!("level {level} of 5 ({})", found.why),
+        (false, None) => format!("not published ({})", found.why),
+    };
+    match &found.evidence {
+        Some(Evidence { kind: EvidenceKind::Tutorial, source, .. }) => {
+            format!("the vendor's own tutorial does this upgrade host by host: {source}; {known}")
+        }
+        Some(Evidence { kind: EvidenceKind::Site, source, .. }) => {
+            format!("proven on {source}, a cluster of yours; {known}")
+        }
+        Some(Evidence { kind: EvidenceKind::Operator, source, .. }) => {
+            format!("{known}; accepted by {source}")
+        }
+        Some(Evidence { kind: EvidenceKind::Patch | EvidenceKind::Level, .. }) | None => known,
+    }
+}
+
+fn replaced_by_script(plan: &Plan) -> Vec<&str> {
+    let script = |host: &&HostPlan| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script;
+    plan.hosts.iter().filter(script).map(|host| host.host.as_str()).collect()
+}
+
+fn replaced_by(plan: &Plan, script: &[&str]) -> String {
+    match script.len() {
+        0 => "Grayfin".to_owned(),
+        all if all == plan.hosts.len() => "your upgrade script".to_owned(),
+        _ => format!("your upgrade script on {}, Grayfin on the others", script.join(", ")),
+    }
+}
+
+const fn recovery(policy: RecoveryPolicy) -> &'static str {
+    match policy {
+        RecoveryPolicy::Refuse => {
+            "a host that would be down longer than the recovery wait is refused"
+        }
+        RecoveryPolicy::Allow => {
+            "DolphinDB may copy chunks while a host is down; the rollout waits for it"
+        }
+        RecoveryPolicy::Suspend => "DolphinDB copies no chunks while a host is down",
+    }
+}
+
+fn canary(spec: &CanarySpec) -> String {
+    match spec {
+        CanarySpec::Off => "off, so nobody checks that writes go on".to_owned(),
+        CanarySpec::New { rows_per_second } => {
+            format!("writes {rows_per_second} rows a second into a database of its own")
+        }
+        CanarySpec::Table { database, table, rows_per_second } => {
+            format!("writes {rows_per_second} rows a second into {database}, table {table}")
+        }
+    }
+}
+
+// ----
+// `assess`: known problems of a version that concern this cluster.
+
+/// Which path is assessed.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Assess {
+    /// The cluster; not needed if there is only one
+    #[arg(env = "GRAYFIN_CLUSTER")]
+    pub(crate) cluster: Option<ClusterId>,
+    /// The new version, e.g. `3.00.5`
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    pub(crate) to: String,
+}
+
+/// Assesses the path to a version.
+pub(crate) async fn run(client: &Client, asked: &Assess, output: Output) -> Result<Exit, Error> {
+    // A version that is none is refused before anybody looks.
+    asked
+        .to
+        .parse::<DdbVersion>()
+        .map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
+    let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", asked.to);
+    let cluster = show::cluster(client, asked.cluster.as_ref(), again).await?;
+    let answer = look(client, &PlanRequest::new(cluster, asked.to.clone()), output).await?;
+    let Some(assessment) = answer.assessment else {
+        let reasons: Vec<_> =
+            answer.findings.iter().flat_map(|f| f.decision.reasons().to_vec()).collect();
+        if answer.plan.is_some() || reasons.is_empty() {
+            return Err(Error::refused(
+                Code::BadRequest,
+                "these coordinators are too old for `assess`",
+            )
+            .hint("upgrade the coordinators to the version of this program"));
+        }
+        return Err(Error::from_reasons("cannot assess this upgrade", &reasons));
+    };
+    output.view(&assessment, |width| draw_assessment(&assessment, width))?;
+    Ok(assessment_verdict(&assessment))
+}
+
+/// 1 if something must be fixed first, 3 if some facts are unknown, otherwise 0.
+fn assessment_verdict(assessment: &Assessment) -> Exit {
+    if assessment.risks.iter().any(|risk| risk.severity == Severity::Blocks) {
+        Exit::Refused
+    } else if assessment.complete {
+        Exit::Done
+    } else {
+        Exit::Held
+    }
+}
+
+// ----
+// A risk assessment, for people.
+
+/// How many places, and how many different things there, are shown for one risk; `--json` has all.
+const SHOWN: usize = 5;
+
+/// The column in which the text begins.
+const INDENT: usize = 10;
+
+/// Writes an assessment in full.
+fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
+    let mut out = Text::default();
+    out.line(Tone::Plain, format!("{}: {}", assessment.cluster, path(assessment)));
+    let level = format!("compatibility: {}", compatibility(&assessment.compatibility));
+    labelled(&mut out, "", &level, width);
+    for risk in &assessment.risks {
+        out.gap();
+        one(&mut out, risk, width);
+    }
+    out.gap();
+    out.line(Tone::Plain, conclusion(assessment));
+    out
+}
+
+/// Writes what matters of it below a plan or preflight.
+fn short(assessment: &Assessment, width: usize) -> Text {
+    let mut out = Text::default();
+    let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
+    let grave = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
+    out.line(Tone::Plain, format!("{}: {}", path(assessment), conclusion(assessment)));
+    for risk in grave {
+        labelled(&mut out, word(risk.severity), &risk.what, width);
+    }
+    if !assessment.risks.is_empty() {
+        let more =
+            if notes > 0 { format!(", and has {}", some(notes, "note")) } else { String::new() };
+        let command = format!("grayfin assess {} --to {}", assessment.cluster, assessment.to);
+        out.line(Tone::Plain, format!("`{command}` says what to do about each{more}"));
+    }
+    out
+}
+
+fn path(assessment: &Assessment) -> String {
+    let from: Vec<String> = assessment.from.iter().map(ToString::to_string).collect();
+    let from = if from.is_empty() { "no other version".to_owned() } else { from.join(" and ") };
+    format!("{from} to {}", assessment.to)
+}
+
+/// Sums it up. That there is no known problem is said only if all facts were known.
+fn conclusion(assessment: &Assessment) -> String {
+    let count = |severity| assessment.risks.iter().filter(|risk| risk.severity == severity).count();
+    let (blocks, unknown, risks) =
+        (count(Severity::Blocks), count(Severity::Unknown), count(Severity::Risk));
+    let mut words = Vec::new();
+    if blocks > 0 {
+        words.push(format!("{} to fix first", some(blocks, "problem")));
+    }
+    if unknown > 0 {
+        words.push(format!("{unknown} unknown"));
+    } else if !assessment.complete {
+        words.push("not every fact is known".to_owned());
+    }
+    if risks > 0 {
+        words.push(format!("{} to prepare for", some(risks, "risk")));
+    }
+    if words.is_empty() { "no known problem".to_owned() } else { words.join(", ") }
+}
+
+fn one(out: &mut Text, risk: &Risk, width: usize) {
+    labelled(out, word(risk.severity), &risk.what, width);
+    labelled(out, "  effect", &risk.effect, width);
+    for (at, seen) in here(&risk.evidence).iter().enumerate() {
+        labelled(out, if at == 0 { "  here" } else { "" }, seen, width);
+    }
+    labelled(out, "  do", &risk.remedy, width);
+    if !risk.source.is_empty() {
+        labelled(out, "  page", &risk.source, width);
+    }
+}
+
+/// Says what was seen, once for all places where it is the same.
+fn here(evidence: &[known_problems::Evidence]) -> Vec<String> {
+    let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
+    for seen in evidence {
+        let host = seen.host.as_ref().map(ToString::to_string).unwrap_or_default();
+        let place = format!("{host} {}", seen.subject).trim().to_owned();
+        match groups.iter_mut().find(|(value, _)| *value == seen.value) {
+            Some((_, places)) => places.push(place),
+            None => groups.push((&seen.value, vec![place])),
+        }
+    }
+    let more = groups.len().saturating_sub(SHOWN);
+    let mut lines: Vec<String> = groups
+        .iter()
+        .take(SHOWN)
+        .map(|(value, places)| format!("{}: {value}", few(places)))
+        .collect();
+    if more > 0 {
+        lines.push(format!("and {more} more"));
+    }
+    lines
+}
+
+fn few(places: &[String]) -> String {
+    let more = places.len().saturating_sub(SHOWN);
+    let first = places.get(..SHOWN).unwrap_or(places).join(", ");
+    if more == 0 { first } else { format!("{first} and {more} more") }
+}
+
+const fn word(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Blocks => "BLOCKS",
+        Severity::Unknown => "UNKNOWN",
+        Severity::Risk => "RISK",
+        Severity::Note => "NOTE",
+    }
+}
+
+fn labelled(out: &mut Text, label: &str, text: &str, width: usize) {
+    out.paragraph(Tone::Plain, &format!("{label:<INDENT$}"), text, width);
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,16 +1,17 @@
 //! `grayfin rollout`: its commands.
 
-use clap::{Args, Subcommand};
-use grayfin_proto::v1::ControlAction;
-use grayfin_types::{HostId, RolloutId};
+use std::time::Duration;
 
-use super::{
-    client::Client,
-    error::{Error, Exit},
-    output::Output,
-    plan::{self, How},
-    plan_args::PlanArgs,
-    show, steer, watch,
+use clap::{Args, Subcommand};
+use grayfin_proto::v1::{ControlAction, ControlRequest};
+use grayfin_types::{Code, HostId, RolloutId, rollout::RolloutStatus};
+use serde_json::json;
+
+use crate::cli::{
+    client::{Client, new_id, operator},
+    output::{Error, Exit, Output, accepted},
+    plan::{self, How, PlanArgs},
+    show, watch,
 };
 
 #[derive(Debug, Subcommand)]
@@ -83,15 +84,188 @@ pub(crate) async fn run(client: &Client, verb: &Rollout, output: Output) -> Resu
         }
         Rollout::Status { id } => show::status(client, id.as_ref(), output).await,
         Rollout::List => show::list(client, output).await,
-        Rollout::Pause(act) => steer::run(client, ControlAction::Pause, act, None, output).await,
-        Rollout::Resume(act) => steer::run(client, ControlAction::Resume, act, None, output).await,
-        Rollout::Abort(act) => steer::run(client, ControlAction::Abort, act, None, output).await,
-        Rollout::Retry(act) => steer::run(client, ControlAction::Retry, act, None, output).await,
+        Rollout::Pause(act) => steer(client, ControlAction::Pause, act, None, output).await,
+        Rollout::Resume(act) => steer(client, ControlAction::Resume, act, None, output).await,
+        Rollout::Abort(act) => steer(client, ControlAction::Abort, act, None, output).await,
+        Rollout::Retry(act) => steer(client, ControlAction::Retry, act, None, output).await,
         Rollout::Skip { act, host } => {
-            steer::run(client, ControlAction::Skip, act, host.as_ref(), output).await
+            steer(client, ControlAction::Skip, act, host.as_ref(), output).await
         }
         Rollout::RollbackHost(act) => {
-            steer::run(client, ControlAction::RollbackHost, act, None, output).await
+            steer(client, ControlAction::RollbackHost, act, None, output).await
         }
+    }
+}
+
+// ----
+// Commands that change a running rollout.
+
+/// A command waits up to 5 s for a majority.
+pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(12);
+
+/// Steers a rollout.
+async fn steer(
+    client: &Client,
+    action: ControlAction,
+    act: &Act,
+    host: Option<&HostId>,
+    output: Output,
+) -> Result<Exit, Error> {
+    let id = match &act.id {
+        Some(id) => id.clone(),
+        None => {
+            let one = the_one_that_runs(client, words(action).0).await?;
+            let RolloutStatus { cluster, target, by, .. } = &one;
+            output.note(&format!("The rollout of {cluster} to {target}, started by {by}:"));
+            // There is no way back from an abort. A script is not asked.
+            let asks = output.terminal && output.can_ask();
+            let question = format!("Abort the rollout of {cluster}, which {by} has started?");
+            if action == ControlAction::Abort
+                && asks
+                && !client.is_named(by)
+                && !output.agrees(&question)?
+            {
+                output.note("Nothing was changed.");
+                return Ok(Exit::Refused);
+            }
+            one.id
+        }
+    };
+    let request = ControlRequest {
+        request_id: new_id(),
+        rollout: id.to_string(),
+        action: action.into(),
+        reason: act.reason.clone(),
+        host: host.map(ToString::to_string).unwrap_or_default(),
+        ..ControlRequest::default()
+    };
+    send(client, request, output).await
+}
+
+/// Returns the rollout that is meant where none is named.
+async fn the_one_that_runs(client: &Client, word: &str) -> Result<RolloutStatus, Error> {
+    only(&show::rollouts(client).await?, &show::own_cluster(), word)
+}
+
+/// Chooses the only rollout that has not ended, of one cluster if that is named.
+fn only(all: &[RolloutStatus], cluster: &str, word: &str) -> Result<RolloutStatus, Error> {
+    let here = |status: &&RolloutStatus| cluster.is_empty() || status.cluster.as_str() == cluster;
+    let open: Vec<&RolloutStatus> =
+        all.iter().filter(|status| !status.state.is_final()).filter(here).collect();
+    match open.as_slice() {
+        [one] => Ok((*one).clone()),
+        [] => Err(Error::refused(Code::NoSuchObject, "no rollout is running")
+            .hint("`grayfin rollout list` shows all; give the ID of the one that you mean")),
+        [first, ..] => {
+            let names: Vec<String> =
+                open.iter().map(|one| format!("{} of {}", one.id, one.cluster)).collect();
+            Err(Error::usage(format!("which rollout? Running are {}", names.join(", ")))
+                .hint(format!("`grayfin rollout {word} {}`", first.id)))
+        }
+    }
+}
+
+/// Sends a request and tells what came of it.
+pub(crate) async fn send(
+    client: &Client,
+    request: ControlRequest,
+    output: Output,
+) -> Result<Exit, Error> {
+    let id = &request.rollout;
+    let (word, recorded) = words(request.action());
+    let answer = client
+        .call(CONTROL_MAX, async |channel| operator(channel).control(request.clone()).await)
+        .await?;
+    let (about, hint) = if id.is_empty() {
+        let hint = "`grayfin hosts` and `grayfin lock show` show the present state".to_owned();
+        (format!("host {}", request.host), hint)
+    } else {
+        (format!("rollout {id}"), format!("`grayfin explain {id}` lists what you can do now"))
+    };
+    accepted(answer, format!("{about}: `{word}` was refused")).map_err(|error| error.hint(hint))?;
+    let mut document = json!({ "id": id, "action": recorded, "accepted": true });
+    if !request.host.is_empty()
+        && let Some(fields) = document.as_object_mut()
+    {
+        fields.insert("host".to_owned(), json!(request.host));
+    }
+    output.either(&document, || outcome(&request) + "\n")?;
+    Ok(Exit::Done)
+}
+
+/// Says what happens now.
+fn outcome(request: &ControlRequest) -> String {
+    let (id, host) = (&request.rollout, &request.host);
+    match request.action() {
+        ControlAction::Unspecified => "Nothing happens.".to_owned(),
+        ControlAction::Pause => {
+            format!("Rollout {id} pauses. If a host is being upgraded, that is finished first.")
+        }
+        ControlAction::Resume => format!("Rollout {id} goes on."),
+        ControlAction::Abort => {
+            format!("Rollout {id} ends. If a host is down, it comes up first.")
+        }
+        ControlAction::Retry => format!("Rollout {id} tries again."),
+        ControlAction::Skip if host.is_empty() => {
+            format!("Rollout {id} leaves the host on the old version.")
+        }
+        ControlAction::Skip => format!("Rollout {id} leaves {host} on the old version."),
+        ControlAction::RollbackHost => format!(
+            "The host goes back to the old version. Rollout {id} stays halted: then retry or abort it."
+        ),
+        ControlAction::BreakHold => format!(
+            "The lock on {host} is broken, and rollout {id} has ended. Nothing was changed on {host}."
+        ),
+        ControlAction::AttestPoweredOff => {
+            format!("{host} counts as dead. Grayfin does not wait for it any more.")
+        }
+        ControlAction::Readmit => format!("{host} may be upgraded again."),
+    }
+}
+
+/// Returns the command's words, and the name of the action in JSON, which stays as it was at first.
+const fn words(action: ControlAction) -> (&'static str, &'static str) {
+    let word = match action {
+        ControlAction::Unspecified => "nothing",
+        ControlAction::Pause => "pause",
+        ControlAction::Resume => "resume",
+        ControlAction::Abort => "abort",
+        ControlAction::Retry => "retry",
+        ControlAction::Skip => "skip",
+        ControlAction::RollbackHost => "rollback-host",
+        ControlAction::BreakHold => return ("lock break", "hold break"),
+        ControlAction::AttestPoweredOff => return ("host declare-dead", "hold attest"),
+        ControlAction::Readmit => "host readmit",
+    };
+    (word, word)
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::rollout::RolloutState;
+
+    use super::*;
+    use crate::cli::tests::status;
+
+    #[test]
+    fn no_id_is_needed_where_one_rollout_runs() {
+        let of = |id: &str, cluster: &str, state| RolloutStatus {
+            id: id.parse().unwrap(),
+            cluster: cluster.parse().unwrap(),
+            state,
+            ..status()
+        };
+        let ended = of("aa", "trade", RolloutState::Succeeded);
+        let (one, other) =
+            (of("bb", "trade", RolloutState::Halted), of("cc", "risk", RolloutState::Running));
+        let chosen = |all: &[RolloutStatus], cluster: &str| only(all, cluster, "retry");
+        assert_eq!(chosen(&[ended.clone(), one.clone()], "").unwrap().id.as_str(), "bb");
+        let both = [ended.clone(), one, other];
+        assert_eq!(chosen(&both, "risk").unwrap().id.as_str(), "cc");
+        let which = chosen(&both, "").unwrap_err();
+        assert_eq!(which.exit, Exit::Usage);
+        assert!(which.message.contains("bb of trade, cc of risk"), "{}", which.message);
+        assert_eq!(which.hints, ["`grayfin rollout retry bb`"]);
+        assert_eq!(chosen(&[ended], "").unwrap_err().code, Some(Code::NoSuchObject));
     }
 }

@@ -3,21 +3,25 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use grayfin_proto::{
-    clock::system_ms,
+    running::system_ms,
     v1::{Empty, RolloutName},
 };
 use grayfin_types::{
     ClusterId, Code, RolloutId,
-    status::{Explanation, HostLine, LockStatus, RolloutState, RolloutStatus},
+    rollout::{
+        Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutState, RolloutStatus,
+    },
+    situation::Standing,
+    text::{about, duration, some},
 };
 use jiff::tz::TimeZone;
 use tokio::time::timeout;
 
-use super::{
+use crate::cli::{
     client::{Client, operator},
-    error::{Error, Exit},
-    output::Output,
-    render::{self, situation::Frame},
+    output::{Error, Exit, Output},
+    situation::{self, Frame, actions, lasts, unsent, waits},
+    text::{Row, Text, Tone, day},
 };
 
 /// A read is confirmed by a majority, which takes 2 s at most.
@@ -82,7 +86,7 @@ pub(crate) async fn status(
     output: Output,
 ) -> Result<Exit, Error> {
     let status = rollout(client, id).await?;
-    output.view(&status, |width| render::situation::rollout(&status, Frame::full(width)))?;
+    output.view(&status, |width| situation::rollout(&status, Frame::full(width)))?;
     if id.is_none() {
         tell_halted(client, &status.id, output).await;
     }
@@ -92,8 +96,7 @@ pub(crate) async fn status(
 /// `rollout list`.
 pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
     let all = rollouts(client).await?;
-    output
-        .view(&all, |width| render::status::list(&all, system_ms(), &TimeZone::system(), width))?;
+    output.view(&all, |width| draw_list(&all, system_ms(), &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
 
@@ -109,7 +112,7 @@ pub(crate) async fn rollouts(client: &Client) -> Result<Vec<RolloutStatus>, Erro
 /// `hosts`.
 pub(crate) async fn hosts(client: &Client, output: Output) -> Result<Exit, Error> {
     let hosts = host_lines(client).await?;
-    output.view(&hosts, |width| render::hosts::hosts(&hosts, width))?;
+    output.view(&hosts, |width| draw_hosts(&hosts, width))?;
     Ok(Exit::Done)
 }
 
@@ -173,7 +176,7 @@ pub(crate) async fn locks(
             .hint("`grayfin hosts` lists the clusters"));
         }
     }
-    output.view(&locks, |width| render::status::locks(&locks, width))?;
+    output.view(&locks, |width| draw_locks(&locks, width))?;
     Ok(Exit::Done)
 }
 
@@ -184,7 +187,7 @@ pub(crate) async fn explain(
     output: Output,
 ) -> Result<Exit, Error> {
     let explained = explanation(client, id).await?;
-    output.view(&explained, |width| render::status::explanation(&explained, width))?;
+    output.view(&explained, |width| draw_explanation(&explained, width))?;
     if id.is_none() {
         tell_halted(client, &explained.rollout, output).await;
     }
@@ -204,10 +207,214 @@ pub(crate) async fn explanation(
         .await
 }
 
+// ----
+// Lists of rollouts, explanations, locks.
+
+/// Draws all rollouts.
+pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
+    let head = ["ID", "CLUSTER", "TARGET", "STATE", "HOSTS", "STARTED", "TIME", "BY"];
+    let mut rows = vec![Row::new(Tone::Title, head)];
+    for status in all {
+        // One that succeeded left out only hosts that ran the new version before.
+        let skipped = status.state == RolloutState::Succeeded;
+        let is_done = |host: &&HostStatus| {
+            host.phase == HostPhase::Done || skipped && host.phase == HostPhase::Skipped
+        };
+        let done = status.hosts.iter().filter(is_done).count();
+        let now_ms = status.situation.as_ref().map_or(now_ms, |now| now.at_ms);
+        let took = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
+        let cells: [&str; 8] = [
+            status.id.as_str(),
+            status.cluster.as_str(),
+            &status.target.to_string(),
+            &status.state.to_string(),
+            &format!("{done} of {}", status.hosts.len()),
+            &day(status.started_ms, zone),
+            &duration(took),
+            &status.by,
+        ];
+        let needs_you = status.state == RolloutState::Halted;
+        rows.push(Row::new(if needs_you { Tone::Bad } else { Tone::Plain }, cells));
+    }
+    let mut out = Text::default();
+    if all.is_empty() {
+        out.line(Tone::Plain, "There is no rollout yet.");
+    } else {
+        out.table(&rows, 7, width);
+    }
+    out
+}
+
+/// Draws an explanation.
+pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
+    let older = explained.situation.is_none().then(|| situation::explanation(explained));
+    let Some(now) = explained.situation.as_ref().or(older.as_ref()) else {
+        return Text::default();
+    };
+    let mut out = Text::default();
+    out.paragraph(Tone::Title, "", &format!("rollout {}: {}", explained.rollout, now.now), width);
+    let left = now.left.as_ref().map(|left| format!("about {} left", about(left.ms)));
+    let times: Vec<String> = lasts(now, now.at_ms).into_iter().chain(left).collect();
+    if !times.is_empty() {
+        out.line(Tone::Plain, times.join("; "));
+    }
+    if now.waits.is_empty() && now.standing != Standing::Ended {
+        out.line(Tone::Plain, "Nothing blocks it.");
+    }
+    waits(&mut out, &now.waits, Frame::full(width));
+    unsent(&mut out, now, width);
+    out.gap();
+    if let Some((host, why)) = &explained.next {
+        out.paragraph(Tone::Plain, "next:     ", &format!("{host}, {why}"), width);
+    }
+    out.paragraph(Tone::Plain, "way back: ", &explained.way_back, width);
+    for remains in &explained.way_forward {
+        out.paragraph(Tone::Plain, "repair:   ", remains, width);
+    }
+    if !explained.gates.is_empty() {
+        out.gap();
+        situation::gates(&mut out, &explained.gates, width);
+    }
+    actions(&mut out, now, Frame::full(width));
+    out
+}
+
+/// Draws locks.
+pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
+    let head = ["CLUSTER", "TOKEN", "STATE", "HOST", "ROLLOUT"];
+    let mut rows = vec![Row::new(Tone::Title, head)];
+    for lock in locks {
+        let cells: [&str; 5] = [
+            lock.cluster.as_str(),
+            &lock.token.to_string(),
+            &lock.state,
+            lock.host.as_ref().map_or("", |h| h.as_str()),
+            lock.rollout.as_ref().map_or("", |r| r.as_str()),
+        ];
+        rows.push(Row::new(Tone::Plain, cells));
+    }
+    let mut out = Text::default();
+    if locks.is_empty() {
+        out.line(Tone::Plain, "No host has joined yet, so there is no lock.");
+        return out;
+    }
+    out.table(&rows, 3, width);
+    for lock in locks {
+        let label = format!("{}: ", lock.cluster);
+        if !lock.awaited.is_empty() {
+            let awaited: Vec<&str> = lock.awaited.iter().map(|host| host.as_str()).collect();
+            let all = lock.promised.len() + awaited.len();
+            let text = format!(
+                "{} of {} have agreed; waiting for {}",
+                lock.promised.len(),
+                some(all, "host"),
+                awaited.join(", ")
+            );
+            out.paragraph(Tone::Wait, &label, &text, width);
+        }
+        for debt in &lock.debts {
+            out.paragraph(Tone::Wait, &label, &format!("not restored yet: {debt}"), width);
+        }
+    }
+    out
+}
+
+// ----
+// Hosts, their agents and nodes.
+
+/// A host agent looks every 5 s by default: three looks are missing then.
+const OLD_MS: u64 = 15_000;
+
+/// So many hosts with the same problem are named.
+const NAMES_MAX: usize = 4;
+
+/// Draws hosts. What is the same everywhere, or as it should be, has no column.
+pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
+    let mut out = Text::default();
+    if hosts.is_empty() {
+        let text = "No host has joined yet. `grayfin token create` prints what to type on each server with DolphinDB.";
+        out.paragraph(Tone::Plain, "", text, width);
+        return out;
+    }
+    let clusters: BTreeSet<_> = hosts.iter().map(|host| &host.clusters).collect();
+    let apart = clusters.len() > 1;
+    if let Some(all) = clusters.first().filter(|all| !apart && !all.is_empty()) {
+        out.line(Tone::Plain, format!("cluster {}", names(all)));
+    }
+    let head = ["HOST", "AGENT", "NODE", "ROLE", "STATE", "VERSION"];
+    let mut rows = vec![Row::new(Tone::Title, head)];
+    for host in hosts {
+        // A host whose agent has never called may be part of any cluster.
+        let name = if apart && !host.clusters.is_empty() {
+            format!("{} ({})", host.host, names(&host.clusters))
+        } else {
+            host.host.to_string()
+        };
+        if !host.connected {
+            rows.push(Row::new(Tone::Bad, [&name, "not connected"]));
+            continue;
+        }
+        let mut nodes = host.nodes.iter();
+        let (alias, role, state, version) = nodes.next().cloned().unwrap_or_default();
+        let tone = if state == "up" || state.is_empty() { Tone::Plain } else { Tone::Bad };
+        rows.push(Row::new(tone, [&name, &host.agent_version, &alias, &role, &state, &version]));
+        for (alias, role, state, version) in nodes {
+            let tone = if state == "up" { Tone::Plain } else { Tone::Bad };
+            rows.push(Row::new(tone, ["", "", alias, role, state, version]));
+        }
+    }
+    out.table(&rows, 5, width);
+    for host in hosts {
+        notes(&mut out, host, width);
+    }
+    away(&mut out, hosts, width);
+    out
+}
+
+/// Says what to do about host agents that are away, where nothing more is known.
+fn away(out: &mut Text, hosts: &[HostLine], width: usize) {
+    let is_away = |host: &&HostLine| !host.connected && host.problems.is_empty();
+    let mut away: Vec<&str> = hosts.iter().filter(is_away).map(|host| host.host.as_str()).collect();
+    if away.is_empty() {
+        return;
+    }
+    let more = away.len().saturating_sub(NAMES_MAX);
+    away.truncate(NAMES_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    let text = "the host agent is not connected. `systemctl start grayfin-agent` there starts it. If it ends again, `sudo grayfin-agent check-config` says what is wrong";
+    out.paragraph(Tone::Bad, &format!("{}{more}: ", away.join(", ")), text, width);
+}
+
+fn notes(out: &mut Text, host: &HostLine, width: usize) {
+    let label = format!("{}: ", host.host);
+    if let Some(token) = host.open_lock {
+        let text = format!(
+            "is locked for an upgrade, token {token}; `grayfin explain` says what is done there"
+        );
+        out.paragraph(Tone::Plain, &label, &text, width);
+    }
+    if let Some(age_ms) = host.facts_age_ms.filter(|age_ms| host.connected && *age_ms > OLD_MS) {
+        out.line(Tone::Wait, format!("{label}last seen {} ago", duration(age_ms)));
+    }
+    for problem in &host.problems {
+        // The host itself is named already.
+        let about = Some(&problem.subject).filter(|it| *it != host.host.as_str());
+        let about = about.map(|it| format!("{it}: ")).unwrap_or_default();
+        let text = format!("{about}{} ({})", problem.detail, problem.code);
+        out.paragraph(Tone::Bad, &label, &text, width);
+    }
+}
+
+fn names(clusters: &[ClusterId]) -> String {
+    clusters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
 #[cfg(test)]
 mod tests {
+    use grayfin_types::{Token, host::Problem};
+
     use super::*;
-    use crate::cli::render::tests::{running, status};
+    use crate::cli::tests::{running, status};
 
     #[test]
     fn a_halted_rollout_of_another_cluster_is_not_passed_over() {
@@ -219,5 +426,72 @@ mod tests {
         assert_eq!(told(&all[..2], "aa").as_deref(), Some(one));
         assert_eq!(told(&all[..2], "bb"), None);
         assert!(told(&all, "aa").unwrap().starts_with("2 other rollouts have halted"));
+    }
+
+    fn line(host: &str, cluster: &str) -> HostLine {
+        HostLine {
+            host: host.parse().unwrap(),
+            clusters: vec![cluster.parse().unwrap()],
+            connected: false,
+            agent_version: "0.1.0".to_owned(),
+            facts_age_ms: None,
+            nodes: Vec::new(),
+            open_lock: None,
+            problems: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn hosts_show_agents_nodes_and_problems_on_any_terminal() {
+        let node = |alias: &str, role: &str| {
+            (alias.to_owned(), role.to_owned(), "up".to_owned(), "2.00.8.10".to_owned())
+        };
+        let db1 = HostLine {
+            connected: true,
+            facts_age_ms: Some(20_000),
+            nodes: vec![node("ctl1", "controller"), node("node1", "data node")],
+            open_lock: Some(Token(7)),
+            problems: vec![Problem {
+                code: Code::CredentialsRefused,
+                subject: "node1".to_owned(),
+                detail: "user `probe` was refused".to_owned(),
+            }],
+            ..line("db1", "trade")
+        };
+        let expected = "\
+cluster trade
+HOST  AGENT  NODE   ROLE        STATE  VERSION
+db1   0.1.0  ctl1   controller  up     2.00.8.10
+             node1  data node   up     2.00.8.10
+db2   not connected
+db1: is locked for an upgrade, token 7; `grayfin explain`
+     says what is done there
+db1: last seen 20 s ago
+db1: node1: user `probe` was refused (GF0201)
+db2: the host agent is not connected.
+     `systemctl start grayfin-agent` there starts it. If it
+     ends again, `sudo grayfin-agent check-config` says what
+     is wrong
+";
+        let its_own = Problem {
+            code: Code::BadIdentity,
+            subject: "db2".to_owned(),
+            detail: "its agent runs and is refused".to_owned(),
+        };
+        let refused = HostLine { problems: vec![its_own], ..line("db2", "trade") };
+        assert!(
+            draw_hosts(&[refused], 80)
+                .paint(false)
+                .ends_with("\ndb2: its agent runs and is refused (GF0103)\n")
+        );
+        let lines = [db1, line("db2", "trade")];
+        assert_eq!(draw_hosts(&lines, 60).paint(false), expected);
+        let apart = draw_hosts(&[line("db1", "trade"), line("db2", "risk")], 60).paint(false);
+        assert!(apart.contains("\ndb2 (risk)   not connected\n"), "{apart}");
+        assert!(apart.contains("\ndb1, db2: the host agent is not connected."), "{apart}");
+        let new = HostLine { clusters: Vec::new(), ..line("db3", "trade") };
+        let beside = draw_hosts(&[line("db1", "trade"), new.clone()], 60).paint(false);
+        assert!(beside.contains("\ndb1 (trade)  ") && beside.contains("\ndb3  "), "{beside}");
+        assert!(draw_hosts(&[new], 60).paint(false).starts_with("HOST  "));
     }
 }

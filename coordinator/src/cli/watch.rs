@@ -1,41 +1,41 @@
 //! `rollout watch`: a live view on a terminal; elsewhere every event once and in order, across failures of
 //! coordinators, until the final one.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use grayfin_coordinator_core::situation::canary as words_of_canary;
 use grayfin_proto::{
-    document,
-    trouble::Trouble,
+    calling::Trouble,
+    documents,
     v1::{Document, Empty, WatchRequest},
 };
 use grayfin_types::{
     Code, RolloutId,
-    event::{Body, Event},
-    situation::Standing,
-    status::{RolloutState, RolloutStatus},
+    events::{Body, Event},
+    rollout::{RolloutState, RolloutStatus},
+    situation::{Situation, Standing},
+    text::{duration, millis},
 };
 use jiff::tz::TimeZone;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tonic::Streaming;
 
-use super::{
-    client::{Client, chain, code_of, named},
-    error::{Error, Exit},
-    live,
-    output::Output,
-    render::{
-        events,
-        situation::{self, Frame},
+use crate::{
+    cli::{
+        client::{Client, chain, code_of, named},
+        output::{Error, Exit, Output, WIDTH},
+        show,
+        situation::{self, Frame, rollout},
+        text::{Screen, Size, Text, Tone, clock},
     },
-    show,
+    narrate::{joined, words},
 };
 
 /// A stream that does not open in this time is tried at the next coordinator.
 const OPEN_MAX: Duration = Duration::from_secs(6);
 
 /// Between two rounds over all coordinators.
-const AGAIN: Duration = Duration::from_millis(500);
+const NEXT_ROUND: Duration = Duration::from_millis(500);
 
 /// After this time without a coordinator a person is told, and then every time again.
 const TELL_AFTER: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ pub(crate) async fn run(
         }
     };
     if output.terminal && !output.json && !output.quiet && from.is_none() {
-        return live::run(client, &id, output).await;
+        return run_live(client, &id, output).await;
     }
     let until_halt = until_halt || (output.terminal && !output.json);
     let (zone, told) = (TimeZone::system(), Instant::now());
@@ -91,14 +91,14 @@ pub(crate) async fn run(
     if !output.json
         && let Ok(Ok(status)) = timeout(OPEN_MAX, show::rollout(client, Some(&id))).await
     {
-        let text = situation::rollout(&status, Frame::full(output.width()));
+        let text = rollout(&status, Frame::full(output.width()));
         output.drawn(&format!("\n{}", text.paint(output.colour)))?;
     }
     Ok(exit(state))
 }
 
 /// Returns the exit code that says how a rollout stood when the watching ended.
-pub(super) const fn exit(state: RolloutState) -> Exit {
+const fn exit(state: RolloutState) -> Exit {
     match state {
         RolloutState::Succeeded => Exit::Done,
         RolloutState::Halted => Exit::Halted,
@@ -122,7 +122,7 @@ pub(super) async fn interrupted() {
 }
 
 /// Says to somebody who pressed CTRL-C what became of the rollout: nothing.
-pub(super) fn parting(id: &RolloutId, state: Option<RolloutState>) -> String {
+fn parting(id: &RolloutId, state: Option<RolloutState>) -> String {
     let stays = match state {
         Some(RolloutState::Paused) => "stays paused",
         Some(RolloutState::Halted) => "stays halted",
@@ -134,7 +134,7 @@ pub(super) fn parting(id: &RolloutId, state: Option<RolloutState>) -> String {
 }
 
 /// Tells whether a rollout is halted and nobody is at work on it any more.
-pub(super) fn is_halted(status: &RolloutStatus) -> bool {
+fn is_halted(status: &RolloutStatus) -> bool {
     let standing = status.situation.as_ref().map(|now| now.standing);
     status.state == RolloutState::Halted && standing.is_none_or(|it| it == Standing::Halted)
 }
@@ -167,7 +167,7 @@ impl Reader<'_> {
                     Err(why) => self.tell(&address, &why),
                 }
             }
-            sleep(AGAIN).await;
+            sleep(NEXT_ROUND).await;
         }
     }
 
@@ -234,7 +234,7 @@ impl Reader<'_> {
                 Ok(None) => return self.may_be_over().await,
                 Err(_) => return Ok(None),
             };
-            let event: Event = document::read("Event", Some(&document))
+            let event: Event = documents::read("Event", Some(&document))
                 .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
             if event.seq.0 < self.next {
                 continue;
@@ -319,7 +319,7 @@ impl Shown {
         if self.output.json {
             return self.output.document(event);
         }
-        if self.output.quiet && !events::is_major(&event.body) {
+        if self.output.quiet && !is_major(&event.body) {
             return Ok(());
         }
         if let Body::Canary { canary } = &event.body {
@@ -329,7 +329,7 @@ impl Shown {
             }
             self.canary = said;
         }
-        self.output.result(&format!("{}\n", events::line(event, &self.zone)))
+        self.output.result(&format!("{}\n", line(event, &self.zone)))
     }
 
     /// Tells whether it is time to ask how far the rollout is.
@@ -345,15 +345,198 @@ impl Shown {
         if now.waits.is_empty() {
             return Ok(());
         }
-        self.output.result(&format!("{}\n", events::still(status, &now, &self.zone)))
+        self.output.result(&format!("{}\n", still(status, &now, &self.zone)))
     }
+}
+
+// ----
+// Live views on a terminal: what the coordinator says is going on, drawn anew each second.
+
+/// Between two questions, and between two drawings while an answer is awaited.
+const NEXT_DRAWING: Duration = Duration::from_secs(1);
+
+/// So many hosts have a row at the end, however small the terminal is: it may scroll then.
+const HOSTS_AT_END: usize = 10;
+
+/// A failover takes some seconds. After this time without an answer a person is told.
+const SILENT: Duration = Duration::from_secs(5);
+
+/// What a live view shows.
+pub(crate) trait Subject {
+    /// What it is, for people.
+    const NAME: &'static str;
+
+    /// Draws it for a terminal of this size; the answer came so long ago. What is said at its end is not cut.
+    fn draw(&self, size: Size, silent: Duration) -> Text;
+
+    /// How the program ends, if there is nothing more to be seen.
+    fn end(&self) -> Option<Exit>;
+
+    /// What somebody is told who pressed CTRL-C.
+    fn parting(&self) -> String;
+}
+
+/// Shows a rollout until it ends or halts.
+async fn run_live(client: &Client, id: &RolloutId, output: Output) -> Result<Exit, Error> {
+    let ask = async || {
+        let status = show::rollout(client, Some(id)).await;
+        client.hush();
+        status
+    };
+    follow(ask, output).await
+}
+
+/// Asks again and again, and draws each answer over the one before.
+pub(crate) async fn follow<S: Subject>(
+    ask: impl AsyncFn() -> Result<S, Error>,
+    output: Output,
+) -> Result<Exit, Error> {
+    let mut leaves = pin!(interrupted());
+    let first = tokio::select! {
+        first = ask() => first?,
+        () = &mut leaves => return Ok(Exit::Interrupted),
+    };
+    let (mut seen, mut heard) = (first, Instant::now());
+    let mut screen = Screen::default();
+    loop {
+        let size = Screen::size();
+        let text = draw(&seen, size, heard.elapsed());
+        if let Some(exit) = seen.end() {
+            output.drawn(&screen.last(&text, size, output.colour))?;
+            return Ok(exit);
+        }
+        output.drawn(&screen.frame(&text, size, output.colour))?;
+        let mut answer = pin!(async {
+            sleep(NEXT_DRAWING).await;
+            ask().await
+        });
+        let answer = loop {
+            tokio::select! {
+                answer = &mut answer => break answer,
+                () = &mut leaves => {
+                    output.note(&format!("\n{}", seen.parting()));
+                    return Ok(Exit::Interrupted);
+                }
+                () = sleep(NEXT_DRAWING * 2) => {
+                    let size = Screen::size();
+                    let text = draw(&seen, size, heard.elapsed());
+                    output.drawn(&screen.frame(&text, size, output.colour))?;
+                }
+            }
+        };
+        match answer {
+            Ok(answer) => (seen, heard) = (answer, Instant::now()),
+            // It is asked again: nothing ends because nobody answers here.
+            Err(error) if error.may_pass() => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Draws it with what whoever watches should know.
+fn draw<S: Subject>(seen: &S, size: Size, silent: Duration) -> Text {
+    if seen.end().is_some() {
+        // The prompt comes below.
+        return seen.draw(Size { rows: size.rows.saturating_sub(1), ..size }, Duration::ZERO);
+    }
+    let mut foot = Text::default();
+    if silent >= SILENT {
+        foot.paragraph(Tone::Wait, "", SILENCE, size.columns.saturating_sub(1).min(WIDTH));
+    }
+    foot.line(Tone::Faint, format!("CTRL-C ends this view, not the {}.", S::NAME));
+    // The last line is the cursor's, and one stands between the two.
+    let rows = size.rows.saturating_sub(foot.height() + 2);
+    let mut text = seen.draw(Size { rows, ..size }, silent);
+    text.keep(rows);
+    text.gap();
+    text.append(foot);
+    text
+}
+
+impl Subject for RolloutStatus {
+    const NAME: &'static str = "rollout";
+
+    fn draw(&self, size: Size, silent: Duration) -> Text {
+        let width = size.columns.saturating_sub(1);
+        let frame = Frame { width, hosts_max: usize::MAX, later_ms: millis(silent), full: false };
+        let whole = rollout(self, frame);
+        if whole.height() <= size.rows {
+            return whole;
+        }
+        let ends = self.end().is_some();
+        let least = if ends { HOSTS_AT_END } else { 1 };
+        // A host may take several lines.
+        let mut fewer =
+            (least..size.rows).rev().map(|hosts_max| rollout(self, Frame { hosts_max, ..frame }));
+        let fits = fewer.find(|text| text.height() <= size.rows);
+        fits.unwrap_or_else(|| {
+            let mut text = rollout(self, Frame { hosts_max: least, ..frame });
+            if !ends {
+                text.keep(size.rows.saturating_sub(1));
+                text.line(Tone::Wait, format!("… `grayfin explain {}` says more", self.id));
+            }
+            text
+        })
+    }
+
+    fn end(&self) -> Option<Exit> {
+        // A coordinator that does not lead may not know yet that somebody had it go on.
+        let over = self.state.is_final() || is_halted(self) && !self.stale;
+        over.then(|| exit(self.state))
+    }
+
+    fn parting(&self) -> String {
+        parting(&self.id, Some(self.state))
+    }
+}
+
+// ----
+// Events as plain lines, for logs and pipes.
+
+/// Writes an event as one line without its end.
+pub(crate) fn line(event: &Event, zone: &TimeZone) -> String {
+    format!("{} {:>4}  {}", clock(event.at_ms, zone), event.seq.0, words(event))
+}
+
+/// Writes what a rollout still waits for, or why it is still halted, as a line between events.
+pub(crate) fn still(status: &RolloutStatus, now: &Situation, zone: &TimeZone) -> String {
+    let is_halted = now.standing == Standing::Halted;
+    let since_ms = status.waiting_since_ms;
+    let long = since_ms.map(|since_ms| duration(now.at_ms.saturating_sub(since_ms)));
+    let stands = match (is_halted, long) {
+        (true, Some(long)) => format!("halted for {long}"),
+        (true, None) => "still halted".to_owned(),
+        (false, Some(long)) => format!("has waited for {long}"),
+        (false, None) => "still waits".to_owned(),
+    };
+    let help = if is_halted {
+        format!("; `grayfin explain {}` says what you can do", status.id)
+    } else {
+        String::new()
+    };
+    format!("{} {:>4}  {stands}: {}{help}", clock(now.at_ms, zone), "", joined(&now.waits))
+}
+
+/// Tells whether an event is worth a line to somebody who wants few.
+fn is_major(body: &Body) -> bool {
+    matches!(
+        body,
+        Body::Started { .. }
+            | Body::Granted { .. }
+            | Body::Released { .. }
+            | Body::Skipped { .. }
+            | Body::Operator { .. }
+            | Body::State { .. }
+            | Body::FinalVerification { .. }
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use grayfin_types::{Seq, status::CanaryStatus};
+    use grayfin_types::{Seq, rollout::CanaryStatus};
 
     use super::*;
+    use crate::cli::tests::{hundred, running};
 
     fn shown(json: bool, quiet: bool) -> Shown {
         let output = Output { json, quiet, terminal: false, colour: false };
@@ -411,5 +594,67 @@ mod tests {
         ] {
             assert!(parting(&id, state).contains(words), "{state:?}");
         }
+    }
+
+    fn drawn(status: &RolloutStatus, size: Size, silent: Duration) -> Vec<String> {
+        draw(status, size, silent).cut(size.columns, false).collect()
+    }
+
+    #[test]
+    fn it_fits_any_terminal_and_says_that_nothing_ends_with_it() {
+        for (rows, columns) in [(24, 60), (24, 80), (50, 200)] {
+            for status in [running(), hundred()] {
+                let lines = drawn(&status, Size { rows, columns }, Duration::ZERO);
+                assert!(lines.len() < rows, "{lines:#?}");
+                assert!(lines.iter().all(|line| line.len() < columns), "{lines:#?}");
+                assert!(lines.iter().any(|line| line.contains("upgrading")), "{lines:#?}");
+                assert_eq!(lines.last().unwrap(), "CTRL-C ends this view, not the rollout.");
+            }
+        }
+    }
+
+    #[test]
+    fn long_names_of_hosts_hide_nothing() {
+        let mut status = hundred();
+        for host in &mut status.situation.as_mut().unwrap().hosts {
+            host.host =
+                format!("{}.dolphindb.shanghai.trade.example.com", host.host).parse().unwrap();
+        }
+        for columns in [60, 80] {
+            let lines = drawn(&status, Size { rows: 24, columns }, Duration::ZERO);
+            assert!(lines.len() < 24 && lines.len() > 16, "{lines:#?}");
+            assert!(lines.iter().all(|line| line.len() < columns), "{lines:#?}");
+            let text = lines.join("\n");
+            assert!(text.contains("db62.dolphindb") && text.contains("about 3 min"), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_a_small_terminal_has_no_room_for_is_not_left_out_without_a_word() {
+        let lines = drawn(&running(), Size { rows: 10, columns: 60 }, Duration::ZERO);
+        assert!(lines.len() < 10 && lines[0].contains("upgrading db3"), "{lines:#?}");
+        assert!(
+            lines.iter().any(|line| line == "… `grayfin explain 4f1c` says more"),
+            "{lines:#?}"
+        );
+    }
+
+    #[test]
+    fn a_hundred_hosts_do_not_push_a_halt_off_the_screen() {
+        let mut status = hundred();
+        status.state = RolloutState::Halted;
+        status.situation.as_mut().unwrap().standing = Standing::Halted;
+        assert_eq!(status.end(), Some(Exit::Halted));
+        let lines = drawn(&status, Size { rows: 24, columns: 80 }, Duration::ZERO);
+        assert!(lines.len() < 24, "{lines:#?}");
+        assert!(lines.iter().any(|line| line.contains(" more hosts: ")), "{lines:#?}");
+        status.stale = true;
+        assert_eq!(status.end(), None, "somebody may have had it go on");
+    }
+
+    #[test]
+    fn a_silent_coordinator_is_named_and_nobody_fears_for_the_host() {
+        let lines = drawn(&running(), Size { rows: 24, columns: 80 }, SILENT).join("\n");
+        assert!(lines.contains("No coordinator answers. A host that is being"), "{lines}");
     }
 }

@@ -9,15 +9,13 @@ use std::{
     str::FromStr,
 };
 
-use grayfin_proto::text;
+use grayfin_proto::documents;
 use grayfin_types::{
     ClusterId,
-    fleet::{
-        Calendar, ClusterSettings, Day, MaintenanceWindow, Selector, Settings, Strategy, TimeOfDay,
-        Wave, Wrong,
-    },
+    fleet::{Calendar, ClusterSettings, Settings, Strategy, Wave, Wrong},
+    windows::{Day, MaintenanceWindow, Selector, TimeOfDay},
 };
-use jiff::civil::Date;
+use jiff::{civil::Date, tz::TimeZone};
 use serde::{
     Deserialize, Deserializer,
     de::{
@@ -27,11 +25,7 @@ use serde::{
 };
 use toml::{Spanned, de::DeTable};
 
-use super::{check, not_a_day};
-use crate::{
-    cli::values::Duration,
-    config::{Error, read_text},
-};
+use crate::config::{Duration, Error, read_text};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -243,7 +237,7 @@ fn read_calendar(file: &Path, text: &str, form: CalendarForm) -> Result<Calendar
         let days = std::fs::read(&path).map_err(|e| {
             at(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
         })?;
-        let days = text::decode(&days).text;
+        let days = documents::decode(&days).text;
         for (number, line) in days.lines().enumerate() {
             let day = line.split('#').next().unwrap_or_default().trim();
             if day.is_empty() {
@@ -252,7 +246,7 @@ fn read_calendar(file: &Path, text: &str, form: CalendarForm) -> Result<Calendar
             let day: Date = day.parse().map_err(|_| Error::Line {
                 file: path.clone(),
                 line: number + 1,
-                text: grayfin_types::cut(line).into_owned(),
+                text: grayfin_types::text::cut(line).into_owned(),
                 why: not_a_day(day),
             })?;
             trading_days.insert(day.to_string());
@@ -286,6 +280,38 @@ fn located(file: &Path, text: &str, wrong: Wrong) -> Error {
 fn at(file: &Path, text: &str, span: &Range<usize>, why: String) -> Error {
     let line = text.get(..span.start).unwrap_or_default().matches('\n').count();
     let text = text.lines().nth(line).unwrap_or_default().trim();
-    let text = grayfin_types::cut(text).into_owned();
+    let text = grayfin_types::text::cut(text).into_owned();
     Error::Line { file: file.to_owned(), line: line + 1, text, why }
+}
+
+// ----
+// What a site declares of its fleet: read from a file, and turned into times.
+
+/// Checks what the core cannot: zones and dates.
+pub(crate) fn check(settings: &Settings) -> Result<(), Wrong> {
+    settings.check()?;
+    for (cluster, declared) in &settings.clusters {
+        for window in &declared.windows {
+            if TimeZone::get(&window.zone).is_err() {
+                let key = ["cluster", cluster.as_str(), "window"].map(str::to_owned).to_vec();
+                let zone = grayfin_types::text::cut(&window.zone);
+                let why = format!(
+                    "the zone `{zone}` is not known here: use a name such as `Asia/Shanghai`, and see that tzdata is installed"
+                );
+                return Err(Wrong { key, why });
+            }
+        }
+    }
+    for (name, calendar) in &settings.calendars {
+        let bad = calendar.trading_days.iter().find(|day| day.parse::<Date>().is_err());
+        if let Some(day) = bad {
+            let key = ["calendar", name.as_str(), "trading_days"].map(str::to_owned).to_vec();
+            return Err(Wrong { key, why: not_a_day(day) });
+        }
+    }
+    Ok(())
+}
+
+fn not_a_day(text: &str) -> String {
+    format!("`{}` is not a day: write it as YYYY-MM-DD", grayfin_types::text::cut(text))
 }

@@ -1,40 +1,382 @@
-//! What a site declares of its fleet: read from a file, and turned into times.
+//! The service around fleets: settings, freezes, campaigns.
 
-mod calendars;
 pub mod file;
-mod openings;
 
-use grayfin_types::fleet::{Settings, Wrong};
-use jiff::{civil::Date, tz::TimeZone};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
-pub(crate) use calendars::calendars_told;
-pub use openings::{Openings, ms_of, of_cluster, openings};
+use grayfin_coordinator_core::{
+    Cmd,
+    fleet::{self, Candidate, Wanted, decide, found},
+    gates::proofs,
+    operator_actions::reason,
+    state::{
+        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
+        rollout::Start,
+    },
+};
+use grayfin_proto::{
+    documents,
+    v1::{
+        CampaignAction, CampaignControl, CampaignName, CampaignStart, CampaignStarted,
+        ControlAnswer, Document, Empty, FleetSettings, FreezeWish, fleet_server::Fleet,
+    },
+};
+use grayfin_types::{
+    CampaignId, ClusterId, Code, DdbVersion,
+    fleet::{FleetRequest, Settings, Strategy},
+    windows::Selector,
+};
+use tokio::task::{Id, JoinSet};
+use tonic::{Request, Response, Status};
 
-/// Checks what the core cannot: zones and dates.
-pub(crate) fn check(settings: &Settings) -> Result<(), Wrong> {
-    settings.check()?;
-    for (cluster, declared) in &settings.clusters {
-        for window in &declared.windows {
-            if TimeZone::get(&window.zone).is_err() {
-                let key = ["cluster", cluster.as_str(), "window"].map(str::to_owned).to_vec();
-                let zone = grayfin_types::cut(&window.zone);
-                let why = format!(
-                    "the zone `{zone}` is not known here: use a name such as `Asia/Shanghai`, and see that tzdata is installed"
-                );
-                return Err(Wrong { key, why });
+use crate::{
+    calls::{self, bad_request, check_reason, check_request_id, control_answer, read},
+    coordinators::must_lead,
+    planning,
+    raft::{Refused, monotonic_ms, sha256_hex},
+    shared::Shared,
+};
+
+/// Each plan has every host agent of a cluster hash its package and weigh its backup.
+const ASKED_PLANS_AT_ONCE: usize = 8;
+
+/// The `Fleet` service of this coordinator.
+#[derive(Debug, Clone)]
+pub(crate) struct FleetService {
+    shared: Arc<Shared>,
+}
+
+fn none(why: &str) -> Status {
+    calls::of(Code::NoSuchObject, tonic::Code::NotFound, why)
+}
+
+fn cluster(text: &str) -> Result<ClusterId, Status> {
+    ClusterId::new(text).map_err(|e| bad_request(&e.to_string()))
+}
+
+/// The same wish makes the same campaign.
+fn campaign_of(request_id: &str) -> CampaignId {
+    let hash = sha256_hex(request_id.as_bytes());
+    CampaignId::new(hash.get(..8).unwrap_or(&hash)).expect("hex digits are a valid id")
+}
+
+impl FleetService {
+    /// Serves operators and viewers.
+    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+
+    async fn wish(
+        &self,
+        by: calls::Operator,
+        request_id: String,
+        act: FleetAct,
+        reason: String,
+    ) -> Result<ControlAnswer, Status> {
+        check_request_id(&request_id)?;
+        check_reason(&reason)?;
+        must_lead(&self.shared).await?;
+        let wish = FleetCmd::Wish(FleetWish { request_id, act, reason, by: by.name });
+        let applied = self.shared.store.propose_signed(&by.certificate, Cmd::Fleet(wish)).await;
+        applied.map(control_answer).map_err(|e| calls::refused(&e))
+    }
+
+    /// Says what an operator has to agree to before a campaign starts: none of its clusters is to stand still for
+    /// that at night.
+    fn unasked(
+        &self,
+        wanted: &FleetRequest,
+        target: &DdbVersion,
+        campaign: &CampaignId,
+    ) -> Option<String> {
+        let state = self.shared.store.state();
+        let terms = &wanted.terms;
+        let answered = terms.accept_proof || terms.accept_compat_risk.is_some();
+        if answered || state.fleet.campaigns.contains_key(campaign) {
+            return None;
+        }
+        let strategy = fleet::strategy(state.fleet.settings(), &wanted.strategy).ok()?;
+        let clusters = fleet::waves(&state, &strategy).of;
+        let proven =
+            self.shared.view.read(|view| proofs::unasked(&state, view, clusters.keys(), target))?;
+        Some(format!(
+            "{} to {} is proven on {}, and no operator has relied on that yet: `--accept-proof` does",
+            proven.pair.from, proven.pair.to, proven.cluster
+        ))
+    }
+
+    /// Looks at every cluster of a wave that can be reached, some at a time.
+    async fn candidates(
+        &self,
+        wanted: &FleetRequest,
+        strategy: &Strategy,
+        target: &DdbVersion,
+        by: &str,
+    ) -> Result<BTreeMap<ClusterId, Candidate>, Status> {
+        let state = self.shared.store.state();
+        let mut candidates = BTreeMap::new();
+        let mut there = Vec::new();
+        for cluster in fleet::waves(&state, strategy).of.into_keys() {
+            let all = self
+                .shared
+                .view
+                .read(|view| state.hosts_of(&cluster).all(|it| view.is_connected(&it.host)));
+            if all {
+                there.push(cluster);
+            } else {
+                candidates.insert(cluster, Candidate::Away);
             }
         }
-    }
-    for (name, calendar) in &settings.calendars {
-        let bad = calendar.trading_days.iter().find(|day| day.parse::<Date>().is_err());
-        if let Some(day) = bad {
-            let key = ["calendar", name.as_str(), "trading_days"].map(str::to_owned).to_vec();
-            return Err(Wrong { key, why: not_a_day(day) });
+        drop(state);
+        let mut looking = JoinSet::new();
+        let mut left = there.into_iter();
+        loop {
+            while looking.len() < ASKED_PLANS_AT_ONCE
+                && let Some(cluster) = left.next()
+            {
+                let request = wanted.terms.request(&cluster, target, by);
+                let (shared, by) = (Arc::clone(&self.shared), by.to_owned());
+                looking.spawn(async move { (cluster, planning::plan(&shared, request, by).await) });
+            }
+            let Some(looked) = looking.join_next().await else { return Ok(candidates) };
+            let (cluster, answer) = looked.map_err(|e| {
+                Status::internal(format!("{}: a plan was not made: {e}", Code::Internal))
+            })?;
+            candidates.insert(cluster, Candidate::Checked(found(&answer?)));
         }
+    }
+}
+
+fn version(text: &str) -> Result<DdbVersion, Status> {
+    text.parse().map_err(|e: grayfin_types::version::BadVersion| {
+        calls::of(Code::UnknownVersion, tonic::Code::InvalidArgument, &e.to_string())
+    })
+}
+
+#[tonic::async_trait]
+impl Fleet for FleetService {
+    async fn show(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
+        calls::viewer(&request)?;
+        must_lead(&self.shared).await?;
+        let state = self.shared.store.state();
+        let shown = self.shared.view.read(|view| fleet::shown(&state, view));
+        Ok(Response::new(documents::wrap(&shown)))
+    }
+
+    async fn apply(
+        &self,
+        request: Request<FleetSettings>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        let by = calls::operator(&request)?;
+        let wish = request.into_inner();
+        let settings: Settings = read("Settings", wish.settings.as_ref())?;
+        file::check(&settings).map_err(|wrong| bad_request(&wrong.to_string()))?;
+        let act = FleetAct::Declare { settings: Box::new(settings) };
+        self.wish(by, wish.request_id, act, String::new()).await.map(Response::new)
+    }
+
+    async fn change_freeze(
+        &self,
+        request: Request<FreezeWish>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        let by = calls::operator(&request)?;
+        let wish = request.into_inner();
+        let select: Selector = wish
+            .select
+            .parse()
+            .map_err(|e: grayfin_types::windows::BadSelector| bad_request(&e.to_string()))?;
+        let act = if wish.end == 0 {
+            FleetAct::Freeze { from_ms: wish.from_ms, until_ms: wish.until_ms, select }
+        } else {
+            FleetAct::Unfreeze { id: wish.end }
+        };
+        self.wish(by, wish.request_id, act, wish.reason).await.map(Response::new)
+    }
+
+    async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
+        let by = calls::viewer(&request)?;
+        let wanted: FleetRequest = read("FleetRequest", Some(request.get_ref()))?;
+        let target = version(&wanted.target)?;
+        must_lead(&self.shared).await?;
+        let strategy = |state: &grayfin_coordinator_core::State| {
+            fleet::strategy(state.fleet.settings(), &wanted.strategy).map_err(|why| none(&why))
+        };
+        // A name that is wrong is told at once.
+        let planned = strategy(&self.shared.store.state())?;
+        let candidates = self.candidates(&wanted, &planned, &target, &by).await?;
+        let state = self.shared.store.state();
+        let strategy = strategy(&state)?;
+        let named = (wanted.strategy.as_str(), &strategy);
+        let wished = (&target, &wanted.terms);
+        let plan =
+            self.shared.view.read(|view| fleet::plan(&state, view, named, wished, &candidates));
+        Ok(Response::new(documents::wrap(&plan)))
+    }
+
+    async fn start(
+        &self,
+        request: Request<CampaignStart>,
+    ) -> Result<Response<CampaignStarted>, Status> {
+        let by = calls::operator(&request)?;
+        let CampaignStart { request_id, request } = request.into_inner();
+        let wanted: FleetRequest = read("FleetRequest", request.as_ref())?;
+        let target = version(&wanted.target)?;
+        let campaign = campaign_of(&request_id);
+        must_lead(&self.shared).await?;
+        if let Some(why) = self.unasked(&wanted, &target, &campaign) {
+            let code = Code::ProofNew.to_string();
+            return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
+        }
+        let (strategy, terms) = (wanted.strategy, wanted.terms);
+        let launch = Launch { campaign: campaign.clone(), target, strategy, terms };
+        let act = FleetAct::Launch(Box::new(launch));
+        let answer = self.wish(by, request_id, act, String::new()).await?;
+        let campaign = if answer.accepted { campaign.to_string() } else { String::new() };
+        let ControlAnswer { code, why, .. } = answer;
+        Ok(Response::new(CampaignStarted { campaign, code, why }))
+    }
+
+    async fn status(&self, request: Request<CampaignName>) -> Result<Response<Document>, Status> {
+        calls::viewer(&request)?;
+        must_lead(&self.shared).await?;
+        let id = &request.get_ref().id;
+        let state = self.shared.store.state();
+        let campaign = if id.is_empty() {
+            state.fleet.newest().ok_or_else(|| {
+                none("there was no campaign yet: `grayfin fleet start --to VERSION` starts one")
+            })?
+        } else {
+            let mut all = state.fleet.campaigns.values();
+            all.find(|campaign| campaign.id.as_str() == id).ok_or_else(|| {
+                none(&format!("there is no campaign `{}`", grayfin_types::text::cut(id)))
+            })?
+        };
+        let now_ms = monotonic_ms();
+        let status = self.shared.view.read(|view| fleet::status(&state, view, campaign, now_ms));
+        Ok(Response::new(documents::wrap(&status)))
+    }
+
+    async fn control(
+        &self,
+        request: Request<CampaignControl>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        let by = calls::operator(&request)?;
+        let wish = request.into_inner();
+        let steer = match wish.action() {
+            CampaignAction::Unspecified => {
+                return Err(bad_request("the action is missing or unknown"));
+            }
+            CampaignAction::Pause => Steer::Pause,
+            CampaignAction::Resume => Steer::Resume,
+            CampaignAction::Approve => Steer::Approve,
+            CampaignAction::Skip => Steer::Skip { cluster: cluster(&wish.cluster)? },
+            CampaignAction::Retry => Steer::Retry { cluster: cluster(&wish.cluster)? },
+            CampaignAction::Stop => Steer::Stop,
+        };
+        let named = Some(wish.campaign).filter(|id| !id.is_empty()).map(CampaignId::new);
+        let campaign = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
+        let act = FleetAct::Steer { campaign, steer };
+        self.wish(by, wish.request_id, act, wish.reason).await.map(Response::new)
+    }
+}
+
+// ----
+// Drives campaigns: plans for clusters whose turn has come, a few at a time, and proposes their rollouts.
+
+/// A campaign takes hours, and its clusters some minutes each.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Each plan has every host agent of a cluster hash its package and weigh its backup.
+const OWN_PLANS_AT_ONCE: usize = 4;
+
+/// Runs while this coordinator leads.
+pub(crate) async fn run(shared: &Arc<Shared>) {
+    let mut plans = JoinSet::new();
+    let mut planned: HashMap<Id, ClusterId> = HashMap::new();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            Some(done) = plans.join_next_with_id() => {
+                let id = done.map_or_else(|error| error.id(), |(id, ())| id);
+                planned.remove(&id);
+            }
+        }
+        let state = shared.store.state();
+        let Some(campaign) = state.fleet.active().map(|campaign| campaign.id.clone()) else {
+            continue;
+        };
+        if !shared.drives() {
+            continue;
+        }
+        let decision = shared.view.read(|view| decide(&state, view, monotonic_ms()));
+        drop(state);
+        if !decision.commands.is_empty()
+            && let Err(refused) = shared.store.propose_all(decision.commands).await
+        {
+            tracing::warn!(%refused, "the coordinators could not record the next step of a campaign; this one tries again");
+        }
+        for wanted in decision.wanted {
+            let cluster = wanted.request.cluster.clone();
+            if plans.len() >= OWN_PLANS_AT_ONCE || planned.values().any(|other| other == &cluster) {
+                continue;
+            }
+            let (shared, campaign, of) = (Arc::clone(shared), campaign.clone(), cluster.clone());
+            let plan = plans.spawn(async move {
+                if let Err(why) = attend(&shared, campaign, wanted).await {
+                    tracing::warn!(cluster = %of, %why, "the campaign cannot go on with this cluster yet; it tries again later");
+                }
+            });
+            planned.insert(plan.id(), cluster);
+        }
+    }
+}
+
+/// Looks at a cluster, and starts its rollout if its turn has come and nothing stands against it.
+async fn attend(shared: &Arc<Shared>, campaign: CampaignId, wanted: Wanted) -> Result<(), String> {
+    let Wanted { request, start } = wanted;
+    let (cluster, by) = (request.cluster.clone(), request.by.clone());
+    let answer = planning::plan(shared, request, by.clone()).await;
+    let answer = answer.map_err(|status| status.message().to_owned())?;
+    let found = found(&answer);
+    let hosts_ms = found.hosts_ms.clone();
+    let may_start = start && answer.ready && !found.done && !found.blocked;
+    let plan = answer.plan.filter(|_| may_start);
+    let checked =
+        |found| FleetCmd::Checked { campaign: campaign.clone(), cluster: cluster.clone(), found };
+    let Some(plan) = plan else { return propose(shared, checked(found)).await.map(drop) };
+    let rollout = calls::new_id(&shared.store.state());
+    let start = Start {
+        request_id: format!("{campaign}/{rollout}"),
+        rollout,
+        plan,
+        findings: answer.findings,
+        by,
+    };
+    let begin = FleetCmd::Begin { campaign: campaign.clone(), start: Box::new(start), hosts_ms };
+    // One that is ignored came too late. What it is ignored for also keeps the cluster from being wanted again.
+    if let grayfin_coordinator_core::Response::Refused { code, why } =
+        propose(shared, begin).await?
+    {
+        let remedy = if code == Code::PackageDiffers {
+            "give its hosts the package with which the campaign began, and it is tried again by itself; if this one is right, `grayfin fleet stop` and start another campaign"
+        } else {
+            "it is tried again by itself"
+        };
+        let reason = reason(code, cluster.as_str(), why, remedy);
+        let found = Found { reason: Some(reason), ..found };
+        propose(shared, checked(found)).await?;
     }
     Ok(())
 }
 
-fn not_a_day(text: &str) -> String {
-    format!("`{}` is not a day: write it as YYYY-MM-DD", grayfin_types::cut(text))
+async fn propose(
+    shared: &Shared,
+    cmd: FleetCmd,
+) -> Result<grayfin_coordinator_core::Response, String> {
+    let applied = shared.store.propose(Cmd::Fleet(cmd)).await;
+    applied.map_err(|refused: Refused| refused.to_string())
 }

@@ -1,6 +1,6 @@
 //! `grayfin assess` as a process.
 
-use grayfin_types::{assessment::Assessment, facts::SettingValue, knowledge::Severity};
+use grayfin_types::known_problems::{Assessment, SettingValue, Severity};
 
 use crate::{
     cli::grayfin,

@@ -8,12 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{identity::Identity, tls::Files};
+use grayfin_proto::{certificate_files::Files, certificates::Identity};
 use grayfin_types::{
-    event::{Body, Event},
-    gate::Decision,
+    events::{Body, Event},
     plan::PlanAnswer,
-    status::{Explanation, HostLine, LockStatus, RolloutState, RolloutStatus},
+    rollout::{Explanation, HostLine, LockStatus, RolloutState, RolloutStatus},
+    why::Decision,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -85,7 +85,7 @@ pub async fn grayfin(lab: &Lab, args: &[&str]) -> Ran {
 fn the_fail_points_are_the_codes_own_list() {
     let pki = Pki::new();
     let listed = ran(command(&pki, "", &["fail-points"])).expect(0).out;
-    assert!(listed.lines().eq(grayfin_coordinator::failpoint::all()), "{listed}");
+    assert!(listed.lines().eq(grayfin_coordinator::raft::all()), "{listed}");
     assert!(!ran(command(&pki, "", &["--help"])).expect(0).out.contains("fail-points"));
 }
 
@@ -192,7 +192,7 @@ fn a_refused_start_says_why_and_touches_nothing() {
         let preflight = ["preflight", "trade", "--to", "2.00.8.4", "--json"];
         let answer: PlanAnswer = grayfin(&lab, &preflight).await.expect(1).document();
         assert!(!answer.ready);
-        let stop = |f: &grayfin_types::gate::Finding| matches!(f.decision, Decision::Block { .. });
+        let stop = |f: &grayfin_types::why::Finding| matches!(f.decision, Decision::Block { .. });
         assert!(answer.findings.iter().any(stop));
         for id in ["nosuch", "r1"] {
             let missing = grayfin(&lab, &["rollout", "status", id]).await.expect(1);

@@ -8,16 +8,19 @@ use std::{
 
 use grayfin_coordinator::{
     config,
-    store::{
-        Replicated, replicated,
-        types::{NodeInfo, Raft},
-    },
+    raft::{NodeInfo, Raft, Replicated, engine},
 };
 use grayfin_coordinator_core::{
     Cmd,
-    cmd::{Action, Control, Enrol, Start},
+    state::{
+        commands::{Action, Control, Enrol},
+        rollout::Start,
+    },
 };
-use grayfin_proto::{identity::Identity, pki, tls};
+use grayfin_proto::{
+    certificate_files,
+    certificates::{self, Identity},
+};
 use grayfin_types::{
     Generation, HostId, LedgerId, RolloutId,
     plan::{HostPlan, Plan},
@@ -33,7 +36,7 @@ pub const CLUSTER: &str = "trade";
 /// Runs a part of a test as a process of its own would run: when it ends, everything that is left
 /// of it is gone at once, without a word, as after kill -9.
 pub fn process<T>(work: impl Future<Output = T>) -> T {
-    tls::install_provider();
+    certificate_files::install_provider();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let out = runtime.block_on(work);
@@ -67,9 +70,9 @@ pub struct Pki {
 impl Pki {
     /// Makes a CA.
     pub fn new() -> Self {
-        tls::install_provider();
+        certificate_files::install_provider();
         let dir = tempfile::tempdir().unwrap();
-        pki::make_ca(dir.path()).unwrap();
+        certificates::make_ca(dir.path()).unwrap();
         Self { dir }
     }
 
@@ -79,21 +82,29 @@ impl Pki {
     }
 
     /// Issues a certificate on terms of its own.
-    pub fn issue(&self, terms: &pki::Terms<'_>, name: &str) -> tls::Files {
+    pub fn issue(&self, terms: &certificates::Terms<'_>, name: &str) -> certificate_files::Files {
         let out = self.dir.path().join(name);
-        pki::issue_as(self.dir.path(), terms, &out).unwrap();
+        certificates::issue_as(self.dir.path(), terms, &out).unwrap();
         let file = |suffix: &str| self.dir.path().join(format!("{name}{suffix}"));
-        tls::Files { ca: self.dir.path().join("ca.pem"), cert: file(".pem"), key: file(".key") }
+        certificate_files::Files {
+            ca: self.dir.path().join("ca.pem"),
+            cert: file(".pem"),
+            key: file(".key"),
+        }
     }
 
     /// Returns the certificate files of an identity; it is issued on first use.
-    pub fn files(&self, identity: &Identity) -> tls::Files {
+    pub fn files(&self, identity: &Identity) -> certificate_files::Files {
         let out = self.dir.path().join(identity.to_string().replace(':', "-"));
         let file = |suffix: &str| PathBuf::from(format!("{}{suffix}", out.display()));
         if !file(".pem").exists() {
-            pki::issue(self.dir.path(), identity, &out).unwrap();
+            certificates::issue(self.dir.path(), identity, &out).unwrap();
         }
-        tls::Files { ca: self.dir.path().join("ca.pem"), cert: file(".pem"), key: file(".key") }
+        certificate_files::Files {
+            ca: self.dir.path().join("ca.pem"),
+            cert: file(".pem"),
+            key: file(".key"),
+        }
     }
 
     /// Opens the store of coordinator 1 in a folder.
@@ -103,7 +114,7 @@ impl Pki {
 
     /// The same for one that may be told to join others.
     pub async fn open_store_as(&self, dir: &Path, form: bool) -> Replicated {
-        let options = replicated::Options {
+        let options = engine::Options {
             id: 1,
             address: "127.0.0.1:1".to_owned(),
             tls: self.files(&Identity::Coordinator(1)),

@@ -6,14 +6,14 @@ use std::sync::{
 };
 
 use grayfin_coordinator::{
+    coordinators::service::GroupService,
     driver,
-    group::GroupService,
-    server,
+    raft::{Change, Error, Leadership, Member, Refused, Replicated, Store},
+    serve,
     shared::Shared,
-    store::{Change, Error, Leadership, Member, Refused, Replicated, Store},
 };
-use grayfin_coordinator_core::{Response, Stamped, State, invariant::Violation};
-use grayfin_types::{RolloutId, Seq, event::Event, status::RolloutState};
+use grayfin_coordinator_core::{Response, Stamped, State, apply::Violation};
+use grayfin_types::{RolloutId, Seq, events::Event, rollout::RolloutState};
 use tokio::sync::watch;
 
 use crate::{
@@ -95,7 +95,7 @@ fn without_a_confirmed_lead_no_go_is_given() {
         let store = Arc::new(Doubtful { inner, alone, asked });
         let shared = Shared::new(config, Arc::clone(&store) as Arc<dyn Store>);
         tokio::spawn(driver::run(Arc::clone(&shared)));
-        tokio::spawn(server::run(shared, group, tls, listener));
+        tokio::spawn(serve::serve_calls(shared, group, tls, listener));
 
         let world = Arc::new(World::new(&["db1", "db2", "db3"]));
         let fakes = fakes(&world, &pki, port);

@@ -7,13 +7,12 @@ use std::{
 };
 
 use grayfin_coordinator::{
-    config::{self, Config},
-    packages::Limits,
+    config::{self, Config, Limits},
     serve::{Error, Running},
 };
 use grayfin_proto::{
-    document,
-    identity::Identity,
+    certificates::Identity,
+    documents,
     v1::{Document, StartRequest, operator_client::OperatorClient},
 };
 use grayfin_types::plan::{PlanRequest, Policy};
@@ -108,7 +107,7 @@ pub fn plan_request() -> PlanRequest {
 pub fn wish(request_id: &str) -> StartRequest {
     StartRequest {
         request_id: request_id.to_owned(),
-        request: Some(document::wrap(&plan_request())),
+        request: Some(documents::wrap(&plan_request())),
         plan_hash: String::new(),
     }
 }
@@ -131,5 +130,5 @@ pub async fn end_of<T>(stream: &mut Streaming<T>) -> Status {
 }
 
 pub fn read<T: serde::de::DeserializeOwned>(document: &Document) -> T {
-    document::read("test", Some(document)).unwrap()
+    documents::read("test", Some(document)).unwrap()
 }

@@ -3,15 +3,15 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use grayfin_coordinator::failpoint;
+use grayfin_coordinator::raft;
 use grayfin_coordinator_core::Cmd;
 use grayfin_proto::{
-    document,
+    documents, running,
     v1::{ControlAction, ControlRequest, Empty, RolloutName, StartRequest, operator_client},
 };
 use grayfin_types::{
     plan::{CanarySpec, PlanRequest, RecoveryPolicy},
-    status::{LockStatus, RolloutState, RolloutStatus},
+    rollout::{LockStatus, RolloutState, RolloutStatus},
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Status, transport::Channel};
@@ -82,7 +82,7 @@ impl Operator {
     pub async fn start(&self, wish: &str, request: &PlanRequest) -> String {
         let request = StartRequest {
             request_id: wish.to_owned(),
-            request: Some(document::wrap(request)),
+            request: Some(documents::wrap(request)),
             plan_hash: String::new(),
         };
         self.ask(wish, async |mut client| {
@@ -155,7 +155,7 @@ async fn lives(site: &Site, left: &mut BTreeSet<String>) {
         let mut process = site.serve_until(&config, &places.join(","));
         let status = common::until("the coordinator to end", || process.status()).await;
         let text = process.text();
-        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "it ended by itself: {text}");
+        assert_eq!(status.code(), Some(running::EXIT_CODE), "it ended by itself: {text}");
         let place = text.rsplit("fail point reached place=\"").next().unwrap();
         let place = place.split('"').next().unwrap();
         assert!(left.remove(place), "{place}: {text}");
@@ -234,7 +234,7 @@ fn a_coordinator_that_ends_before_and_after_each_kind_of_commit_goes_on() {
         ELSEWHERE.iter().any(|(kind, _)| place.starts_with(&format!("commit.{kind}.")))
     };
     let mut left: BTreeSet<String> =
-        failpoint::all().into_iter().filter(|place| !elsewhere(place)).collect();
+        raft::all().into_iter().filter(|place| !elsewhere(place)).collect();
     let site = Site::new();
     common::process(async {
         let world = std::sync::Arc::new(World::new(&["db1", "db2", "db3"]));

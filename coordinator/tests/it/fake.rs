@@ -11,17 +11,17 @@ use std::{
 };
 
 use grayfin_proto::{
-    WIRE, document,
-    identity::Identity,
-    tls,
+    WIRE, certificate_files,
+    certificates::Identity,
+    documents,
     v1::{self, FromHost, OrderKind, ToHost, from_host, to_host},
 };
 use grayfin_types::{
     Code, Generation, HostId, Token,
+    host_sequence::{Happened, Report, SequenceState, Step},
     plan::CanaryOrder,
-    status::CanaryStatus,
-    step::{Happened, Report, SequenceState, Step},
-    temporary::TemporarySettings,
+    rollout::CanaryStatus,
+    temporary_settings::TemporarySettings,
 };
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -43,7 +43,7 @@ type Goes = watch::Sender<BTreeMap<u64, bool>>;
 pub struct Fake {
     pub host: HostId,
     world: Arc<World>,
-    files: tls::Files,
+    files: certificate_files::Files,
     address: String,
     disk: Mutex<Disk>,
     /// Its sequence goes no further.
@@ -81,7 +81,7 @@ struct Disk {
 type Out = mpsc::Sender<FromHost>;
 
 fn canary_order(order: &v1::Order) -> CanaryOrder {
-    document::read("CanaryOrder", order.document.as_ref()).unwrap()
+    documents::read("CanaryOrder", order.document.as_ref()).unwrap()
 }
 
 fn from_host(message: from_host::Message) -> FromHost {
@@ -94,7 +94,12 @@ impl Fake {
         Self::with(world, host, pki.files(&identity), address)
     }
 
-    pub fn with(world: &Arc<World>, host: &HostId, files: tls::Files, address: &str) -> Arc<Self> {
+    pub fn with(
+        world: &Arc<World>,
+        host: &HostId,
+        files: certificate_files::Files,
+        address: &str,
+    ) -> Arc<Self> {
         Arc::new(Self::make(world, host, files, address, Dialect::Same))
     }
 
@@ -113,7 +118,7 @@ impl Fake {
     fn make(
         world: &Arc<World>,
         host: &HostId,
-        files: tls::Files,
+        files: certificate_files::Files,
         address: &str,
         dialect: Dialect,
     ) -> Self {
@@ -234,7 +239,7 @@ impl Fake {
                 }
                 Some(to_host::Message::Temporary(settings)) => {
                     let asked: TemporarySettings =
-                        document::read("settings", settings.document.as_ref()).unwrap();
+                        documents::read("settings", settings.document.as_ref()).unwrap();
                     self.world.change(&self.host, |m| {
                         if asked.version > m.asked.version {
                             m.asked = asked;

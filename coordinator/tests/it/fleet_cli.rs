@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use grayfin_types::fleet::{
-    CampaignState, CampaignStatus, ClusterLine, FleetPlan, FleetShown, Freeze, Readiness,
+use grayfin_types::{
+    fleet::{CampaignState, CampaignStatus, ClusterLine, FleetPlan, FleetShown, Readiness},
+    windows::Freeze,
 };
 use serde_json::Value;
 

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, path::Path};
 
 use grayfin_coordinator::{
     config,
-    group::GroupService,
-    store::{Refused, Replicated, Store, replicated, types::NodeInfo},
+    coordinators::service::GroupService,
+    raft::{NodeInfo, Refused, Replicated, Store, engine},
 };
 use grayfin_coordinator_core::{Cmd, Response};
-use grayfin_proto::{identity::Identity, v1::group_server::GroupServer};
+use grayfin_proto::{certificates::Identity, v1::group_server::GroupServer};
 use grayfin_types::{Incarnation, Seq};
 use tokio::net::TcpListener;
 
@@ -27,7 +27,7 @@ impl Member {
     async fn open(pki: &Pki, dir: &Path, id: u64, first: bool) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
         let tls = pki.files(&Identity::Coordinator(id));
-        let options = replicated::Options {
+        let options = engine::Options {
             id,
             address: address.clone(),
             tls: tls.clone(),

@@ -3,18 +3,21 @@
 use std::{fs, sync::Arc};
 
 use grayfin_coordinator::{
-    config, group,
+    config, coordinators,
     serve::{Error, Running},
 };
-use grayfin_coordinator_core::{Cmd, cmd::CoordinatorsWish, state::GroupAct};
+use grayfin_coordinator_core::{
+    Cmd,
+    state::{GroupAct, joining::CoordinatorsWish},
+};
 use grayfin_proto::{
-    identity::Identity,
+    certificates::Identity,
     v1::{
         ControlAnswer, CoordinatorsAction, CoordinatorsAnswer, CoordinatorsRequest, Empty,
         RolloutName, Sealed, group_client::GroupClient,
     },
 };
-use grayfin_types::status::RolloutStatus;
+use grayfin_types::rollout::RolloutStatus;
 use tempfile::TempDir;
 use tonic::{Code, Status};
 
@@ -179,7 +182,7 @@ fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back(
         // It is refused by its certificate, and its number is never given again.
         let files = site.pki.files(&Identity::Coordinator(other.id));
         let at = format!("127.0.0.1:{}", next.port);
-        let refused = group::introduce(&files, &at, Arc::default()).await;
+        let refused = coordinators::introduce(&files, &at, Arc::default()).await;
         assert!(refused.as_ref().is_err_and(|why| why.contains("GF0710")), "{refused:?}");
         let add = CoordinatorsAction::Add;
         let back = site.change(next.port, add, other.id, other.port, "back").await.unwrap();

@@ -5,10 +5,9 @@ use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc, time::Duration};
 use grayfin_coordinator::{config::Config, serve::Running};
 use grayfin_proto::{
     WIRE,
-    identity::Identity,
-    joining, pki,
-    tls::Files,
-    token::{Fingerprint, JoinToken},
+    certificate_files::Files,
+    certificates::{self, Identity},
+    joining::{self, Fingerprint, JoinToken},
     v1::{
         CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Empty, FromHost, HostJoins,
         HostName, JoinAnswer, JoinRequest, PackageGet, Refusal, TokenRequest,
@@ -16,7 +15,7 @@ use grayfin_proto::{
         packages_client::PackagesClient,
     },
 };
-use grayfin_types::{Code, Generation, facts::Problem, status::HostLine};
+use grayfin_types::{Code, Generation, host::Problem, rollout::HostLine};
 use tokio::{io::AsyncReadExt, net::TcpStream};
 use tokio_rustls::TlsConnector;
 use tonic::{
@@ -96,7 +95,7 @@ impl Site {
     }
 
     /// Keeps what a host got, as its agent would.
-    fn keep(&self, name: &str, answer: &JoinAnswer, asking: &pki::Asking) -> Files {
+    fn keep(&self, name: &str, answer: &JoinAnswer, asking: &certificates::Asking) -> Files {
         let file = |suffix: &str, text: &str| -> PathBuf {
             let file = self.dir.path().join(format!("{name}{suffix}"));
             fs::write(&file, text).unwrap();
@@ -110,7 +109,7 @@ impl Site {
     }
 }
 
-fn joins(name: &str, asking: &pki::Asking) -> HostJoins {
+fn joins(name: &str, asking: &certificates::Asking) -> HostJoins {
     HostJoins {
         name: name.to_owned(),
         clusters: vec![CLUSTER.to_owned()],
@@ -129,7 +128,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
         let token = site.token(TokenRequest::default()).await;
         let trial = site.ask(&token, HostJoins::default(), true).await;
         assert!(trial.accepted && trial.certificate.is_empty(), "{trial:?}");
-        let asking = pki::ask().unwrap();
+        let asking = certificates::ask().unwrap();
         let answer = site.ask(&token, joins("db1", &asking), false).await;
         assert!(answer.accepted && answer.coordinators == [site.address()], "{answer:?}");
         let files = site.keep("db1", &answer, &asking);
@@ -142,7 +141,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
 
         // The same key may ask again, another one may not; nor may another machine take the name.
         assert!(site.ask(&token, joins("db1", &asking), false).await.accepted);
-        let other = pki::ask().unwrap();
+        let other = certificates::ask().unwrap();
         let used = site.ask(&token, joins("db2", &other), false).await;
         assert!(used.why.contains("was used by `db1`"), "{used:?}");
         let next = site.token(TokenRequest::default()).await;
@@ -203,7 +202,7 @@ fn no_token_is_used_up_while_the_ca_cannot_be_read() {
         let issuer_dir = Some(nothing.path().to_owned());
         let running = start_with(Config { issuer_dir, ..site.config() }).await;
         let token = site.token(TokenRequest::default()).await;
-        let asking = pki::ask().unwrap();
+        let asking = certificates::ask().unwrap();
         for trial in [true, false] {
             let refused = site.ask(&token, joins("db1", &asking), trial).await;
             assert!(refused.why.contains("cannot read its CA"), "{refused:?}");
@@ -220,7 +219,7 @@ fn with_a_token_that_was_used_nobody_becomes_somebody_else() {
     let site = Site::new();
     common::process(async {
         let _running = site.up().await;
-        let (one, two) = (pki::ask().unwrap(), pki::ask().unwrap());
+        let (one, two) = (certificates::ask().unwrap(), certificates::ask().unwrap());
         let other = site.token(TokenRequest::default()).await;
         assert!(site.ask(&other, joins("db2", &two), false).await.accepted);
         let token = site.token(TokenRequest::default()).await;
@@ -371,7 +370,8 @@ fn both_sides_say_why_a_certificate_is_not_taken() {
         let (clusters, address) = ([], site.address());
 
         let identity = of("ended");
-        let terms = pki::Terms { identity: &identity, clusters: &clusters, life: Duration::ZERO };
+        let terms =
+            certificates::Terms { identity: &identity, clusters: &clusters, life: Duration::ZERO };
         let files = site.pki.issue(&terms, "ended");
         assert!(refusal(&files, &address).await.contains("it ended on "));
         site.until_told_of("ended", "its certificate ended on ").await;

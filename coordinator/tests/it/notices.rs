@@ -6,8 +6,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use grayfin_coordinator::{config::Config, notify::Fragment, serve::Running};
-use grayfin_types::notice::{Notice, Occasion};
+use grayfin_coordinator::{config::Config, serve::Running, webhook::Fragment};
+use grayfin_types::notices::{Notice, Occasion};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpListener,

@@ -2,11 +2,14 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use grayfin_coordinator::{config::Config, packages::Limits, store::sha256_hex};
+use grayfin_coordinator::{
+    config::{Config, Limits},
+    raft::sha256_hex,
+};
 use grayfin_proto::{
-    arriving::PIECE,
-    document,
-    identity::Identity,
+    certificates::Identity,
+    documents,
+    packages::PIECE,
     v1::{
         Document, Empty, PackageFile, PackageGet, PackagePut, PackageWish,
         packages_client::PackagesClient,
@@ -14,7 +17,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Generation,
-    package::{Arrival, PackageArrival, PackageLine},
+    packages::{Arrival, PackageArrival, PackageLine},
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -198,7 +201,7 @@ fn a_host_agent_hears_of_packages_and_is_heard() {
         let arrival = Arrival::Coming { bytes: 7 };
         let cluster = CLUSTER.parse().unwrap();
         let one = PackageArrival { cluster, file: FILE.to_owned(), arrival: arrival.clone() };
-        say.send(document::wrap(&vec![one])).await.unwrap();
+        say.send(documents::wrap(&vec![one])).await.unwrap();
         until_told("it to be shown", async || {
             let answer = ann.clone().list(Empty {}).await.unwrap();
             let lines: Vec<PackageLine> = read(answer.get_ref());

@@ -10,19 +10,19 @@ use std::{
 use grayfin_coordinator::serve::Running;
 use grayfin_coordinator_core::{
     Cmd,
-    cmd::{TrialFact, TrialSeen},
-    proof::{SIDE_BY_SIDE_MS, WATCHED_MS},
+    gates::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
+    state::proofs::{TrialFact, TrialSeen},
 };
 use grayfin_proto::{
-    document,
-    identity::Identity,
+    certificates::Identity,
+    documents,
     v1::{CampaignStart, fleet_client::FleetClient},
 };
 use grayfin_types::{
     fleet::{FleetRequest, Terms},
-    plan::{CanarySpec, EvidenceKind, PlanAnswer},
-    status::RolloutState,
-    uses::Uses,
+    plan::{CanarySpec, PlanAnswer},
+    proofs::{EvidenceKind, Uses},
+    rollout::RolloutState,
 };
 use serde_json::Value;
 
@@ -128,7 +128,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         let request = FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms };
         let wish = CampaignStart {
             request_id: "campaign".to_owned(),
-            request: Some(document::wrap(&request)),
+            request: Some(documents::wrap(&request)),
         };
         let answer = fleet.start(wish).await.unwrap().into_inner();
         assert_eq!((answer.code.as_str(), answer.campaign.as_str()), ("GF0330", ""), "{answer:?}");

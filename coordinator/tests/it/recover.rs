@@ -2,13 +2,16 @@
 
 use std::path::Path;
 
-use grayfin_coordinator::store::{
+use grayfin_coordinator::raft::{
     Replicated, Store,
     recover::{self, Stopped},
 };
-use grayfin_coordinator_core::{Response, State, cmd::Action, state::GroupAct};
-use grayfin_proto::{identity::Identity, recovery_act};
-use grayfin_types::{Incarnation, Seq, recovery_act::RecoveryAct, status::RolloutState};
+use grayfin_coordinator_core::{
+    Response, State,
+    state::{GroupAct, commands::Action},
+};
+use grayfin_proto::{certificates::Identity, recovery_act};
+use grayfin_types::{Incarnation, Seq, lost_state::RecoveryAct, rollout::RolloutState};
 
 use crate::common::{self, Pki};
 
@@ -102,7 +105,7 @@ fn the_one_that_is_left_goes_on_alone_and_knows_whom_it_left() {
         fill(&store).await;
         // Members that never answer: with them there is no majority any more.
         for id in [2, 3] {
-            let node = grayfin_coordinator::store::types::NodeInfo {
+            let node = grayfin_coordinator::raft::NodeInfo {
                 address: "127.0.0.1:1".to_owned(),
                 instance: format!("instance-{id}"),
             };

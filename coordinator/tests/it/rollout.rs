@@ -5,9 +5,9 @@ use std::{cell::RefCell, sync::Arc};
 use grayfin_coordinator::{config::Config, serve::Running};
 use grayfin_proto::v1::{Empty, RolloutName, WatchRequest};
 use grayfin_types::{
-    event::{Body, Event},
+    events::{Body, Event},
     plan::PlanAnswer,
-    status::{HostLine, RolloutState, RolloutStatus},
+    rollout::{HostLine, RolloutState, RolloutStatus},
 };
 use tokio::task::JoinSet;
 
@@ -123,7 +123,7 @@ impl Lab {
     }
 
     async fn plan(&self) -> PlanAnswer {
-        let request = grayfin_proto::document::wrap(&plan_request());
+        let request = grayfin_proto::documents::wrap(&plan_request());
         read(operator(&self.pki, self.port).plan(request).await.unwrap().get_ref())
     }
 
@@ -172,8 +172,8 @@ fn a_rollout_runs_from_plan_to_final_verification_and_everybody_can_watch_it() {
         let from = events[middle].seq.0;
         let late = watch(&lab.pki, lab.port, &rollout, from, all).await.unwrap();
         assert_eq!(late, events[middle..]);
-        let hasher = grayfin_coordinator::store::sha256_hex;
-        grayfin_coordinator_core::event::verify(0, String::new(), &events, &hasher).unwrap();
+        let hasher = grayfin_coordinator::raft::sha256_hex;
+        grayfin_coordinator_core::apply::verify(0, String::new(), &events, &hasher).unwrap();
 
         lab.check_upgraded();
         assert_eq!(check_order(&events), 6, "data node and controller of each host");
@@ -253,8 +253,8 @@ fn a_coordinator_killed_at_any_moment_goes_on_where_it_was_and_watchers_miss_not
         }
     }
     assert_eq!(is_final(&events), Some(RolloutState::Succeeded), "{:#?}", events.last());
-    let hasher = grayfin_coordinator::store::sha256_hex;
-    grayfin_coordinator_core::event::verify(0, String::new(), &events, &hasher).unwrap();
+    let hasher = grayfin_coordinator::raft::sha256_hex;
+    grayfin_coordinator_core::apply::verify(0, String::new(), &events, &hasher).unwrap();
     lab.check_upgraded();
     // A go whose answer was lost is asked for again.
     assert!(check_order(&events) >= 6);

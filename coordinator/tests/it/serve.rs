@@ -6,19 +6,17 @@ use std::{
     process::{Child, Command, ExitStatus, Stdio},
 };
 
-use grayfin_coordinator::{
-    config::{self, Config},
-    failpoint,
-};
+use grayfin_coordinator::config::{self, Config};
 use grayfin_proto::{
-    identity::Identity,
+    certificates::Identity,
+    running,
     v1::{Empty, WatchRequest},
 };
 use grayfin_types::{
     Generation,
-    event::{Body, Event},
+    events::{Body, Event},
     plan::Policy,
-    status::{RolloutState, RolloutStatus},
+    rollout::{RolloutState, RolloutStatus},
 };
 
 use crate::{
@@ -85,7 +83,7 @@ stage_watch_ms = 100
         let child = Command::new(env!("CARGO_BIN_EXE_grayfin"))
             .args(["serve", "--config"])
             .arg(config)
-            .env(failpoint::VARIABLE, places)
+            .env(running::VARIABLE, places)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(open)
@@ -238,7 +236,7 @@ fn a_bad_configuration_or_a_damaged_store_ends_it_with_a_reason() {
         site.until_it_leads().await;
         process.terminate();
         process.ended().await;
-        let file = site.dir.path().join("state").join(grayfin_coordinator::store::FILE_NAME);
+        let file = site.dir.path().join("state").join(grayfin_coordinator::raft::FILE_NAME);
         let mut bytes = fs::read(&file).unwrap();
         bytes[4096..8192].fill(0xa5);
         fs::write(&file, bytes).unwrap();

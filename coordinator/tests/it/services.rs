@@ -2,14 +2,18 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use grayfin_coordinator::{group::GroupService, serve::Running, server, shared::Shared};
+use grayfin_coordinator::{
+    coordinators::service::GroupService,
+    serve::{self, Running},
+    shared::Shared,
+};
 use grayfin_coordinator_core::{
     Cmd,
-    cmd::{Action, Enrol},
+    state::commands::{Action, Enrol},
 };
 use grayfin_proto::{
-    document,
-    identity::Identity,
+    certificates::Identity,
+    documents,
     v1::{
         self, ControlAction, ControlRequest, Empty, FetchPackageRequest, HostName, RolloutName,
         WatchRequest, admission_client::AdmissionClient, from_host::Message,
@@ -18,9 +22,9 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Generation, RolloutId, Token,
-    event::Event,
+    events::Event,
     plan::{PlanAnswer, PlanRequest},
-    status::{HostLine, LockStatus, RolloutState, RolloutStatus},
+    rollout::{HostLine, LockStatus, RolloutState, RolloutStatus},
 };
 use tokio::task::JoinSet;
 use tonic::{Code, transport::Channel};
@@ -125,7 +129,7 @@ fn a_host_agent_that_speaks_for_another_host_loses_its_session() {
         let running = setup.up().await;
         let fake = setup.fake("db1");
         let (out, mut stream, _) = fake.connect(fake.hello()).await.unwrap();
-        let foreign = document::wrap(&setup.world.host_facts(&host("db2")));
+        let foreign = documents::wrap(&setup.world.host_facts(&host("db2")));
         let message = v1::FromHost { message: Some(Message::HostFacts(foreign)) };
         out.send(message).await.unwrap();
         let end = end_of(&mut stream).await;
@@ -214,7 +218,7 @@ fn a_coordinator_that_does_not_lead_says_nothing_of_a_host_that_is_to_be_removed
         // Nobody drives it.
         let shared = Shared::new(config, Arc::new(store));
         shared.store.propose(common::enrol("db1")).await.unwrap();
-        tokio::spawn(server::run(shared, group, tls, listener));
+        tokio::spawn(serve::serve_calls(shared, group, tls, listener));
         let files = setup.pki.files(&Identity::Operator("ann".to_owned()));
         let channel = files.channel(&format!("127.0.0.1:{}", setup.port)).unwrap();
         let name = HostName { name: "db1".to_owned(), ..HostName::default() };
@@ -259,7 +263,7 @@ fn a_cluster_is_looked_at_closely_for_one_question_at_a_time() {
         let slow = |slow| fakes.iter().for_each(|fake| fake.slow.store(slow, Ordering::SeqCst));
         let asked = |version: &str| fakes[0].asked.lock().unwrap().contains(version);
         let plan = |mut client: OperatorClient<Channel>, version: &str| {
-            let request = document::wrap(&PlanRequest::new(CLUSTER.parse().unwrap(), version));
+            let request = documents::wrap(&PlanRequest::new(CLUSTER.parse().unwrap(), version));
             tokio::spawn(async move { client.plan(request).await })
         };
 
@@ -315,7 +319,7 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
         let running = setup.up().await;
         let mut client = operator(&setup.pki, setup.port);
         // Nothing is known of the cluster: a plan is no error, but nothing is ready.
-        let request = document::wrap(&plan_request());
+        let request = documents::wrap(&plan_request());
         let answer: PlanAnswer = read(client.plan(request).await.unwrap().get_ref());
         assert!(!answer.ready && answer.plan.is_none());
         let answer = client.start(wish("w")).await.unwrap().into_inner();
@@ -413,7 +417,7 @@ fn a_host_agent_fetches_a_package_and_only_that() {
             file: file.to_owned(),
             sha256: sha256.to_owned(),
         };
-        let digest = grayfin_coordinator::store::sha256_hex(&content);
+        let digest = grayfin_coordinator::raft::sha256_hex(&content);
         let mut stream =
             client.fetch_package(request(PACKAGE, &digest)).await.unwrap().into_inner();
         let mut got = Vec::new();
@@ -484,13 +488,13 @@ fn a_store_that_fails_ends_the_coordinator() {
     let setup = Setup::new();
     common::process(async {
         let mut running = setup.up().await;
-        let file = setup.dir.path().join(grayfin_coordinator::store::FILE_NAME);
+        let file = setup.dir.path().join(grayfin_coordinator::raft::FILE_NAME);
         let raw = rusqlite::Connection::open(file).unwrap();
         raw.busy_timeout(DEADLINE).unwrap();
         raw.execute("DROP TABLE log", []).unwrap();
         let refused = running.shared().store.propose(common::enrol("db1")).await.unwrap_err();
-        assert!(matches!(refused, grayfin_coordinator::store::Refused::Stopped(_)), "{refused}");
+        assert!(matches!(refused, grayfin_coordinator::raft::Refused::Stopped(_)), "{refused}");
         let end = tokio::time::timeout(DEADLINE, running.failed()).await.unwrap();
-        assert!(matches!(end, grayfin_coordinator::serve::Error::Fatal(_)), "{end}");
+        assert!(matches!(end, serve::Error::Fatal(_)), "{end}");
     });
 }

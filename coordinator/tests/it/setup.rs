@@ -10,10 +10,10 @@ use std::{
 };
 
 use grayfin_proto::{
-    asking::TOKEN,
-    dial::Caller,
-    identity::Identity,
-    tls::Files,
+    calling::Caller,
+    certificate_files::Files,
+    certificates::Identity,
+    command_line::TOKEN,
     v1::{Empty, admission_client::AdmissionClient},
 };
 use serde_json::Value;

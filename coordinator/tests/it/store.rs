@@ -2,12 +2,12 @@
 
 use std::{fmt::Debug, fs, ops::RangeBounds, path::Path};
 
-use grayfin_coordinator::store::{
-    Error, FILE_NAME, LogStore, Machine, Replicated, Store, recover,
-    types::{EngineError, Entry, LogId, TypeConfig},
+use grayfin_coordinator::raft::{
+    EngineError, Entry, Error, FILE_NAME, LogId, LogStore, Machine, Replicated, Store, TypeConfig,
+    recover,
 };
-use grayfin_coordinator_core::{Cmd, Response, cmd::Action};
-use grayfin_types::{Incarnation, RolloutId, Seq, Token, event::Body};
+use grayfin_coordinator_core::{Cmd, Response, state::commands::Action};
+use grayfin_types::{Incarnation, RolloutId, Seq, Token, events::Body};
 use openraft::{
     LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageIOError, Vote,
     storage::{LogFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use grayfin_proto::v1::{Empty, RolloutName};
 use grayfin_types::{
     Code,
-    event::{Body, Event},
-    status::{HostLine, RolloutState, RolloutStatus},
+    events::{Body, Event},
+    rollout::{HostLine, RolloutState, RolloutStatus},
 };
 
 use crate::{

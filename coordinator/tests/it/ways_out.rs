@@ -1,6 +1,6 @@
 //! The ways out of a state in which nothing goes on by itself, from the command line.
 
-use grayfin_types::status::{HostLine, LockStatus, RolloutState, RolloutStatus};
+use grayfin_types::rollout::{HostLine, LockStatus, RolloutState, RolloutStatus};
 use serde_json::Value;
 
 use crate::{

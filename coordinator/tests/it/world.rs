@@ -8,12 +8,15 @@ use std::{
 
 use grayfin_types::{
     ClusterId, DdbVersion, HostId, LedgerId, NodeAlias, Token,
-    facts::{
-        AgentStanding, BackupClass, BackupPart, ChunkFacts, ClusterFacts, ClusterNode, HostFacts,
-        LicenceFacts, NodeFacts, NodeRole, NodeSpec, PackageFacts, Placement, Probe,
-        ProcessIdentity, ProcessState, SettingValue, SettingsFacts,
+    cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},
+    host::{
+        AgentStanding, BackupClass, BackupPart, HostFacts, LicenceFacts, NodeFacts, NodeSpec,
+        PackageFacts, ProcessIdentity, ProcessState,
     },
-    temporary::{TemporaryFacts, TemporarySettings},
+    ids::NodeRole,
+    known_problems::{SettingValue, SettingsFacts},
+    temporary_settings::{TemporaryFacts, TemporarySettings},
+    why::Probe,
 };
 
 use crate::common::CLUSTER;
@@ -222,7 +225,7 @@ impl World {
             raft_groups: Probe::Known(Vec::new()),
             group_progress: None,
             settings: Probe::Known(SettingsFacts::of(Vec::new())),
-            uses: Probe::Known(grayfin_types::uses::Uses::default()),
+            uses: Probe::Known(grayfin_types::proofs::Uses::default()),
         }
     }
 }
@@ -304,10 +307,10 @@ fn node(spec: NodeSpec, machine: &Machine, leader: Option<&NodeAlias>) -> NodeFa
     }
 }
 
-fn volumes() -> Vec<grayfin_types::facts::VolumeFacts> {
+fn volumes() -> Vec<grayfin_types::host::VolumeFacts> {
     ["backup", "package", "installation", "ledger"]
         .into_iter()
-        .map(|purpose| grayfin_types::facts::VolumeFacts {
+        .map(|purpose| grayfin_types::host::VolumeFacts {
             path: format!("/{purpose}"),
             purpose: purpose.to_owned(),
             device: 1,

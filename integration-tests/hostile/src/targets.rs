@@ -8,28 +8,26 @@ use std::{
 };
 
 use grayfin_agent::{
-    backup::{Header, config, taking::Line},
+    backup::{Header, taking::Line},
     canary::journal,
     config::Settings,
-    ddb::{self, Limits, Value},
+    ddb::{self, Limits, Value, accounts::Credentials},
     files::{RealDisk, read_manifest},
-    ledger::{self, Ledger, testing::ForgetfulFile},
-    packages::plugin::Plugin,
-    probe::{
-        Credentials,
-        files::{Nodes, Properties, Site},
-    },
+    host::config_files::{self, Nodes, Properties, Site},
+    ledger::{self, Ledger},
+    packages::Plugin,
     process::Words,
-    text,
+    testing::ForgetfulFile,
 };
-use grayfin_coordinator::store::open_seal;
+use grayfin_coordinator::raft::open_seal;
 use grayfin_coordinator_core::{Stamped, State};
-use grayfin_proto::{document, v1::Document};
+use grayfin_proto::{documents, v1::Document};
 use grayfin_types::{
-    event::Event,
-    facts::{ClusterFacts, HostFacts},
+    cluster::ClusterFacts,
+    events::Event,
+    host::HostFacts,
+    host_sequence::Report,
     plan::{Plan, PlanAnswer, PlanRequest},
-    step::Report,
 };
 use serde::de::DeserializeOwned;
 
@@ -101,7 +99,7 @@ fn coordinator_config(bytes: &[u8]) {
 }
 
 fn dolphindb_files(bytes: &[u8]) {
-    let text = text::decode(bytes);
+    let text = documents::decode(bytes);
     let (properties, bad) = Properties::read("controller.cfg", &text);
     for (key, _) in properties.pairs() {
         assert!(properties.get(&key).is_some(), "`{key}` was read and is not there");
@@ -115,8 +113,8 @@ fn dolphindb_files(bytes: &[u8]) {
         }
     }
     drop(Plugin::parse(&text.text));
-    for value in config::effective(&properties.pairs(), "node1").values() {
-        drop(config::expand(value, "node1"));
+    for value in config_files::effective(&properties.pairs(), "node1").values() {
+        drop(config_files::expand(value, "node1"));
     }
 }
 
@@ -235,7 +233,7 @@ fn sealed(bytes: &[u8]) {
 
 fn as_document<T: DeserializeOwned>(bytes: &[u8]) {
     let whole = Document { schema: grayfin_types::SCHEMA, json: bytes.to_vec() };
-    if let Err(error) = document::read::<T>("plan", Some(&whole)) {
+    if let Err(error) = documents::read::<T>("plan", Some(&whole)) {
         short(&error);
     }
 }

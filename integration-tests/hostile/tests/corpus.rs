@@ -6,8 +6,9 @@ use std::{fs, panic, path::PathBuf, time::SystemTime};
 
 use grayfin_coordinator_core::State;
 use grayfin_types::{
-    event::Event,
-    facts::{ClusterFacts, HostFacts},
+    cluster::ClusterFacts,
+    events::Event,
+    host::HostFacts,
     plan::{Plan, PlanAnswer},
 };
 use hostile::{

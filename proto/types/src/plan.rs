@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::compatibility::{Compatibility, Evidence, EvidenceKind};
-
 use crate::{
     ClusterId, DdbVersion, HostId, NodeAlias, RolloutId,
-    facts::{BackupPart, MemoryObject, NodeSpec},
+    host::{BackupPart, MemoryObject, NodeSpec},
+    host_sequence::Step,
+    proofs::Compatibility,
 };
 
 /// How the software is replaced.
@@ -53,7 +53,7 @@ pub enum CanarySpec {
     },
 }
 
-/// A time in which locks may be granted. No plan has any: windows belong to clusters ([`crate::fleet`]).
+/// A time in which locks may be granted. No plan has any: windows belong to clusters ([`crate::windows`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
     /// IANA zone name.
@@ -412,74 +412,62 @@ pub struct CanaryOrder {
     pub spec: CanarySpec,
 }
 
-/// A temporary setting of DolphinDB's controllers (S10): see [`crate::temporary`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "effect")]
-pub enum Effect {
-    /// Recovery is suspended; before, it ran.
-    SuspendedRecovery,
-    /// `datanodeRestartInterval` is 0, so that no controller starts what was stopped.
-    RestartInterval {
-        /// Seconds before.
-        original_s: u64,
-    },
-}
-
-impl Effect {
-    /// Tells whether both change the same thing, whatever it was before.
-    pub const fn is_alike(self, other: Self) -> bool {
-        matches!(
-            (self, other),
-            (Self::SuspendedRecovery, Self::SuspendedRecovery)
-                | (Self::RestartInterval { .. }, Self::RestartInterval { .. })
-        )
-    }
-
-    /// What a person would run on a DolphinDB controller to undo it.
-    pub fn undone_by_hand(self) -> String {
-        match self {
-            Self::SuspendedRecovery => "resumeRecovery()".to_owned(),
-            Self::RestartInterval { original_s } => {
-                format!("setDatanodeRestartInterval({original_s})")
-            }
-        }
-    }
-}
-
-impl std::fmt::Display for Effect {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::SuspendedRecovery => f.write_str("recovery is suspended (it ran before)"),
-            Self::RestartInterval { original_s } => {
-                write!(f, "datanodeRestartInterval is 0 (it was {original_s} s before)")
-            }
-        }
-    }
-}
-
-/// An order that older coordinators gave: one host agent changed a setting on every controller, or restored it.
-/// Ledgers of that time have it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DebtOrder {
-    /// What was changed.
-    pub effect: Effect,
-    /// It was restored.
-    pub pay: bool,
-}
-
 /// Answer to a plan or preflight request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanAnswer {
     /// The plan, where one could be made.
     pub plan: Option<Plan>,
     /// Every gate that was looked at.
-    pub findings: Vec<crate::gate::Finding>,
+    pub findings: Vec<crate::why::Finding>,
     /// A rollout could start now.
     pub ready: bool,
     /// What is known to speak against the path; none from coordinators that cannot assess one.
     #[serde(default)]
-    pub assessment: Option<crate::assessment::Assessment>,
+    pub assessment: Option<crate::known_problems::Assessment>,
     /// What all of it comes to, in words; none from coordinators that do not make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preflight: Option<crate::preflight::Preflight>,
+    pub preflight: Option<crate::situation::Preflight>,
+}
+
+// ----
+// How long each step may take: every wait has a limit.
+
+/// For S4 from this host: probes of every node that is counted on, side by side, each with a limit
+/// of a few seconds of its own. It also waits until the chunks are counted, which takes minutes if there are tens
+/// of millions. Nothing is stopped yet.
+const GUARD_MS: u64 = 600_000;
+
+/// For data nodes to write out their caches before they are stopped.
+const FLUSH_MS: u64 = 75_000;
+
+/// On top of each limit, for what surrounds the step itself: looking at processes, a permit (30 s).
+const MARGIN_MS: u64 = 60_000;
+
+/// What a step, or its undoing, may take in all, in milliseconds. `nodes` is the number of nodes on
+/// the host.
+pub fn of(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
+    let nodes = u64::try_from(nodes).unwrap_or(u64::MAX).max(1);
+    // Nodes start side by side, except that the DolphinDB agent waits for the controller and data
+    // nodes for both: three waves at most.
+    let starting = policy.start_timeout_ms.saturating_mul(nodes.min(3));
+    let own = match (step, undo) {
+        // Copies and unpacks as much as a backup and an upgrade do.
+        (Step::Stage, _) => policy.backup_timeout_ms.saturating_add(policy.upgrade_timeout_ms),
+        (Step::Guard, _) => GUARD_MS,
+        // The DolphinDB agent and its nodes, one after the other, behind the caches; and what of the backup is
+        // copied before.
+        (Step::Quiesce, false) => policy
+            .stop_timeout_ms
+            .saturating_mul(2)
+            .saturating_add(FLUSH_MS)
+            .saturating_add(policy.backup_timeout_ms),
+        (Step::Stop, false) => policy.stop_timeout_ms,
+        (Step::Quiesce, true) => starting.saturating_add(policy.join_timeout_ms),
+        (Step::Stop, true) | (Step::Start, false) => starting,
+        // Every file of the metadata is read once more.
+        (Step::Start, true) | (Step::Backup, _) => policy.backup_timeout_ms,
+        (Step::Upgrade, _) => policy.upgrade_timeout_ms,
+        (Step::Join, _) => policy.join_timeout_ms,
+    };
+    own.saturating_add(MARGIN_MS)
 }

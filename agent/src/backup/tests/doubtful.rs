@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use super::{super::taking::Line, *};
+use super::*;
 
 /// Whoever wrote such a manifest would have it written wherever the link leads.
 #[test]

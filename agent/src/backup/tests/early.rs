@@ -10,6 +10,8 @@ use std::{
 };
 
 use super::*;
+use crate::files;
+
 const WAL: &str = "server/clusterDemo/data/HActl43/raft/raftWAL";
 const STATE: &str = "server/clusterDemo/data/HActl43/raft/raftHardstate";
 
@@ -17,7 +19,7 @@ const STATE: &str = "server/clusterDemo/data/HActl43/raft/raftHardstate";
 type Change = (&'static str, fn(&Host), &'static str, Option<&'static str>);
 
 impl Host {
-    fn owner(&self) -> (grayfin_types::HostId, grayfin_types::ClusterId) {
+    fn owner(&self) -> (HostId, ClusterId) {
         ("host43".parse().unwrap(), "trade".parse().unwrap())
     }
 
@@ -202,12 +204,12 @@ fn other_bytes_are_found_whatever_size_and_times_say() {
     let early = host.path("backups/.early-host43@trade-hold7");
     let copy = early.join("tree/HActl43-raft/raftWAL");
     fs::write(&copy, "old").unwrap();
-    let (digest, _) = files::hash_file(&RealDisk, &copy, &Control::default()).unwrap();
+    let (digest, _) = hash_file(&RealDisk, &copy, &Control::default()).unwrap();
     let mut quick = files::Quick::default();
     quick.update(b"old");
     let list = early.join("EARLY.jsonl");
     let (header, mut lines, _): (serde_json::Value, Vec<serde_json::Value>, String) =
-        files::read_manifest(&RealDisk, &list).unwrap();
+        read_manifest(&RealDisk, &list).unwrap();
     let stamp = files::Stamp::of(&fs::metadata(&copy).unwrap());
     let line = lines.iter_mut().find(|line| line[1] == "raftWAL").unwrap();
     (line[2], line[3]) = (serde_json::to_value(stamp).unwrap(), digest.into());
@@ -248,7 +250,7 @@ fn the_list_of_an_earlier_build_only_costs_time() {
     host.copy_early();
     let list = host.path("backups/.early-host43@trade-hold7/EARLY.jsonl");
     let (header, mut lines, _): (serde_json::Value, Vec<Vec<serde_json::Value>>, String) =
-        files::read_manifest(&RealDisk, &list).unwrap();
+        read_manifest(&RealDisk, &list).unwrap();
     // It had no BLAKE3.
     lines.iter_mut().for_each(|line| drop(line.remove(4)));
     files::write_manifest(&RealDisk, &list, &header, &lines).unwrap();
@@ -300,9 +302,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
     }
 }
 
-fn owner(
-    (host, cluster): &(grayfin_types::HostId, grayfin_types::ClusterId),
-) -> (&grayfin_types::HostId, &grayfin_types::ClusterId) {
+fn owner((host, cluster): &(HostId, ClusterId)) -> (&HostId, &ClusterId) {
     (host, cluster)
 }
 

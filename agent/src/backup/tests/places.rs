@@ -1,6 +1,10 @@
 //! Every folder of state that the manual names, in the places of all versions, and those that it does not.
 
 use super::*;
+use crate::{
+    files,
+    host::state_folders::{self, find_parts},
+};
 
 /// Files below a data node's home, by part.
 const KEPT: [(&str, &str); 17] = [
@@ -41,7 +45,7 @@ fn write(path: &Path) {
 /// What is copied of a node, as `part:path below the node's home`, and what is named and left out.
 fn found(root: &Path, node: NodeSource) -> (BTreeSet<String>, BTreeSet<String>) {
     let home = node.home.clone();
-    let parts = find(&installation(root), &[node]);
+    let parts = find_parts(&installation(root), &[node]);
     let (mut copied, mut left_out) = (BTreeSet::new(), BTreeSet::new());
     for part in parts.iter().filter(|part| part.is_metadata() && part.path().exists()) {
         let below = |path: &Path| path.strip_prefix(&home).unwrap_or(path).display().to_string();
@@ -86,7 +90,7 @@ fn all_state_below_a_nodes_home_is_copied_or_named() {
     }
     fs::create_dir(home.join("empty")).unwrap();
     let node = node("n1", NodeRole::DataNode, home, &[]);
-    let parts = find(&installation(dir.path()), std::slice::from_ref(&node));
+    let parts = find_parts(&installation(dir.path()), std::slice::from_ref(&node));
     assert_eq!(parts.iter().filter(|part| part.is_stray()).count(), 3, "of those left out");
     let (copied, left_out) = found(dir.path(), node);
     let expected: BTreeSet<String> = KEPT.iter().map(|(id, file)| format!("{id}:{file}")).collect();
@@ -137,7 +141,7 @@ fn software_behind_a_link_is_copied_and_a_nodes_data_in_it_are_not() {
     std::os::unix::fs::symlink(&large, root.join("server")).unwrap();
     // A process knows its folder by the real name.
     let node = node("n1", NodeRole::DataNode, large.join("data/n1"), &[]);
-    let parts = find(&installation(&root), &[node]);
+    let parts = find_parts(&installation(&root), &[node]);
     let copied = |id: &str| {
         let part = parts.iter().find(|part| part.id == id).unwrap();
         let all = walk(&part.path(), &*part.left_out()).unwrap();
@@ -177,7 +181,7 @@ fn a_file_that_goes_while_a_part_is_weighed_is_not_there() {
         }
         false
     };
-    assert_eq!(taking::bytes_in(dir.path(), &goes), Ok(10));
+    assert_eq!(state_folders::bytes_in(dir.path(), &goes), Ok(10));
 }
 
 /// DolphinDB has dumps made by default, in the folder in which a node works.
@@ -223,7 +227,7 @@ fn a_folder_beside_the_start_scripts_that_nobody_knows_is_named() {
         write(&work.join(file));
     }
     let node = node("n1", NodeRole::DataNode, work.join("data/n1"), &[]);
-    let parts = find(&installation(dir.path()), &[node]);
+    let parts = find_parts(&installation(dir.path()), &[node]);
     let strays: Vec<PathBuf> =
         parts.iter().filter(|part| part.is_stray()).map(Part::path).collect();
     assert_eq!(strays, [work.join("newMeta")]);

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use grayfin_types::NodeAlias;
 
-use super::{GET_CLUSTER_CHUNKS_STATUS, Script};
+use crate::ddb::catalogue::{GET_CLUSTER_CHUNKS_STATUS, Script};
 
 /// Replicas per chunk that are known as "all current" at once; more are told apart one by one.
 const REPLICAS_MAX: usize = 6;

@@ -10,36 +10,18 @@
 //! What is said here follows the vendor's manual. Where that is silent, `since` is none and the right
 //! is the wider one.
 
-mod canary;
+mod calls;
 mod chunk_scan;
-mod cluster;
-mod form;
-mod memory;
-mod node;
-mod orders;
-mod script;
-mod seen;
-mod uses;
-
-#[cfg(test)]
-mod tests;
 
 use std::fmt;
 
-use grayfin_types::{DdbVersion, facts::NodeRole};
+use grayfin_types::{DdbVersion, ids::NodeRole};
+use serde::{Deserialize, Serialize};
 
-pub use canary::*;
+use crate::ddb::{Kind, Value, Vector};
+
+pub use calls::*;
 pub use chunk_scan::*;
-pub use cluster::*;
-pub use form::{Answer, Column, Shape};
-pub use memory::*;
-pub use node::*;
-pub use orders::*;
-pub use script::{Partial, Script};
-pub use seen::{Elements, Entry, Form};
-pub use uses::*;
-
-use super::Value;
 
 /// Which account a connection is made with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -197,3 +179,388 @@ pub fn find(name: &str, arguments: &str) -> Option<&'static Function> {
 pub fn functions() -> impl Iterator<Item = &'static Function> {
     [NODE, CLUSTER, MEMORY, USED, ORDERS, CANARY_TABLE].into_iter().flatten().copied()
 }
+
+// ----
+// The forms of answers, as far as Grayfin reads them.
+
+/// What a function answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Answer {
+    /// Nothing that is read.
+    Nothing,
+    /// One value.
+    One(Shape),
+    /// A vector of texts.
+    Texts,
+    /// A vector of dates.
+    Dates,
+    /// One text or several; null where there is none.
+    Setting,
+    /// A table with these columns, and perhaps others.
+    Table(&'static [Column]),
+    /// A dictionary with these keys, and perhaps others.
+    Dictionary(&'static [Column]),
+    /// A dictionary of tables. The named one has these columns, and perhaps others; without a name
+    /// every table has them.
+    Tables(&'static str, &'static [Column]),
+}
+
+/// What the values of a column or a key are. Versions differ in the exact types, and the manual often
+/// does not name them: whatever can be read as that will do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shape {
+    /// STRING, SYMBOL; also UUID.
+    Text,
+    /// A whole number.
+    Whole,
+    /// Any number.
+    Number,
+    /// BOOL, or a number that counts as "not 0".
+    Flag,
+    /// A date or a time, or its text.
+    Moment,
+}
+
+/// A column of a table, or a key of a dictionary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Column {
+    /// Its name, whatever the case.
+    pub name: &'static str,
+    /// Its values.
+    pub shape: Shape,
+    /// Some versions do not have it.
+    pub may_miss: bool,
+}
+
+/// A column that every version has.
+const fn column(name: &'static str, shape: Shape) -> Column {
+    Column { name, shape, may_miss: false }
+}
+
+/// A column that some versions do not have.
+const fn maybe(name: &'static str, shape: Shape) -> Column {
+    Column { name, shape, may_miss: true }
+}
+
+impl Shape {
+    /// Tells whether values of this type can be read so. Columns without any value may have any type.
+    fn fits(self, found: &Elements) -> bool {
+        if found.count == 0 {
+            return true;
+        }
+        let whole =
+            matches!(found.kind, Kind::Bool | Kind::Char | Kind::Short | Kind::Int | Kind::Long);
+        match (self, found.kind) {
+            (_, Kind::Void | Kind::Any) => true,
+            (Self::Text, kind) => matches!(kind, Kind::Text | Kind::Symbol | Kind::Uuid),
+            (Self::Whole | Self::Flag, _) => whole,
+            (Self::Number, kind) => whole || matches!(kind, Kind::Float | Kind::Double),
+            (Self::Moment, Kind::Text | Kind::Symbol) => true,
+            (Self::Moment, kind) => {
+                (Kind::Date.code()..=Kind::Nanotimestamp.code()).contains(&kind.code())
+            }
+        }
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Text => "a text",
+            Self::Whole => "a whole number",
+            Self::Number => "a number",
+            Self::Flag => "yes or no",
+            Self::Moment => "a date or time",
+        })
+    }
+}
+
+impl fmt::Display for Answer {
+    /// In a person's words: `a table with jobId, endTime`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = |columns: &[Column]| {
+            let needed = columns.iter().filter(|column| !column.may_miss);
+            needed.map(|column| column.name).collect::<Vec<_>>().join(", ")
+        };
+        match self {
+            Self::Nothing => f.write_str("any answer"),
+            Self::One(shape) => shape.fmt(f),
+            Self::Texts => f.write_str("texts"),
+            Self::Dates => f.write_str("dates"),
+            Self::Setting => f.write_str("a value or null"),
+            Self::Table(columns) => write!(f, "a table with {}", names(columns)),
+            Self::Dictionary(keys) if names(keys).is_empty() => f.write_str("a dictionary"),
+            Self::Dictionary(keys) => write!(f, "a dictionary with {}", names(keys)),
+            Self::Tables("", columns) => write!(f, "tables with {}", names(columns)),
+            Self::Tables(name, _) => write!(f, "tables, one named {name}"),
+        }
+    }
+}
+
+impl Answer {
+    /// Says what a value lacks to be this answer.
+    pub fn check(&self, value: &Value) -> Result<(), String> {
+        self.check_form(&Form::of(value))
+    }
+
+    /// The same for the form of a value alone.
+    pub fn check_form(&self, form: &Form) -> Result<(), String> {
+        match self {
+            Self::Nothing => Ok(()),
+            Self::One(shape) => {
+                let fits = matches!(form, Form::Scalar(found) if shape.fits(found));
+                let missing = || Err(format!("no {shape:?}").to_lowercase());
+                if fits || form.is_null() { Ok(()) } else { missing() }
+            }
+            Self::Texts => {
+                let found = match form {
+                    Form::Scalar(found) | Form::Vector(found) => Some(found),
+                    Form::Nothing | Form::Matrix | Form::Dictionary(_) | Form::Table(_) => None,
+                };
+                let fits = found.is_some_and(|found| Shape::Text.fits(found));
+                if fits { Ok(()) } else { Err("no texts".to_owned()) }
+            }
+            Self::Dates => {
+                let Form::Vector(found) = form else { return Err("no dates".to_owned()) };
+                let fits = found.count == 0 || found.kind == Kind::Date;
+                if fits { Ok(()) } else { Err("no dates".to_owned()) }
+            }
+            Self::Setting => match form {
+                Form::Nothing | Form::Scalar(_) | Form::Vector(_) => Ok(()),
+                Form::Matrix | Form::Dictionary(_) | Form::Table(_) => Err("no setting".to_owned()),
+            },
+            Self::Table(columns) => {
+                let Form::Table(found) = form else { return Err("no table".to_owned()) };
+                check_table(found, columns)
+            }
+            Self::Dictionary(keys) => {
+                let Form::Dictionary(found) = form else { return Err("no dictionary".to_owned()) };
+                let has = |key: &Column| found.iter().any(|entry| entry.column == key.name);
+                let missing = keys.iter().find(|key| !key.may_miss && !has(key));
+                missing.map_or(Ok(()), |key| Err(format!("no key `{}`", key.name)))
+            }
+            Self::Tables(name, columns) => {
+                let Form::Dictionary(found) = form else { return Err("no dictionary".to_owned()) };
+                if !name.is_empty() {
+                    let named = found.iter().find(|entry| entry.column == *name);
+                    let Some(Form::Table(table)) = named.map(|entry| &entry.holds) else {
+                        return Err(format!("no table `{name}`"));
+                    };
+                    return check_table(table, columns);
+                }
+                for entry in found {
+                    let Form::Table(table) = &entry.holds else {
+                        return Err("something that is no table".to_owned());
+                    };
+                    check_table(table, columns)?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+fn check_table(found: &[Entry], columns: &[Column]) -> Result<(), String> {
+    for column in columns {
+        match Form::find(found, column.name) {
+            None if column.may_miss => {}
+            None => return Err(format!("no column `{}`", column.name)),
+            Some(Form::Vector(values)) if column.shape.fits(values) => {}
+            Some(Form::Vector(values)) => {
+                let (name, kind, shape) = (column.name, values.kind, column.shape);
+                return Err(format!("a column `{name}` of {kind:?} instead of {shape:?}"));
+            }
+            Some(_) => return Err(format!("a column `{}` that is no vector", column.name)),
+        }
+    }
+    Ok(())
+}
+
+// ----
+// What an answer looks like, without what is in it: enough to judge it by, and to send to somebody else.
+
+/// Names that are told of a table or a dictionary.
+const NAMES_MAX: usize = 12;
+
+/// The form of an answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Form {
+    /// No object.
+    Nothing,
+    /// One value.
+    Scalar(Elements),
+    /// A vector, a pair or a set.
+    Vector(Elements),
+    /// A matrix.
+    Matrix,
+    /// A dictionary by its keys.
+    Dictionary(Vec<Entry>),
+    /// A table by its columns.
+    Table(Vec<Entry>),
+}
+
+/// Values of one type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Elements {
+    /// Their type.
+    pub kind: Kind,
+    /// How many.
+    pub count: usize,
+    /// For one value: it is null, or an empty text.
+    #[serde(default)]
+    pub null: bool,
+}
+
+/// A column or a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Its name.
+    pub column: String,
+    /// What it holds.
+    pub holds: Form,
+}
+
+impl Elements {
+    fn of(vector: &Vector) -> Self {
+        Self { kind: vector.kind, count: vector.len(), null: false }
+    }
+}
+
+impl Form {
+    /// Reads the form of a value.
+    pub fn of(value: &Value) -> Self {
+        match value {
+            Value::Nothing => Self::Nothing,
+            Value::Scalar(vector) => {
+                Self::Scalar(Elements { null: value.is_null(), ..Elements::of(vector) })
+            }
+            Value::Vector(vector) => Self::Vector(Elements::of(vector)),
+            Value::Matrix => Self::Matrix,
+            Value::Dictionary(dictionary) => {
+                let entry = |at| Entry {
+                    column: dictionary.keys.word(at).unwrap_or_default().into_owned(),
+                    holds: Self::of_element(&dictionary.values, at),
+                };
+                Self::Dictionary((0..dictionary.keys.len()).map(entry).collect())
+            }
+            Value::Table(table) => {
+                let column = |(name, vector): &(String, Vector)| Entry {
+                    column: name.clone(),
+                    holds: Self::Vector(Elements::of(vector)),
+                };
+                Self::Table(table.columns.iter().map(column).collect())
+            }
+        }
+    }
+
+    fn of_element(values: &Vector, at: usize) -> Self {
+        let plain = || Self::Scalar(Elements { kind: values.kind, count: 1, null: false });
+        values.value(at).map_or_else(plain, Self::of)
+    }
+
+    /// Tells whether there is nothing in it.
+    pub const fn is_null(&self) -> bool {
+        matches!(self, Self::Nothing | Self::Scalar(Elements { null: true, .. }))
+    }
+
+    /// Finds a column or a key: exactly, or else whatever the case, for versions differ in it.
+    pub fn find<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Self> {
+        let exact = entries.iter().find(|entry| entry.column == name);
+        let alike = || entries.iter().find(|entry| entry.column.eq_ignore_ascii_case(name));
+        exact.or_else(alike).map(|entry| &entry.holds)
+    }
+}
+
+impl fmt::Display for Form {
+    /// In a person's words: `a table with jobId, endTime`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = |entries: &[Entry]| {
+            let first = entries.iter().take(NAMES_MAX).map(|entry| entry.column.as_str());
+            let first = first.collect::<Vec<_>>().join(", ");
+            match entries.len().checked_sub(NAMES_MAX) {
+                Some(more) if more > 0 => format!("{first} and {more} more"),
+                Some(_) | None => first,
+            }
+        };
+        match self {
+            Self::Nothing => f.write_str("nothing"),
+            Self::Scalar(Elements { null: true, .. }) => f.write_str("null"),
+            Self::Scalar(one) => write!(f, "one {:?}", one.kind),
+            Self::Vector(many) => write!(f, "{} of {:?}", many.count, many.kind),
+            Self::Matrix => f.write_str("a matrix"),
+            Self::Dictionary(keys) if keys.is_empty() => f.write_str("an empty dictionary"),
+            Self::Dictionary(keys) => write!(f, "a dictionary with {}", names(keys)),
+            Self::Table(columns) => write!(f, "a table with {}", names(columns)),
+        }
+    }
+}
+
+// ----
+// Texts that run on a node.
+
+/// A script, with the functions in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Script {
+    source: String,
+    /// The one that the script is for comes first.
+    calls: Vec<&'static str>,
+    /// The account to run it with.
+    pub account: Account,
+}
+
+/// A function whose first arguments are part of its text.
+#[derive(Debug, Clone)]
+pub struct Partial {
+    /// The function that is called.
+    pub function: &'static Function,
+    text: String,
+    calls: Vec<&'static str>,
+}
+
+/// The names of the functions in a text.
+fn names(function: &'static Function, more: &[&'static Function]) -> Vec<&'static str> {
+    std::iter::once(&function).chain(more).map(|function| function.name).collect()
+}
+
+impl Script {
+    /// Only the catalogue makes scripts.
+    fn new(
+        function: &'static Function,
+        more: &[&'static Function],
+        source: impl Into<String>,
+    ) -> Self {
+        let calls = names(function, more);
+        Self { source: source.into(), calls, account: function.account }
+    }
+
+    /// The text.
+    pub fn source(&self) -> &str {
+        &self.source
+    }
+
+    /// The functions in it that are in the catalogue.
+    pub fn calls(&self) -> &[&'static str] {
+        &self.calls
+    }
+}
+
+impl Partial {
+    /// Only the catalogue makes them.
+    fn new(function: &'static Function, more: &[&'static Function], text: String) -> Self {
+        Self { function, text, calls: names(function, more) }
+    }
+
+    /// The text in the place of the function's name.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The functions in it that are in the catalogue.
+    pub fn calls(&self) -> &[&'static str] {
+        &self.calls
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,10 +1,12 @@
 //! The list against itself, its scripts and the manual.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::*;
-use crate::ddb::{Kind, Table, Vector};
+use crate::ddb::Table;
 
 /// Functions of the language itself in our scripts: everybody may call them, everywhere.
 const LANGUAGE: [&str; 14] = [
@@ -97,15 +99,7 @@ fn called(source: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_static_is_in_the_list() {
-    let sources = [
-        include_str!("node.rs"),
-        include_str!("cluster.rs"),
-        include_str!("memory.rs"),
-        include_str!("orders.rs"),
-        include_str!("uses.rs"),
-        include_str!("canary.rs"),
-    ];
-    let count: usize = sources.iter().map(|text| text.matches("pub static ").count()).sum();
+    let count = include_str!("calls.rs").matches("pub static ").count();
     assert_eq!(functions().count(), count);
     for function in functions() {
         let Function { name, purpose, without, .. } = function;

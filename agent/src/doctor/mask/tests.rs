@@ -1,6 +1,6 @@
 //! What stays of a text, and what does not.
 
-use super::text::{Masks, What};
+use super::{Masks, What};
 
 fn masks() -> Masks {
     let version = "1.30.21.4".parse().unwrap();

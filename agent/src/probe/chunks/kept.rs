@@ -7,27 +7,29 @@
 //!
 //! A list is made once for a rollout, before its first host, and never changed. Its digest names it.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{self, File},
+    io::{self, BufReader, BufWriter, Read, Write},
+    path::{Path, PathBuf},
+};
 
+use grayfin_proto::calling::chain;
 use grayfin_types::{
     RolloutId,
-    chunks::{Compared, FewerReplicas, KeptList, ListWanted},
-    facts::ShortChunks,
+    cluster::{Compared, FewerReplicas, KeptList, ListWanted, ShortChunks},
     rule::rule,
 };
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use super::loose::Replicas;
-use super::places::{number, table, text};
-use super::scan::{Session, count};
-use crate::ddb::catalogue::{self, Short};
-use crate::files::{
-    Disk, Hasher, RealDisk, chain, create_dirs_durably, fresh_name, rename_durably,
+use crate::{
+    ddb::catalogue::{self, Short},
+    files::{Disk, Hasher, RealDisk, create_dirs_durably, fresh_name, rename_durably},
+    probe::{
+        chunks::{Replicas, Session, count, number, table, text},
+        off_thread,
+    },
 };
-use crate::probe::off_thread;
 
 /// Chunks that are asked for at once.
 const PAGE: usize = 100_000;

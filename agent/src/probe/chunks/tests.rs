@@ -1,17 +1,14 @@
 //! Scans of random chunk tables, by the stand-in's evaluator, against a plain look at each chunk.
 
-use std::collections::BTreeSet;
-
 use grayfin_types::RolloutId;
-use grayfin_types::facts::{NodeRole, Placement};
 use standin_lang::value::{Value as Cell, Vector as Column};
 
-use super::places::{Placements, table};
 use super::*;
-use crate::ddb::{Table, Value, Vector};
-use crate::probe::fake::PASSWORD;
-use crate::probe::files::Site;
-use crate::probe::tests::Cluster;
+use crate::{
+    ddb::Vector,
+    host::config_files::Site,
+    probe::{fake::PASSWORD, tests::Cluster},
+};
 
 fn nodes(aliases: &[&str]) -> Vec<NodeSpec> {
     let spec =

@@ -1,6 +1,6 @@
 //! How far members of Raft groups are.
 
-use grayfin_types::facts::{Behind, GroupProgress};
+use grayfin_types::cluster::{Behind, GroupProgress};
 
 use super::*;
 

@@ -1,8 +1,10 @@
 //! What is seen of a host itself.
 
 use super::*;
-use crate::backup::NodeSource;
-use crate::probe::{init_script, settings::NodeSettings, surroundings::Startup};
+use crate::{
+    host::state_folders::NodeSource,
+    probe::{init_script::Startup, node::NodeSettings},
+};
 
 #[tokio::test]
 async fn a_host_without_processes_is_told_so_and_what_it_has() {
@@ -11,10 +13,10 @@ async fn a_host_without_processes_is_told_so_and_what_it_has() {
     for folder in
         ["clusterDemo/data/c1/raft", "clusterDemo/data/n1/storage/CHUNK_METADATA", "plugins/zip"]
     {
-        std::fs::create_dir_all(server.join(folder)).unwrap();
+        fs::create_dir_all(server.join(folder)).unwrap();
     }
-    std::fs::write(server.join("clusterDemo/data/c1/raft/raftWAL"), [0; 100]).unwrap();
-    std::fs::write(server.join("plugins/zip/PluginZip.txt"), "zip,libZip.so,2.00.8.10\n").unwrap();
+    fs::write(server.join("clusterDemo/data/c1/raft/raftWAL"), [0; 100]).unwrap();
+    fs::write(server.join("plugins/zip/PluginZip.txt"), "zip,libZip.so,2.00.8.10\n").unwrap();
     let facts = cluster.host(Depth::Full { package: None }).await;
     // All fake nodes have the same address as this host's controller: all are own.
     assert_eq!(facts.nodes.len(), 5);
@@ -33,7 +35,7 @@ async fn a_host_without_processes_is_told_so_and_what_it_has() {
     assert!(part("c1/raft").what.contains("from the configuration files"));
     assert_eq!(part("n1/storage/CHUNK_METADATA").bytes, Probe::Known(Some(0)));
     assert_eq!(part("n2/storage/CHUNK_METADATA").bytes, Probe::Known(None));
-    assert_eq!(part("clusterDemo/config").class, grayfin_types::facts::BackupClass::Must);
+    assert_eq!(part("clusterDemo/config").class, grayfin_types::host::BackupClass::Must);
     // Nor can that be: several controllers of one cluster on one host.
     let codes: Vec<Code> = facts.problems.iter().map(|problem| problem.code).collect();
     assert_eq!(codes, [Code::SharedHost], "{:?}", facts.problems);
@@ -45,7 +47,7 @@ async fn a_host_without_processes_is_told_so_and_what_it_has() {
 async fn a_host_without_cluster_nodes_takes_the_live_list() {
     let cluster = Cluster::start(PASSWORD).await;
     let config = cluster.dir.path().join("server/clusterDemo/config");
-    std::fs::remove_file(config.join("cluster.nodes")).unwrap();
+    fs::remove_file(config.join("cluster.nodes")).unwrap();
     let own = &cluster.data[0].spec;
     let sites: Vec<String> = cluster
         .controllers
@@ -58,13 +60,13 @@ async fn a_host_without_cluster_nodes_takes_the_live_list() {
         own.address,
         sites.join(",")
     );
-    std::fs::write(config.join("agent.cfg"), agent).unwrap();
-    std::fs::remove_file(config.join("controller.cfg")).unwrap();
+    fs::write(config.join("agent.cfg"), agent).unwrap();
+    fs::remove_file(config.join("controller.cfg")).unwrap();
     // The first controller does not answer the question; the second does.
     let facts = cluster.host(Depth::Cheap).await;
     assert_eq!(facts.configured.len(), 5, "{:?}", facts.problems);
     assert!(facts.nodes_digest.known().is_some());
-    std::fs::write(config.join("cluster.nodes"), "localSite,mode\nnonsense\n").unwrap();
+    fs::write(config.join("cluster.nodes"), "localSite,mode\nnonsense\n").unwrap();
     let facts = cluster.host(Depth::Cheap).await;
     let problem = facts.problems.iter().find(|p| p.code == Code::ConfigUnreadable).unwrap();
     assert!(problem.subject.ends_with("cluster.nodes:2"), "{problem:?}");
@@ -87,7 +89,7 @@ async fn a_copy_that_hides_the_new_init_script_is_told() {
     let cluster = Cluster::start(PASSWORD).await;
     let server = cluster.dir.path().join("server");
     let copy = server.join("clusterDemo/dolphindb.dos");
-    std::fs::write(server.join("dolphindb.dos"), "// 2.00.8.10\n").unwrap();
+    fs::write(server.join("dolphindb.dos"), "// 2.00.8.10\n").unwrap();
     std::os::unix::fs::symlink("../dolphindb.dos", &copy).unwrap();
     let told = async || {
         let facts = cluster.host(Depth::Cheap).await;
@@ -95,9 +97,9 @@ async fn a_copy_that_hides_the_new_init_script_is_told() {
         problems.find(|p| p.code == Code::InitScriptHidden).map(|problem| problem.subject)
     };
     assert_eq!(told().await, None, "a link leads to the new one");
-    std::fs::remove_file(&copy).unwrap();
-    std::fs::write(&copy, "// 2.00.8.10\n").unwrap();
-    let copy = std::fs::canonicalize(copy).unwrap();
+    fs::remove_file(&copy).unwrap();
+    fs::write(&copy, "// 2.00.8.10\n").unwrap();
+    let copy = fs::canonicalize(copy).unwrap();
     assert_eq!(told().await, Some(copy.display().to_string()));
 }
 
@@ -109,7 +111,7 @@ async fn a_file_that_init_names_is_told_and_counts_as_a_startup_script() {
     for (name, text) in
         [("dolphindb.dos", "loadPlugin(\"zip\")\n"), ("site.dos", "loadPlugin(\"mysql\")\n")]
     {
-        std::fs::write(server.join(name), text).unwrap();
+        fs::write(server.join(name), text).unwrap();
     }
     let look = |init: &str| {
         let config = [("init".to_owned(), init.to_owned())].into();
@@ -132,7 +134,7 @@ async fn a_relative_startup_script_is_the_first_one_found() {
     let cluster = Cluster::start(PASSWORD).await;
     let server = cluster.dir.path().join("server");
     let home = server.join("clusterDemo/data/n1");
-    std::fs::create_dir_all(&home).unwrap();
+    fs::create_dir_all(&home).unwrap();
     let config = [("startup".to_owned(), "boot.dos".to_owned())].into();
     let source = NodeSource { spec: cluster.data[0].spec.clone(), home: home.clone(), config };
     let settings = [NodeSettings { source, running: true }];
@@ -140,8 +142,8 @@ async fn a_relative_startup_script_is_the_first_one_found() {
         let startup = Startup::read(cluster.prober.installation(), &settings);
         startup.provides("shared_table", name)
     };
-    std::fs::write(server.join("boot.dos"), "share(t, `beside)\n").unwrap();
+    fs::write(server.join("boot.dos"), "share(t, `beside)\n").unwrap();
     assert!(provides("beside"), "the executable's folder is searched too");
-    std::fs::write(home.join("boot.dos"), "share(t, `own)\n").unwrap();
+    fs::write(home.join("boot.dos"), "share(t, `own)\n").unwrap();
     assert!(provides("own") && !provides("beside"), "only one of them is run");
 }

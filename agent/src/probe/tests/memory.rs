@@ -160,7 +160,7 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
         [(own.spec.clone(), crate::process::identify(std::process::id()).unwrap().unwrap())];
     let look = async |full| {
         let call = Call::urgent(Duration::from_secs(5));
-        let held = super::super::memory::objects(prober.pool(), &own.spec, &call, &|_, _| false);
+        let held = crate::probe::memory::objects(prober.pool(), &own.spec, &call, &|_, _| false);
         let held = vec![held.await.unwrap()];
         let found = prober.with_subscriptions(&topology, held, &running, &startup, full).await?;
         Ok::<_, String>(found.iter().map(MemoryObject::loss_name).collect::<Vec<_>>())

@@ -15,9 +15,9 @@ async fn with_zones_the_factor_is_the_sum_of_theirs() {
 
     // The leader tells nothing about such a key; the file of this host's controller does.
     let file = cluster.dir.path().join("server/clusterDemo/config/controller.cfg");
-    let mut text = std::fs::read_to_string(&file).unwrap();
+    let mut text = fs::read_to_string(&file).unwrap();
     text.push_str("z-n1.dfsReplicationFactor=2\nz-n2.dfsReplicationFactor=1\n");
-    std::fs::write(&file, text).unwrap();
+    fs::write(&file, text).unwrap();
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert_eq!(facts.replication_factor, Probe::Known(3));
     let zones: Vec<(&str, u32, usize)> =

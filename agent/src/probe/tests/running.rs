@@ -1,14 +1,11 @@
 //! What a host asks its nodes while they run, and whom it asks instead.
 
-use grayfin_types::step::Step;
+use grayfin_types::host_sequence::Step;
 
 use super::*;
 use crate::{
-    probe::settings::NodeSettings,
-    steps::{
-        nodes::Nodes as _,
-        testing::{Double, work},
-    },
+    probe::{for_steps::Nodes as _, node::NodeSettings},
+    testing::{Double, work},
 };
 
 /// This very process, as if it were a node's.
@@ -94,7 +91,7 @@ async fn without_a_list_of_nodes_nothing_is_selected_for_a_backup() {
     let nodes = ProbedNodes::new(cluster.prober.clone());
     let ctx = Arc::new(Double::default()).context(work(), Step::Quiesce);
     assert_eq!(nodes.sources(&ctx).await.unwrap().len(), 5);
-    std::fs::remove_dir_all(cluster.dir.path().join("server/clusterDemo/config")).unwrap();
+    fs::remove_dir_all(cluster.dir.path().join("server/clusterDemo/config")).unwrap();
     assert_eq!(nodes.sources(&ctx).await.unwrap_err().code, Code::FactUnknown);
 }
 
@@ -115,14 +112,14 @@ async fn a_licence_is_judged_by_its_file_unless_a_server_gives_it() {
     };
     assert_eq!(look().await, ("2134.04.11".to_owned(), vec![Code::MayNotRestart]), "no file");
     let file = cluster.dir.path().join("server/dolphindb.lic");
-    std::fs::write(&file, "").unwrap();
+    fs::write(&file, "").unwrap();
     assert_eq!(look().await, ("2079.07.08".to_owned(), vec![]));
-    std::fs::remove_file(&file).unwrap();
+    fs::remove_file(&file).unwrap();
     assert!(cluster.prober.settings(&local, &topology).await[0].running);
     let expires = "2134.04.11".to_owned();
     let server = file.with_file_name("licenseServer.lic");
     assert_eq!(look().await, (expires.clone(), vec![Code::MayNotRestart]), "where is the server?");
-    std::fs::write(server, "").unwrap();
+    fs::write(server, "").unwrap();
     assert_eq!(look().await, (expires, vec![]), "it needs no file of its own");
 }
 

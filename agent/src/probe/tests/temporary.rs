@@ -1,7 +1,5 @@
 //! The controller of this host alone is told, and what it has not answered it does not do later.
 
-use grayfin_types::plan::Effect;
-
 use super::*;
 
 #[tokio::test]
@@ -28,7 +26,7 @@ async fn a_controller_without_a_process_has_no_settings() {
     let cluster = Cluster::start(PASSWORD).await;
     let own = cluster.prober.own_controller().await.unwrap().unwrap();
     assert_eq!((own.alias.as_str(), own.process), ("c1", None));
-    std::fs::remove_dir_all(cluster.dir.path().join("server/clusterDemo/config")).unwrap();
+    fs::remove_dir_all(cluster.dir.path().join("server/clusterDemo/config")).unwrap();
     let why = cluster.prober.own_controller().await.unwrap_err();
     assert!(why.contains("unknown"), "{why}");
 }

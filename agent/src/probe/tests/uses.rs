@@ -1,6 +1,6 @@
 //! What the cluster uses.
 
-use grayfin_types::uses::Uses;
+use grayfin_types::proofs::Uses;
 
 use super::*;
 use crate::ddb::catalogue::STAND_IN;
@@ -45,8 +45,7 @@ impl Cluster {
 async fn thousands_of_databases_are_asked_for_their_engine_once() {
     let cluster = Cluster::with(1500, "A site", true).await;
     let uses = cluster.known_uses().await;
-    let names =
-        |names: &std::collections::BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>();
+    let names = |names: &BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>();
     assert_eq!(names(&uses.engines), ["OLAP", "TSDB"]);
     // The leader's configuration has a group.
     assert_eq!((names(&uses.features), uses.stand_in), (vec!["streams-ha".to_owned()], false));

@@ -9,13 +9,13 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::operations::{Ground, Operation, retire};
 use crate::{
     files::{
         Attributes, Control, Disk, Entry, Error as FilesError, Kind, LookAt, encode_path, hash_file,
     },
     packages::{BINARY, TOP},
     process::installation::OWN_PREFIX,
+    steps::upgrade::operations::{Ground, Operation, retire},
 };
 
 /// What the package holds and an upgrade never touches: the site's configuration, licence and work

@@ -13,28 +13,27 @@ use std::{
     time::Duration,
 };
 
-use grayfin_types::{Code, step::Step};
+use grayfin_proto::calling::chain;
+use grayfin_types::{Code, host_sequence::Step};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    super::{
-        Context, Seen, StepError,
-        account::site_program,
-        host::{HostSteps, control, fail_point, file_error, process_error, shown},
-        interlock::{Interlock, Lock},
-    },
-    Installed,
-    plan::expected,
-};
 use crate::{
     backup::Backup,
     files::{
         Attributes, Comparison, Copier, Entry, Error as FilesError, Kind, LookAt, New, Owners,
-        RealDisk, below, chain, create_dir_durably, decode_path, encode_path, make_names_durable,
-        modified_ns, read_own, remove_tree, rename_durably, settle_rename, write_durably,
+        RealDisk, below, create_dir_durably, decode_path, encode_path, make_names_durable,
+        modified_ns, read_own, remove_tree, rename_durably, settle_rename, shown, write_durably,
     },
     packages::{self, BINARY, Staged},
     process::{Error as ProcessError, launch::Program},
+    step_context::{Context, Seen, StepError, process_error},
+    steps::{
+        HostSteps,
+        account::site_program,
+        control, fail_point, file_error,
+        interlock::{Interlock, Lock},
+        upgrade::{Installed, plan::expected},
+    },
 };
 
 /// The journal's key.
@@ -62,7 +61,7 @@ struct Begun {
 
 impl HostSteps {
     /// Finds what would keep the script from being run, before anything is stopped for it.
-    pub(in crate::steps) fn try_script(&self, ctx: &Context) -> Result<String, StepError> {
+    pub(crate) fn try_script(&self, ctx: &Context) -> Result<String, StepError> {
         let installation = ctx.installation();
         let refused = |text: String| Err(StepError::new(Code::ScriptFailed, text));
         if installation.executable != BINARY {

@@ -10,17 +10,14 @@ use std::{
 
 use zip::{ZipWriter, write::SimpleFileOptions};
 
-use super::{
-    operations::{Ground, Operation, Stuck, all_done, apply, take_back},
-    plan::{Change, Comparing, Obstacle, expected},
-};
 use crate::{
-    files::{
-        Control, RealDisk,
-        fault::{Fault, FaultyDisk},
-        walk,
-    },
+    files::{Control, RealDisk, walk},
     packages::{Staged, Unpack},
+    steps::upgrade::{
+        operations::{Ground, Operation, Stuck, all_done, apply, take_back},
+        plan::{Change, Comparing, Obstacle, expected},
+    },
+    testing::{Fault, FaultyDisk},
 };
 
 /// The old software as it is installed; `node` is the renamed executable.

@@ -16,30 +16,29 @@ use std::{
 };
 
 use grayfin_agent::{
-    backup::NodeSource,
     config::Installation,
-    files::{
-        Control, RealDisk,
-        fault::{Fault, FaultyDisk},
-        hash_file,
+    files::{Control, RealDisk, hash_file},
+    host::state_folders::NodeSource,
+    probe::{
+        cluster::LiveSettings,
+        for_steps::{Asked, NodeHere, NodeLook, Nodes},
     },
     process::{
+        self,
         installation::members,
         launch::{Launcher, Program},
-        signal,
     },
-    steps::{
-        Boxed, Context, Executor, Precheck, Seen, StepError, Work,
-        host::HostSteps,
-        nodes::{Asked, LiveSettings, NodeHere, NodeLook, Nodes},
-        testing::{Double, installation},
-    },
+    step_context::{Boxed, Context, Seen, StepError, Work},
+    steps::{Executor, HostSteps, Precheck},
+    testing::{Double, Fault, FaultyDisk, installation},
 };
 use grayfin_types::{
     Code, NodeAlias, Token,
-    facts::{MemoryObject, NodeRole, NodeSpec, Probe, Problem, ProcessIdentity},
+    host::{MemoryObject, NodeSpec, Problem, ProcessIdentity},
+    host_sequence::Step,
+    ids::NodeRole,
     plan::{HostPlan, Package, Plan, Policy, UpgradeMode},
-    step::Step,
+    why::Probe,
 };
 use serde_json::Value;
 use zip::{ZipWriter, write::SimpleFileOptions};
@@ -430,8 +429,8 @@ impl Host {
     pub(crate) async fn end_all(&self) {
         let server = &self.installation.server_dir;
         for member in members(server, &self.installation.executable).unwrap() {
-            signal::send(&member.identity, signal::Ending::Kill).unwrap();
-            signal::gone(&member.identity).await.unwrap();
+            process::send(&member.identity, process::Ending::Kill).unwrap();
+            process::gone(&member.identity).await.unwrap();
         }
     }
 }
@@ -442,7 +441,7 @@ impl Drop for Host {
         // Where a rule is left out on purpose, the interlock may have moved what runs.
         for folder in [server.clone(), server.join(".grayfin-held")] {
             for member in members(&folder, &self.installation.executable).unwrap_or_default() {
-                drop(signal::send(&member.identity, signal::Ending::Kill));
+                drop(process::send(&member.identity, process::Ending::Kill));
             }
         }
     }

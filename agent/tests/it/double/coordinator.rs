@@ -9,15 +9,18 @@ use std::{
 };
 
 use grayfin_proto::{
-    document,
+    documents,
     v1::{
-        self, from_host, host_agent_link_server::HostAgentLink,
-        host_agent_link_server::HostAgentLinkServer, packages_server::PackagesServer, to_host,
+        self, from_host,
+        host_agent_link_server::{HostAgentLink, HostAgentLinkServer},
+        packages_server::PackagesServer,
+        to_host,
     },
 };
 use grayfin_types::{
-    facts::{ClusterFacts, HostFacts},
-    step::{Happened, Report, SequenceState},
+    cluster::ClusterFacts,
+    host::HostFacts,
+    host_sequence::{Happened, Report, SequenceState},
 };
 use tokio::{
     net::TcpListener,
@@ -88,7 +91,7 @@ pub(super) type Shared = Arc<(Mutex<World>, watch::Sender<u64>)>;
 
 pub(crate) struct Coordinator {
     shared: Shared,
-    files: grayfin_proto::tls::Files,
+    files: grayfin_proto::certificate_files::Files,
     address: std::net::SocketAddr,
     server: Option<tokio::task::JoinHandle<()>>,
 }
@@ -244,7 +247,7 @@ impl Coordinator {
         token: u64,
         document: Option<&T>,
     ) -> u64 {
-        self.order_as_written(kind.into(), token, document.map(document::wrap))
+        self.order_as_written(kind.into(), token, document.map(documents::wrap))
     }
 
     /// The same with a document, and perhaps a kind, of another build.
@@ -401,11 +404,11 @@ impl Service {
                 None
             }
             from_host::Message::HostFacts(facts) => {
-                world.host_facts.push(document::read("facts", Some(&facts)).unwrap());
+                world.host_facts.push(documents::read("facts", Some(&facts)).unwrap());
                 None
             }
             from_host::Message::ClusterFacts(facts) => {
-                world.cluster_facts.push(document::read("facts", Some(&facts)).unwrap());
+                world.cluster_facts.push(documents::read("facts", Some(&facts)).unwrap());
                 None
             }
             from_host::Message::Promise(answer) => {
@@ -418,7 +421,7 @@ impl Service {
                 None
             }
             from_host::Message::Report(report) => {
-                let report: Report = document::read("report", Some(&report)).unwrap();
+                let report: Report = documents::read("report", Some(&report)).unwrap();
                 let position = report.position;
                 if position == 0 {
                     world.passing.push(report);
@@ -484,7 +487,11 @@ impl HostAgentLink for Service {
     ) -> Result<Response<v1::Certificate>, Status> {
         let certificates = request.peer_certs().unwrap();
         let ca = lock(&self.0).ca.clone();
-        let pem = grayfin_proto::pki::renew(&ca, &certificates[0], grayfin_proto::pki::YEAR);
+        let pem = grayfin_proto::certificates::renew(
+            &ca,
+            &certificates[0],
+            grayfin_proto::certificates::YEAR,
+        );
         Ok(Response::new(v1::Certificate { pem: pem.unwrap() }))
     }
 
@@ -499,7 +506,7 @@ impl HostAgentLink for Service {
         &self,
         request: Request<Streaming<v1::FromHost>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        grayfin_proto::identity::of_peer(&request).unwrap();
+        grayfin_proto::certificates::of_peer(&request).unwrap();
         let mut from = request.into_inner();
         let first = from.message().await?.and_then(|message| message.message);
         let Some(from_host::Message::Hello(hello)) = first else {

@@ -8,9 +8,10 @@ use std::{
 
 use grayfin_agent::{
     config::Installation,
-    steps::{Context, Executor, Precheck, Seen, StepError},
+    step_context::{Context, Seen, StepError},
+    steps::{Executor, Precheck},
 };
-use grayfin_types::{Code, NodeAlias, step::Step};
+use grayfin_types::{Code, NodeAlias, host_sequence::Step};
 
 use super::{NEW, NODES, OLD};
 

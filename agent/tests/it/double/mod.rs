@@ -13,17 +13,25 @@ use std::{
 
 use grayfin_agent::{
     config::Settings,
+    coordinators::Canary,
     ledger::Ledger,
-    link::{Canary, Look, OwnController},
+    probe::{Look, OwnController},
     serve::{self, Hands},
 };
-use grayfin_proto::{identity::Identity, pki, tls, v1};
+use grayfin_proto::{
+    certificate_files,
+    certificates::{self, Identity},
+    v1,
+};
 use grayfin_types::{
     ClusterId, Generation, NodeAlias,
-    chunks::ListWanted,
-    facts::{AgentStanding, ClusterFacts, HostFacts, NodeRole, NodeSpec, Probe},
-    plan::{CanaryOrder, CanarySpec, Effect, HostPlan, Package, Plan, Policy},
-    status::CanaryStatus,
+    cluster::{ClusterFacts, ListWanted},
+    host::{AgentStanding, HostFacts, NodeSpec},
+    ids::NodeRole,
+    plan::{CanaryOrder, CanarySpec, HostPlan, Package, Plan, Policy},
+    rollout::CanaryStatus,
+    temporary_settings::Effect,
+    why::Probe,
 };
 use tokio::sync::mpsc;
 
@@ -43,20 +51,20 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn new() -> Self {
-        Self::with_certificate_for(pki::YEAR)
+        Self::with_certificate_for(certificates::YEAR)
     }
 
     /// The host agent's certificate is good for so long.
     pub(crate) fn with_certificate_for(life: Duration) -> Self {
-        tls::install_provider();
+        certificate_files::install_provider();
         let dir = tempfile::Builder::new().prefix("grayfin-agent-").tempdir().unwrap();
         let site = Self { dir };
         let ca = site.path().join("pki");
-        pki::make_ca(&ca).unwrap();
-        pki::issue(&ca, &Identity::Coordinator(1), &ca.join("coordinator")).unwrap();
+        certificates::make_ca(&ca).unwrap();
+        certificates::issue(&ca, &Identity::Coordinator(1), &ca.join("coordinator")).unwrap();
         let agent = Identity::HostAgent { host: HOST.parse().unwrap(), generation: Generation(1) };
-        let terms = pki::Terms { identity: &agent, clusters: &[], life };
-        pki::issue_as(&ca, &terms, &ca.join("agent")).unwrap();
+        let terms = certificates::Terms { identity: &agent, clusters: &[], life };
+        certificates::issue_as(&ca, &terms, &ca.join("agent")).unwrap();
         std::fs::create_dir_all(site.path().join("server")).unwrap();
         host::Host::make(&site.path().join("world"));
         site
@@ -66,9 +74,9 @@ impl Site {
         self.dir.path()
     }
 
-    pub(crate) fn files(&self, who: &str) -> tls::Files {
+    pub(crate) fn files(&self, who: &str) -> certificate_files::Files {
         let ca = self.path().join("pki");
-        tls::Files {
+        certificate_files::Files {
             ca: ca.join("ca.pem"),
             cert: ca.join(format!("{who}.pem")),
             key: ca.join(format!("{who}.key")),

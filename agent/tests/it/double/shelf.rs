@@ -3,10 +3,10 @@
 use std::pin::Pin;
 
 use grayfin_proto::{
-    document,
+    documents,
     v1::{self, packages_server::Packages},
 };
-use grayfin_types::package::PackageArrival;
+use grayfin_types::packages::PackageArrival;
 use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
@@ -70,7 +70,7 @@ impl Packages for Service {
                     _ = changes.changed() => {}
                     message = said.message() => {
                         let Ok(Some(message)) = message else { return };
-                        let all = document::read("arrivals", Some(&message)).unwrap();
+                        let all = documents::read("arrivals", Some(&message)).unwrap();
                         lock(&shared).shelf.said = all;
                         shared.1.send_modify(|n| *n += 1);
                     }

@@ -1,22 +1,24 @@
 //! Following the host that is in turn, from the grant to the release, and an abort.
 
+use std::collections::BTreeMap;
+
 use grayfin_types::{
-    Code, HostId,
-    amount::time,
-    gate::Reason,
+    ClusterId, Code, HostId,
+    cluster::ClusterFacts,
+    host::{HostFacts, NodeSpec, ProcessState},
+    rollout::{CanaryStatus, HostPhase},
     rule::rule,
-    status::{CanaryStatus, HostPhase},
-    time::duration,
+    text::{duration, time},
+    why::{Probe, Reason},
 };
 
-use super::Work;
 use crate::{
-    cmd::Cmd,
-    gates, lock, operator_actions,
-    reason::{reason, start_agent},
-    state::{CanaryPhase, Check, HostRun, LockStage},
-    temporary::open,
-    view::Soak,
+    decide::{Decision, Work, proofs},
+    gates::{self, Moment},
+    operator_actions::{self, reason, start_agent},
+    state::{CanaryPhase, Check, HostRun, LockStage, State, commands::Cmd},
+    temporary_settings::open,
+    view::{Soak, View},
 };
 
 /// How long the answer to a canary's check may take before it is asked for again: reading back a
@@ -149,7 +151,7 @@ impl Work<'_> {
     }
 
     /// Has every row that was acknowledged read back, once per purpose. True when all are there.
-    pub(super) fn rows_are_there(&mut self, purpose: &str) -> bool {
+    fn rows_are_there(&mut self, purpose: &str) -> bool {
         let canary = &self.rollout.canary;
         if canary.phase == CanaryPhase::Off || canary.wrote.is_empty() {
             return true;
@@ -227,7 +229,8 @@ impl Work<'_> {
                 why("are read back now", remedy.to_owned())
             }
             None => {
-                let (start, dead) = (start_agent(host), lock::declare_dead(self.state, host));
+                let (start, dead) =
+                    (start_agent(host), operator_actions::declare_dead(self.state, host));
                 let remedy =
                     format!("{start}; only if the host is switched off for good: `{dead}`");
                 why("wait: its host agent is not connected", remedy)
@@ -277,4 +280,188 @@ fn soaking(run: &HostRun, evidence: String) -> Reason {
         evidence,
         "it goes on by itself; a problem or another DolphinDB leader begins the time anew",
     )
+}
+
+// ----
+// What is judged whenever something is seen: how long everything has been well after a host (S7).
+
+/// A wait is told when it has lasted so long: promises come and looks follow within milliseconds,
+/// and nobody wants to read about these.
+const WAIT_TOLD_AFTER_MS: u64 = 400;
+
+impl View {
+    /// Takes a host agent's facts about its own host. Dropped unless it is connected. Returns whether anybody
+    /// waits for something to be seen of its cluster.
+    pub fn host_facts(&mut self, state: &State, facts: HostFacts, now_ms: u64) -> bool {
+        let cluster = facts.cluster.clone();
+        if !self.keep_host(facts, now_ms) {
+            return false;
+        }
+        self.sample(state, &cluster, now_ms, false);
+        self.is_watched(state, &cluster)
+    }
+
+    /// Takes an observer's facts about a cluster. Dropped unless it is the designated one (S9). Returns whether
+    /// they were taken.
+    pub fn cluster_facts(&mut self, state: &State, facts: ClusterFacts, now_ms: u64) -> bool {
+        let cluster = facts.cluster.clone();
+        let newer = self.keep_cluster(state, facts, now_ms);
+        if newer {
+            self.sample(state, &cluster, now_ms, true);
+        }
+        newer
+    }
+
+    /// Notices what time alone changes. Call it before each [`crate::decide::decide()`].
+    pub fn tick(&mut self, state: &State, now_ms: u64) {
+        self.pass_time(state, now_ms);
+        for rollout in state.unfinished() {
+            self.sample(state, &rollout.cluster, now_ms, false);
+        }
+    }
+
+    /// Holds back what a rollout waits for until that has lasted for a moment. Call it after each
+    /// [`crate::decide::decide()`] whose commands are proposed.
+    pub fn damp(&mut self, decision: &mut Decision, now_ms: u64) {
+        let mut since = BTreeMap::new();
+        decision.commands.retain(|command| {
+            let Cmd::Waiting { rollout, reasons } = command else { return true };
+            let began = self.waits_since.get(rollout).copied().unwrap_or(now_ms);
+            since.insert(rollout.clone(), began);
+            reasons.is_empty() || now_ms.saturating_sub(began) >= WAIT_TOLD_AFTER_MS
+        });
+        self.waits_since = since;
+    }
+
+    /// Judges one sample: every look counts, so that a bad one between two good ones is not missed.
+    fn sample(&mut self, state: &State, cluster: &ClusterId, now_ms: u64, look: bool) {
+        let Some(rollout) = state.active(cluster) else { return };
+        let waiting =
+            rollout.hosts.iter().find(|h| h.in_turn() && h.phase == HostPhase::Recovering);
+        let Some((run, token)) = waiting.and_then(|run| Some((run, run.token?))) else {
+            self.soaks.remove(&rollout.id);
+            return;
+        };
+        // A soak that is over may still wait for a scan of the chunks. That makes no sample a bad one, so the gates are
+        // asked here without it.
+        let before = self.soaks.remove(&rollout.id).filter(|soak| {
+            soak.host == run.host && soak.token == token && soak.attempt == run.attempt
+        });
+        let findings = gates::after(state, self, rollout, &run.host, now_ms);
+        let good = rule("soak-begins-again", findings.iter().all(gates::passes));
+        let leader = self
+            .clusters
+            .get(cluster)
+            .and_then(|c| c.facts.as_ref())
+            .and_then(|seen| seen.value.leader.known().cloned());
+        let mut soak = before.unwrap_or_else(|| Soak {
+            host: run.host.clone(),
+            token,
+            attempt: run.attempt,
+            began_ms: now_ms,
+            good_since_ms: None,
+            last_look_ms: None,
+            leader: None,
+            restarts: 0,
+            findings: Vec::new(),
+        });
+        // A leader change or a hole in the looks begins it anew as well as a bad sample does.
+        let hole = soak
+            .last_look_ms
+            .is_some_and(|last| now_ms.saturating_sub(last) > rollout.plan.policy.fact_age_max_ms);
+        if soak.good_since_ms.is_some() && (!good || hole || soak.leader != leader) {
+            soak.good_since_ms = None;
+            soak.restarts = soak.restarts.saturating_add(1);
+        }
+        if good && look {
+            soak.good_since_ms.get_or_insert(now_ms);
+            soak.last_look_ms = Some(now_ms);
+        }
+        soak.leader = leader;
+        soak.findings = findings;
+        self.soaks.insert(rollout.id.clone(), soak);
+    }
+}
+
+// ----
+// The end: every configured node of every role answers with the target version, by its own host
+// agent's fresh facts.
+
+impl Work<'_> {
+    pub(super) fn verifying(&mut self) {
+        if !self.canary_ended() || !self.rows_are_there("end") {
+            return;
+        }
+        let rollout = self.rollout;
+        // Hosts that an operator left out are not on the target, and one that was declared dead never answers.
+        let mut passed_over = rollout.left_out();
+        passed_over.extend(self.state.gone_from(&rollout.cluster));
+        let hosts = rollout.hosts.iter().map(|run| run.host.clone());
+        let mut proven: Vec<HostId> = hosts.filter(|host| !passed_over.contains(host)).collect();
+        proven.extend(self.joined_since());
+        let mut input = self.input(Moment::End, None);
+        input.hosts = &proven;
+        let against = gates::against(&gates::ask_all(&input));
+        let ok = against.is_empty();
+        let waited_ms = self
+            .view
+            .stages
+            .get(&rollout.id)
+            .map_or(0, |seen| self.now_ms.saturating_sub(seen.at_ms));
+        let over = waited_ms > rollout.plan.policy.recover_timeout_ms;
+        // Nobody knows what an agent would say that is away. Without it, nobody claims its nodes either.
+        let unseen =
+            |code: Code| matches!(code, Code::AgentMissing | Code::FactStale | Code::FactUnknown);
+        if !against.is_empty() && (!over || against.iter().any(|why| unseen(why.code))) {
+            self.waiting.extend(against);
+            return;
+        }
+        let versions = self.versions();
+        self.commands.extend(proofs::at_the_end(self.state, self.view, rollout));
+        self.commands.push(Cmd::Finish { rollout: rollout.id.clone(), versions, ok });
+    }
+
+    /// Lists the hosts that have joined the cluster since the rollout was planned, and that have nodes of it.
+    fn joined_since(&self) -> Vec<HostId> {
+        let (view, rollout) = (self.view, self.rollout);
+        let all = self.state.hosts_of(&rollout.cluster).map(|it| &it.host);
+        let has_nodes = |host: &&HostId| {
+            let seen = view.facts(host, &rollout.cluster);
+            seen.is_some_and(|seen| !seen.value.nodes.is_empty())
+        };
+        all.filter(|host| rollout.host(host).is_none()).filter(has_nodes).cloned().collect()
+    }
+
+    /// Lists every node with its role and the version that it answers with, or what was seen
+    /// instead.
+    fn versions(&self) -> Vec<(String, String, String)> {
+        let planned = self.rollout.plan.hosts.iter();
+        let mut hosts: Vec<(HostId, Vec<NodeSpec>)> =
+            planned.map(|planned| (planned.host.clone(), planned.nodes.clone())).collect();
+        for host in self.joined_since() {
+            let seen = self.view.facts(&host, &self.rollout.cluster);
+            let nodes = seen.iter().flat_map(|seen| &seen.value.nodes);
+            let nodes = nodes.map(|node| node.spec.clone()).collect();
+            hosts.push((host, nodes));
+        }
+        let mut lines = Vec::new();
+        for (host, nodes) in &hosts {
+            let facts = self.view.facts(host, &self.rollout.cluster);
+            for spec in nodes {
+                let node = facts
+                    .and_then(|seen| seen.value.nodes.iter().find(|n| n.spec.alias == spec.alias));
+                let seen = match node {
+                    None => "not seen".to_owned(),
+                    Some(node) => match (&node.process, &node.version) {
+                        (ProcessState::Running(_), Probe::Known(version)) => version.to_string(),
+                        (ProcessState::Running(_), Probe::Unknown(why)) => why.clone(),
+                        (ProcessState::Absent, _) => "down".to_owned(),
+                        (ProcessState::Unknown(why), _) => why.clone(),
+                    },
+                };
+                lines.push((spec.alias.to_string(), spec.role.to_string(), seen));
+            }
+        }
+        lines
+    }
 }

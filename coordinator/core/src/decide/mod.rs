@@ -21,39 +21,36 @@
 //!
 //! In this order:
 //!
-//! 1. Send what is [`wanted`](Decision::wanted) to the host agents, again and again until they answer. It
+//! 1. Send what is [`wanted`] to the host agents, again and again until they answer. It
 //!    follows from what is committed already, so it needs no further commit.
-//! 2. Propose the [`commands`](Decision::commands), in their order. Nothing that follows from them may be
+//! 2. Propose the [`commands`], in their order. Nothing that follows from them may be
 //!    sent before they are committed and applied.
-//! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for people, and says how soon to look.
+//! 3. Decide again, on the new state. [`waiting`] is for people, and says how soon to look.
 
-mod canary;
 mod follow;
-mod next;
-mod soak;
-mod staging;
-mod temporary;
-mod trials;
-mod verify;
-mod wanted;
+pub mod next_host;
+mod proofs;
+mod temporary_settings;
 
 use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, Token,
-    chunks::ListWanted,
-    gate::{About, Reason},
+    cluster::ListWanted,
+    rollout::RolloutState,
     rule::broken,
-    status::RolloutState,
-    temporary::TemporarySettings,
+    temporary_settings::TemporarySettings,
+    why::{About, Reason},
 };
 
 use crate::{
-    cmd::{CanaryReported, Cmd},
     gates::{Input, Moment},
-    operator_actions,
-    reason::{reason, start_agent},
-    state::{BrokenLock, LockStage, OrderEntry, Rollout, Staging, State},
+    locks,
+    operator_actions::{self, reason, start_agent},
+    state::{
+        BrokenLock, Enrolment, HostLock, LockStage, OrderEntry, Rollout, Staging, State,
+        commands::{CanaryReported, Cmd},
+    },
     view::View,
 };
 
@@ -164,20 +161,20 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     for broken in state.broken.iter().filter(may_close) {
         decision.commands.push(Cmd::CloseBroken { token: broken.token });
     }
-    decision.commands.extend(temporary::drive(state, view, now_ms));
-    decision.commands.extend(trials::drive(state, view, now_ms));
-    decision.wanted = wanted::of(state, view);
+    decision.commands.extend(temporary_settings::drive(state, view, now_ms));
+    decision.commands.extend(proofs::drive(state, view, now_ms));
+    decision.wanted = of(state, view);
     decision
 }
 
 /// One rollout's part of a decision.
-struct Work<'a> {
-    state: &'a State,
-    view: &'a View,
-    rollout: &'a Rollout,
-    now_ms: u64,
-    commands: Vec<Cmd>,
-    waiting: Vec<Reason>,
+pub(crate) struct Work<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) view: &'a View,
+    pub(crate) rollout: &'a Rollout,
+    pub(crate) now_ms: u64,
+    pub(crate) commands: Vec<Cmd>,
+    pub(crate) waiting: Vec<Reason>,
 }
 
 impl<'a> Work<'a> {
@@ -279,15 +276,15 @@ impl<'a> Work<'a> {
         })
     }
 
-    fn input(&self, moment: Moment, host: Option<&'a HostId>) -> Input<'a> {
+    pub(crate) fn input(&self, moment: Moment, host: Option<&'a HostId>) -> Input<'a> {
         Input::of_rollout(self.state, self.view, self.rollout, moment, host, self.now_ms)
     }
 
-    fn wait(&mut self, why: Reason) {
+    pub(crate) fn wait(&mut self, why: Reason) {
         self.waiting.push(why);
     }
 
-    fn wait_for_agent(&mut self, host: &HostId, what: &str) {
+    pub(crate) fn wait_for_agent(&mut self, host: &HostId, what: &str) {
         let mut remedy = format!("{}; the rollout goes on by itself then", start_agent(host));
         // Nobody else can bring a locked host to its end.
         if let Some(lock) = self.state.in_force(host) {
@@ -311,7 +308,7 @@ impl<'a> Work<'a> {
     }
 
     /// Waits for an operator where a host is declared dead: it does not come by itself. False where it may come.
-    fn wait_to_leave_out(&mut self, host: &HostId) -> bool {
+    pub(crate) fn wait_to_leave_out(&mut self, host: &HostId) -> bool {
         let known = self.state.hosts.get(host);
         let Some(gone) = known.and_then(|known| known.gone.as_ref()) else { return false };
         self.wait(reason(
@@ -358,4 +355,95 @@ fn rate(rollout: &Rollout) -> u64 {
             u64::from(rows_per_second)
         }
     }
+}
+
+// ----
+// What to ask host agents for: it follows from the durable state and from who is connected.
+
+/// Tells whether every host agent that a lock concerns has said hello to this leader. Each one's hello
+/// says for whom it has promised tokens away: only when all have spoken is it known that none of those
+/// who are asked is a host that was held while these coordinators, or its ledger, were restored (S8). All
+/// must promise in any case.
+fn all_have_spoken(state: &State, view: &View, held: &HostLock) -> bool {
+    let required = locks::required(state, &held.host, &held.covers);
+    required.iter().all(|(host, _)| view.is_connected(host)) && view.is_connected(&held.host)
+}
+
+/// Tells whether a host agent is there, and may do more than look.
+fn may_be_told(view: &View, enrolment: &Enrolment) -> bool {
+    let may = enrolment.stale_ledger.is_none() && enrolment.gone.is_none();
+    may && view.is_connected(&enrolment.host)
+}
+
+fn of(state: &State, view: &View) -> Wanted {
+    let mut wanted = Wanted::default();
+    for held in state.locks.values().filter(|h| h.stage == LockStage::Asking) {
+        if !all_have_spoken(state, view, held) {
+            continue;
+        }
+        for (host, cluster) in locks::missing(state, held) {
+            let (token, held) = (held.token, held.host.clone());
+            wanted.promises.push(PromiseWanted { host, cluster, token, held });
+        }
+    }
+    for (cluster, temporary) in &state.temporary {
+        let asked = &temporary.asked;
+        for enrolment in state.hosts_of(cluster).filter(|it| may_be_told(view, it)) {
+            let facts = view.facts(&enrolment.host, cluster);
+            let said = facts.and_then(|facts| facts.value.temporary.as_ref());
+            // One that has restored its controller need not hear that all others have, too.
+            let news = said.is_none_or(|it| {
+                it.version < asked.version && (it.lock.is_some() || !asked.changes.is_empty())
+            });
+            if news && asked.version > 0 {
+                let (host, cluster) = (enrolment.host.clone(), cluster.clone());
+                wanted.temporary.push(TemporaryWanted { host, cluster, asked: asked.clone() });
+            }
+        }
+    }
+    for enrolment in state.hosts.with_orders().filter(|it| may_be_told(view, it)) {
+        for (cluster, outbox) in &enrolment.outboxes {
+            // One at a time: a host agent remembers its last answer alone, and refuses an order that
+            // comes after a later one.
+            wanted.orders.extend(outbox.pending.first().map(|order| OrderWanted {
+                host: enrolment.host.clone(),
+                cluster: cluster.clone(),
+                order: order.clone(),
+            }));
+        }
+    }
+    for cluster in view.watched(state) {
+        let demand = view.clusters.get(&cluster).and_then(|c| c.demand.as_ref());
+        let active = state.active(&cluster);
+        let observer = view.clusters.get(&cluster).and_then(|c| c.observer.as_ref());
+        let package = demand.and_then(|d| d.package.clone());
+        // A scan costs the leading DolphinDB controller memory: none while nothing depends on it.
+        let chunks = demand.is_some_and(|d| d.package.is_some())
+            || active.is_some_and(|r| match r.state {
+                RolloutState::Staging => r.baseline.is_none(),
+                RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
+                RolloutState::Halted
+                | RolloutState::Aborting
+                | RolloutState::Succeeded
+                | RolloutState::Incomplete
+                | RolloutState::Aborted
+                | RolloutState::Failed => false,
+            });
+        for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
+            let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);
+            if whole_cluster || package.is_some() {
+                wanted.looks.push(Look {
+                    host: enrolment.host.clone(),
+                    cluster: cluster.clone(),
+                    whole_cluster,
+                    chunks: whole_cluster && chunks,
+                    list: active
+                        .filter(|_| whole_cluster)
+                        .and_then(|rollout| view.list_wanted(rollout, &enrolment.host)),
+                    package: package.clone(),
+                });
+            }
+        }
+    }
+    wanted
 }

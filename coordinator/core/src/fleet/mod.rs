@@ -5,28 +5,37 @@
 //! proposes a rollout, which is checked once more when it is applied. [`crate::gates`] keep a host from its turn
 //! outside of windows, and stop every cluster when something speaks against the new version.
 
-mod calendar;
-mod decide;
-mod look;
-mod outlook;
+mod changes;
 mod status;
-mod windows;
+mod turn;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code,
-    fleet::{Settings, Strategy},
+    ClusterId, Code, HostId, NodeAlias,
+    fleet::{ClusterState, Settings, Strategy},
+    host::ProcessState,
+    ids::NodeRole,
+    plan::{HostPlan, Plan, PlanAnswer, PlanRequest},
+    rollout::HostPhase,
+    situation::{CheckResult, Outcome},
+    why::Reason,
 };
 
-pub(crate) use decide::still_wants;
-pub use decide::{FleetDecision, Wanted, decide, found};
-pub(crate) use look::{closed, held, partner_busy};
-pub use outlook::{Candidate, plan};
-pub use status::{shown, status};
-pub use windows::{Fit, fit, with_margin};
+use self::turn::{Look, Reach};
+use crate::{
+    gates::{Gate, Input, Moment, lets_start, nodes_missing},
+    operator_actions::reason,
+    state::{
+        Campaign, HostRun, Member, Stage, State,
+        commands::Cmd,
+        fleet::{FleetCmd, Found},
+    },
+    view::View,
+};
 
-use crate::state::State;
+pub use status::{shown, status};
+pub use turn::{Candidate, plan};
 
 /// Clusters by wave.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,7 +58,7 @@ pub fn strategy(settings: Option<&Settings>, name: &str) -> Result<Strategy, Str
     let known: Vec<String> =
         strategies.into_iter().flatten().map(|(name, _)| format!("`{name}`")).collect();
     let known = if known.is_empty() { "there are none".to_owned() } else { known.join(", ") };
-    Err(format!("there is no strategy `{}`; {known}", grayfin_types::cut(name)))
+    Err(format!("there is no strategy `{}`; {known}", grayfin_types::text::cut(name)))
 }
 
 /// Assigns every cluster that has hosts to the first wave that selects it. A wave that takes only some
@@ -79,12 +88,6 @@ pub fn waves(state: &State, strategy: &Strategy) -> Waves {
     waves.left_out = left.into_iter().map(|(_, cluster)| cluster).collect();
     waves.left_out.sort();
     waves
-}
-
-/// Tells whether a reason only says that a host's turn is not now. That may last for days, and the turn comes again by
-/// itself.
-pub(crate) const fn is_for_later(code: Code) -> bool {
-    matches!(code, Code::WindowClosed | Code::CampaignHeld | Code::PartnerBusy | Code::LockBroken)
 }
 
 /// What a failure speaks against.
@@ -125,4 +128,344 @@ pub const fn speaks(code: Code, started: bool) -> Speaks {
             | Code::CanaryDown
     );
     if version || started && !site { Speaks::AgainstVersion } else { Speaks::AgainstSite }
+}
+
+// ----
+// What comes next in a campaign.
+
+/// A node of an upgraded host that has been gone for so long did not only restart.
+const NODE_GONE_AFTER_MS: u64 = 60_000;
+
+/// What comes next.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FleetDecision {
+    /// Commands to propose.
+    pub commands: Vec<Cmd>,
+    /// Clusters that are to be looked at, the most urgent first.
+    pub wanted: Vec<Wanted>,
+}
+
+/// A plan that is wanted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wanted {
+    /// Of which cluster, to which version, with which terms.
+    pub request: PlanRequest,
+    /// If nothing stands against it, its rollout starts. Otherwise it is only checked.
+    pub start: bool,
+}
+
+/// Decides. Only the leader calls it, after [`View::look_after`].
+pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
+    let Some(campaign) = state.fleet.active() else { return FleetDecision::default() };
+    let look = Look::new(state, view, campaign, now_ms);
+    let id = || campaign.id.clone();
+    if campaign.against.is_none()
+        && let Some((cluster, reason)) = look.node_gone()
+    {
+        let against = FleetCmd::Against { campaign: id(), cluster, reason };
+        return FleetDecision { commands: vec![Cmd::Fleet(against)], wanted: Vec::new() };
+    }
+    if let Some(to) = look.next_stage() {
+        let advance = FleetCmd::Advance { campaign: id(), from: campaign.stage, to };
+        return FleetDecision { commands: vec![Cmd::Fleet(advance)], wanted: Vec::new() };
+    }
+    FleetDecision { commands: Vec::new(), wanted: look.wanted() }
+}
+
+/// Says what a preflight came to.
+pub fn found(answer: &PlanAnswer) -> Found {
+    let Some(preflight) = &answer.preflight else { return Found::default() };
+    let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
+    let package = answer.findings.iter().find(|it| it.gate == Gate::Package.name());
+    // Some checks may wait while a rollout starts: what keeps it from that is named.
+    let stops = |name: &str| answer.findings.iter().any(|it| it.gate == name && !lets_start(it));
+    let stopping = preflight.checks.iter().find(|check| stops(&check.name));
+    let first = stopping.or_else(|| preflight.checks.first()).filter(|_| !answer.ready);
+    let against = first.and_then(|check| {
+        let code = check.code?;
+        Some(reason(code, check.name.clone(), check.seen.clone(), check.remedy.clone()))
+    });
+    let last_copies = answer.plan.as_ref().filter(|_| answer.ready).and_then(last_copies);
+    Found {
+        done: preflight.outcome == Outcome::NothingToDo,
+        blocked: last_copies.is_some()
+            || first.is_some_and(|check| check.result == CheckResult::Block),
+        reason: against.or(last_copies),
+        supplied: package.is_none_or(|it| it.decision.passes()),
+        hosts_ms,
+    }
+}
+
+/// Names a host whose data nodes are down, and that may have the only current copies of some chunks. Whoever accepted
+/// for a whole fleet that nodes are down does not know of them, and there is no way back once the new version has
+/// started.
+fn last_copies(plan: &Plan) -> Option<Reason> {
+    let down = plan.down.as_ref()?;
+    let may_have_them = |host: &&HostPlan| {
+        let mut data_nodes = host.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
+        !host.already_done
+            && host.stays.replicas_min == Some(0)
+            && data_nodes.any(|node| down.contains(&node.alias))
+    };
+    let host = plan.hosts.iter().find(may_have_them)?;
+    Some(reason(
+        Code::ReplicaAtRisk,
+        host.host.as_str(),
+        "data nodes are down there, and it may have the only current copies of some chunks",
+        format!(
+            "start them; if only the upgrade can do that, upgrade this cluster by itself: `grayfin rollout start {} --to {} --override {}=REASON`",
+            plan.cluster,
+            plan.target,
+            Gate::NodesUp.name()
+        ),
+    ))
+}
+
+impl View {
+    /// Notices which nodes went down after their upgrade.
+    pub fn look_after(&mut self, state: &State, now_ms: u64) {
+        self.fleet.since_ms.get_or_insert(now_ms);
+        let members = state.fleet.active().into_iter().flat_map(|campaign| &campaign.members);
+        let down: BTreeMap<ClusterId, (NodeAlias, u64)> = members
+            .filter_map(|(cluster, member)| {
+                let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
+                let known = self.fleet.down.get(cluster).filter(|(node, _)| nodes.contains(node));
+                // Where a machine was restarted, somebody may have to start its nodes. The watch waits for that,
+                // but they do not speak against the version: their time begins anew with each look.
+                let idle = || {
+                    let watched = member.state == ClusterState::Soaking;
+                    watched.then(|| self.ended_in(state, cluster, true))?.into_iter().next()
+                };
+                let first = || Some((nodes.first().cloned().or_else(idle)?, now_ms));
+                Some((cluster.clone(), known.cloned().or_else(first)?))
+            })
+            .collect();
+        self.fleet.down = down;
+    }
+
+    /// Lists the nodes of a cluster that were upgraded, and are down.
+    fn down_since_upgrade(
+        &self,
+        state: &State,
+        cluster: &ClusterId,
+        member: &Member,
+        now_ms: u64,
+    ) -> Vec<NodeAlias> {
+        if member.state == ClusterState::Soaking {
+            return self.ended_in(state, cluster, false);
+        }
+        let rollout = member.rollout.as_ref().and_then(|id| state.rollouts.get(id));
+        let Some(rollout) = rollout.filter(|_| member.is_under_way()) else { return Vec::new() };
+        let done = rollout.hosts.iter().filter(|run| run.phase == HostPhase::Done);
+        let mut down: Vec<NodeAlias> =
+            done.flat_map(|run| self.ended(&run.host, cluster)).collect();
+        if !rollout.waiting.iter().any(|why| why.code == Code::NodeDown) {
+            return down;
+        }
+        let input = Input::of_rollout(state, self, rollout, Moment::Grant, None, now_ms);
+        let upgraded =
+            |run: &&HostRun| matches!(run.phase, HostPhase::Recovering | HostPhase::Done);
+        let hosts = rollout.hosts.iter().filter(upgraded);
+        let nodes = hosts.filter_map(|run| rollout.plan.host(&run.host)).flat_map(|it| &it.nodes);
+        let nodes: BTreeSet<&NodeAlias> = nodes.map(|node| &node.alias).collect();
+        let missing = nodes_missing(&input).unwrap_or_default().into_iter();
+        down.extend(missing.map(|it| it.alias).filter(|alias| nodes.contains(alias)));
+        down
+    }
+
+    /// Lists the nodes of a cluster that have no process: on machines that were restarted since all their nodes ran, or
+    /// on the others.
+    fn ended_in(&self, state: &State, cluster: &ClusterId, restarted: bool) -> Vec<NodeAlias> {
+        let was_restarted = |host: &HostId| {
+            let before = self.hosts.get(host).and_then(|known| known.ran_in.get(cluster));
+            let now = self.facts(host, cluster).map(|seen| &seen.value.boot_id);
+            before.zip(now).is_some_and(|(before, now)| before != now)
+        };
+        let hosts = state.hosts_of(cluster).map(|known| &known.host);
+        let hosts = hosts.filter(|host| was_restarted(host) == restarted);
+        hosts.flat_map(|host| self.ended(host, cluster)).collect()
+    }
+
+    /// Lists the nodes of a host that have no process. Its host agent tells that unasked.
+    fn ended(&self, host: &HostId, cluster: &ClusterId) -> Vec<NodeAlias> {
+        let nodes = self.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.nodes);
+        let ended = nodes.filter(|node| node.process == ProcessState::Absent);
+        ended.map(|node| node.spec.alias.clone()).collect()
+    }
+}
+
+impl Look<'_> {
+    /// Finds a node that was upgraded, and has gone since.
+    fn node_gone(&self) -> Option<(ClusterId, Reason)> {
+        let gone = |cluster: &ClusterId, node: &NodeAlias| {
+            let hosts = self.state.hosts_of(cluster);
+            let seen = hosts.filter_map(|known| self.view.facts(&known.host, cluster));
+            let mut nodes = seen.flat_map(|seen| &seen.value.nodes);
+            let ended = nodes.find(|it| it.spec.alias == *node && !it.last_words.is_empty());
+            let said = ended.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
+            let text = format!(
+                "`{node}` was upgraded to {} and has gone down since{said}",
+                self.campaign.target
+            );
+            let remedy = format!("find out why (its log says more), and start `{node}`");
+            (cluster.clone(), reason(Code::NodeDown, node.as_str(), text, remedy))
+        };
+        // Whoever upgrades a cluster once more takes its nodes down on purpose.
+        let again = |cluster: &ClusterId| {
+            let own = self.campaign.members.get(cluster).is_some_and(Member::is_under_way);
+            self.busy.contains(cluster) && !own
+        };
+        let mut down = self.view.fleet.down.iter();
+        let (cluster, (node, _)) = down.find(|(cluster, (_, since_ms))| {
+            self.now_ms.saturating_sub(*since_ms) >= NODE_GONE_AFTER_MS && !again(cluster)
+        })?;
+        Some(gone(cluster, node))
+    }
+
+    /// Says how far the campaign is now, if that has changed.
+    fn next_stage(&self) -> Option<Stage> {
+        let campaign = self.campaign;
+        if campaign.against.is_some() || campaign.paused {
+            return None;
+        }
+        let after = |wave: usize| {
+            let next = wave.saturating_add(1);
+            if next < campaign.strategy.waves.len() {
+                return Some(Stage::Wave { wave: next });
+            }
+            let open = |(cluster, it): (&ClusterId, &Member)| {
+                it.state == ClusterState::Waiting
+                    || it.is_under_way()
+                    || it.state == ClusterState::Soaking && !self.has_soaked(cluster, it)
+            };
+            (!campaign.members.iter().any(open)).then_some(Stage::Over)
+        };
+        let soaks = |it: &Member| it.state == ClusterState::Soaking;
+        match campaign.stage {
+            Stage::Checking => self.all_checked().then_some(Stage::Wave { wave: 0 }),
+            Stage::Wave { wave } if !self.is_done(wave) => None,
+            Stage::Wave { wave } => {
+                if campaign.of_wave(wave).any(|(_, member)| soaks(member)) {
+                    Some(Stage::Soaking { wave })
+                } else {
+                    after(wave)
+                }
+            }
+            Stage::Soaking { wave } => {
+                let (since_ms, soak_ms) = self.soak(wave);
+                let over = self.wall_ms() >= since_ms.saturating_add(soak_ms);
+                let watched = |it: &ClusterId| campaign.members.get(it).is_some_and(soaks);
+                let well = !self.view.fleet.down.keys().any(watched) && self.is_done(wave);
+                // Those of the last wave are let go, although others may still be away.
+                let next = || after(wave).unwrap_or(Stage::Wave { wave });
+                (over && well && self.sees_all(wave)).then(next)
+            }
+            Stage::Over => None,
+        }
+    }
+
+    /// Every cluster that can be reached was looked at, and its package is there. Nobody waits for one that is away,
+    /// nor for one that a person has left out.
+    fn all_checked(&self) -> bool {
+        self.campaign.members.iter().all(|(cluster, member)| {
+            member.state != ClusterState::Waiting
+                || member.found.supplied
+                || self.reach(cluster) == Reach::Away
+        })
+    }
+
+    /// Nothing more is done in a wave: whoever is away does not count, and failures only as far as the wave
+    /// does not tolerate them. Before a person has approved it, nobody is passed over: the next wave would begin
+    /// without that person's word.
+    fn is_done(&self, wave: usize) -> bool {
+        let passed_over = |cluster: &ClusterId, member: &Member| {
+            member.has_failed()
+                || member.state == ClusterState::Waiting && self.reach(cluster) == Reach::Away
+                || self.is_cut_off(cluster, member)
+        };
+        let is_approved = self.campaign.is_approved(wave);
+        let done = |(cluster, member): (&ClusterId, &Member)| {
+            member.is_settled() || is_approved && passed_over(cluster, member)
+        };
+        (0..=wave).all(|wave| !self.campaign.too_many_failed(wave))
+            && self.campaign.of_wave(wave).all(done)
+    }
+
+    /// Tells whether a cluster that came after its wave was over has been watched as long as the others of it.
+    fn has_soaked(&self, cluster: &ClusterId, member: &Member) -> bool {
+        let soak_ms = self.campaign.planned(member.wave).map_or(0, |planned| planned.soak_ms);
+        let until_ms = member.ended_ms.unwrap_or_default().saturating_add(soak_ms);
+        self.wall_ms() >= until_ms
+            && !self.view.fleet.down.contains_key(cluster)
+            && self.reach(cluster) != Reach::Unsure
+    }
+
+    /// A coordinator that has just taken the lead has not seen yet whether all is well.
+    fn sees_all(&self, wave: usize) -> bool {
+        let soaking = |it: &Member| it.state == ClusterState::Soaking;
+        let mut clusters = self.campaign.of_wave(wave).filter(|(_, member)| soaking(member));
+        clusters.all(|(cluster, _)| self.reach(cluster) != Reach::Unsure)
+    }
+
+    /// Lists the clusters that are to be looked at now.
+    fn wanted(&self) -> Vec<Wanted> {
+        let campaign = self.campaign;
+        let waiting = campaign.members.iter().filter(|(_, it)| it.state == ClusterState::Waiting);
+        let mut waiting: Vec<(&ClusterId, &Member)> = waiting.collect();
+        // Within a wave nobody is kept waiting by those that are refused again and again.
+        waiting.sort_by_key(|(cluster, member)| (member.wave, member.again_ms, *cluster));
+        let waves = 0..campaign.strategy.waves.len();
+        let mut room: Vec<usize> = waves.map(|wave| self.room(wave)).collect();
+        let mut chosen: BTreeSet<&ClusterId> = BTreeSet::new();
+        let mut wanted = Vec::new();
+        for (cluster, member) in waiting {
+            let start = campaign.stage != Stage::Checking && !member.found.blocked;
+            if start {
+                let left = room.get_mut(member.wave).filter(|left| **left > 0);
+                let partner = || self.state.fleet.partners(cluster).any(|it| chosen.contains(it));
+                let Some(left) = left.filter(|_| !partner()) else { continue };
+                if self.against(cluster, member).is_some() {
+                    continue;
+                }
+                *left = left.saturating_sub(1);
+                chosen.insert(cluster);
+            } else if !self.is_check_due(cluster, member) {
+                continue;
+            }
+            let request = campaign.terms.request(cluster, &campaign.target, &campaign.by);
+            wanted.push(Wanted { request, start });
+        }
+        wanted
+    }
+
+    /// Before the first wave every cluster is checked. Later only those are that a person had to fix: whoever stands in
+    /// the way of all others must be able to leave it.
+    fn is_check_due(&self, cluster: &ClusterId, member: &Member) -> bool {
+        let unknown = self.campaign.stage == Stage::Checking && !member.found.supplied;
+        (unknown || member.found.blocked)
+            && self.wall_ms() >= member.again_ms
+            && !self.campaign.paused
+            && self.reach(cluster) == Reach::There
+    }
+}
+
+/// Tells whether a campaign still wants a cluster's rollout to start, as far as the state alone says it.
+fn still_wants(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Result<(), String> {
+    let Some(member) = campaign.members.get(cluster) else {
+        return Err(format!("`{cluster}` is not part of the campaign"));
+    };
+    // What only a view can tell was asked before: a bare one lets all of that pass.
+    let view = View::default();
+    let look = Look::new(state, &view, campaign, 0);
+    let open = matches!(campaign.stage, Stage::Wave { wave } | Stage::Soaking { wave } if member.wave <= wave);
+    if member.state != ClusterState::Waiting {
+        return Err("the cluster does not wait any more".to_owned());
+    }
+    if let Some(why) = look.against_all() {
+        return Err(why.evidence.clone());
+    }
+    if !open || !campaign.is_approved(member.wave) || look.room(member.wave) == 0 {
+        return Err("its turn in the campaign is not now".to_owned());
+    }
+    Ok(())
 }

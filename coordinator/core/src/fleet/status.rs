@@ -2,25 +2,21 @@
 
 use grayfin_types::{
     ClusterId, Code,
-    amount::{some, time},
     fleet::{
         CampaignState, CampaignStatus, ClusterLine, ClusterState, ClusterStatus, FleetShown,
         WaveState, WaveStatus, WindowNow,
     },
-    gate::Reason,
-    situation::Who,
-    status::HostPhase,
+    rollout::HostPhase,
+    text::{some, time},
+    why::{Reason, Who},
 };
 
-use super::{
-    calendar,
-    look::{Look, Reach, closed, wave_name},
-    outlook::Outlook,
-};
 use crate::{
-    reason::reason,
+    fleet::turn::{Look, Outlook, Reach},
+    operator_actions::reason,
     state::{Campaign, Member, Stage, State},
     view::View,
+    windows::{self, closed, wave_name},
 };
 
 /// So many openings are shown of each cluster.
@@ -48,7 +44,7 @@ pub fn shown(state: &State, view: &View) -> FleetShown {
                     .take(OPENINGS_SHOWN)
                     .collect(),
             },
-            calendar: calendar::words(fleet, &cluster),
+            calendar: windows::words(fleet, &cluster),
             cluster,
         }
     };

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias,
-    facts::{ChunkFacts, ClusterFacts, ClusterNode, HostFacts, NodeRole, Probe, ProcessState},
-    gate::Reason,
-    outage,
+    cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
+    host::{HostFacts, ProcessState},
+    ids::NodeRole,
     plan::{CanarySpec, Override, Plan, Policy},
+    rollout::HostPhase,
     rule::rule,
-    status::HostPhase,
-    time::duration,
+    text::duration,
+    why::{Probe, Reason},
 };
 
-use super::Gate;
 use crate::{
-    reason::{looks_again, reason, start_agent},
+    gates::Gate,
+    operator_actions::{looks_again, reason, start_agent},
     state::{Rollout, State},
-    topology::Topology,
-    view::{SeenChunks, View, is_majority, votes_for},
+    view::{SeenChunks, View, cluster::Topology, is_majority, votes_for},
 };
 
 /// When a gate is asked.
@@ -224,7 +224,7 @@ impl<'a> Input<'a> {
 
     /// Returns the nodes that count as alive: the leader says so, and they answered the observer.
     pub fn alive(&self) -> Result<BTreeSet<NodeAlias>, Reason> {
-        self.nodes().map(outage::up)
+        self.nodes().map(cluster::up)
     }
 
     /// Returns the nodes that would go down with a host: those that its agent has in its
@@ -377,5 +377,35 @@ impl<'a> Input<'a> {
             format!("{what} is {} old: {why}", duration(age_ms)),
             looks_again(self.observer()),
         )
+    }
+}
+
+/// Returns the version that a host runs: its nodes' answers, which must agree, before the file's.
+pub(crate) fn version_of(host: &HostId, facts: &HostFacts) -> Result<DdbVersion, Reason> {
+    let mut found: Option<DdbVersion> = None;
+    for node in &facts.nodes {
+        match (&node.version, &found) {
+            // Of one that does not run the file says it.
+            (Probe::Unknown(_), _) if node.process == ProcessState::Absent => {}
+            (Probe::Unknown(why), _) => {
+                let what = format!("the version of `{}`", node.spec.alias);
+                return Err(Input::unknown_at(host, &what, why));
+            }
+            (Probe::Known(version), Some(other)) if version != other => {
+                let what = "the host's version";
+                let why = format!(
+                    "`{}` answers with {version}, other nodes with {other}",
+                    node.spec.alias
+                );
+                return Err(Input::unknown_at(host, what, &why));
+            }
+            (Probe::Known(version), None) => found = Some(version.clone()),
+            (Probe::Known(_), Some(_)) => {}
+        }
+    }
+    match (found, &facts.installed) {
+        (Some(version), _) => Ok(version),
+        (None, Probe::Known(version)) => Ok(version.clone()),
+        (None, Probe::Unknown(why)) => Err(Input::unknown_at(host, "the host's version", why)),
     }
 }

@@ -1,39 +1,37 @@
 //! Gates: named checks with reasons. They wait where facts are unknown, stale or contradict each other (S9).
 //!
-//! Each gate is one function from an [`Input`] to an `Answer`. `table.rs` is the one list of them, and says when
-//! each is asked.
+//! Each gate is one function from an [`Input`] to an `Answer`. This file has the one list of them, which says
+//! when each is asked.
 
-mod cluster;
-mod fleet;
+mod after_host;
+mod host_agents;
 mod input;
-mod package;
-mod parties;
+pub mod known_problems;
+pub mod proofs;
 mod replicas;
-mod stopping;
-mod table;
-mod terms;
-mod travel;
-mod whole;
+pub(crate) mod software;
+mod start_options;
+mod stays_up;
 
 use grayfin_types::{
     Code, HostId,
-    facts::HostFacts,
-    gate::{Decision, Finding, Reason},
+    host::HostFacts,
     rule::broken,
+    why::{Decision, Finding, Reason},
 };
 
-pub(crate) use cluster::{at_stake, copies_are_down};
-pub use input::{Input, Moment};
-pub(crate) use package::{WITHOUT_SHOULD, misfits, package_of, version_of};
-pub(crate) use parties::{nodes_down, nodes_missing};
-pub(crate) use stopping::may_kill;
-pub use table::Gate;
-pub(crate) use whole::{is_target, settling};
-
+use self::input::Moment::{After, End, FirstGo, Go, Grant, Start};
 use crate::{
     state::{Rollout, State},
     view::View,
 };
+
+pub(crate) use after_host::{is_target, settling};
+pub(crate) use host_agents::{nodes_down, nodes_missing};
+pub(crate) use input::version_of;
+pub use input::{Input, Moment};
+pub(crate) use software::{WITHOUT_SHOULD, misfits, package_of};
+pub(crate) use stays_up::{at_stake, copies_are_down, may_kill};
 
 /// How many reasons one gate gives; beyond, it says how many more there are.
 const REASONS_MAX: usize = 10;
@@ -137,7 +135,7 @@ pub fn after(
     host: &HostId,
     now_ms: u64,
 ) -> Vec<Finding> {
-    ask_all(&Input::of_rollout(state, view, rollout, Moment::After, Some(host), now_ms))
+    ask_all(&Input::of_rollout(state, view, rollout, After, Some(host), now_ms))
 }
 
 /// The gates before a host is held.
@@ -148,12 +146,12 @@ pub fn before(
     host: &HostId,
     now_ms: u64,
 ) -> Vec<Finding> {
-    ask_all(&Input::of_rollout(state, view, rollout, Moment::Grant, Some(host), now_ms))
+    ask_all(&Input::of_rollout(state, view, rollout, Grant, Some(host), now_ms))
 }
 
 /// What a gate's function returns. An error is a fact without which it cannot judge, or the only thing that it found:
 /// the gate waits for that.
-pub(crate) type Answer = Result<Verdict, Reason>;
+type Answer = Result<Verdict, Reason>;
 
 /// Asks something of every host in question; what cannot be seen of one is waited for.
 fn each_host(
@@ -188,7 +186,7 @@ impl Verdict {
     }
 
     /// It will not clear without a person.
-    pub(crate) fn block(&mut self, reason: Reason) {
+    fn block(&mut self, reason: Reason) {
         self.blocks.push(reason);
     }
 
@@ -198,8 +196,8 @@ impl Verdict {
     }
 
     /// Before a rollout starts a person is there to fix it; later it may clear by itself.
-    pub(crate) fn block_at_start(&mut self, input: &Input<'_>, reason: Reason) {
-        if input.moment == Moment::Start { self.block(reason) } else { self.wait(reason) }
+    fn block_at_start(&mut self, input: &Input<'_>, reason: Reason) {
+        if input.moment == Start { self.block(reason) } else { self.wait(reason) }
     }
 
     /// People should know this, although it does not stand against it.
@@ -208,7 +206,7 @@ impl Verdict {
     }
 
     /// There are so many more like those that were given.
-    pub(crate) const fn more(&mut self, count: usize) {
+    const fn more(&mut self, count: usize) {
         self.more = self.more.saturating_add(count);
     }
 
@@ -228,4 +226,178 @@ impl Verdict {
         }
         if blocked { Decision::Block { reasons } } else { Decision::Wait { reasons } }
     }
+}
+
+// ----
+// The one list of gates. A row says everything about a gate: its comment, what people read when it passes, its name,
+// the safety rule that it serves, when it is asked, its function, and whether it can be set aside or waited for.
+
+/// What a row says.
+#[derive(Clone, Copy)]
+struct Row {
+    /// What people see and `--override` takes.
+    name: &'static str,
+    rule: &'static str,
+    moments: &'static [Moment],
+    ask: fn(&Input<'_>) -> Answer,
+    overridable: bool,
+    may_wait: bool,
+}
+
+const fn row(
+    name: &'static str,
+    rule: &'static str,
+    moments: &'static [Moment],
+    ask: fn(&Input<'_>) -> Answer,
+) -> Row {
+    Row { name, rule, moments, ask, overridable: false, may_wait: false }
+}
+
+impl Row {
+    /// An operator may set it aside with a reason. S1, S2, S3, S6, S8, S12 and the quorum and replica parts of S4
+    /// have no override.
+    const fn overridable(self) -> Self {
+        Self { overridable: true, ..self }
+    }
+
+    /// A rollout may start while it waits: it is asked again before each host, and clears by itself.
+    const fn may_wait(self) -> Self {
+        Self { may_wait: true, ..self }
+    }
+}
+
+macro_rules! gates {
+    ($($(#[$doc:meta])+ $gate:ident: $proves:literal => $row:expr,)+) => {
+        /// The gates, in the order in which they are asked.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Gate {
+            $($(#[$doc])+ $gate,)+
+        }
+
+        impl Gate {
+            /// Every gate.
+            pub const ALL: [Self; [$(stringify!($gate)),+].len()] = [$(Self::$gate),+];
+
+            /// Says what is true when it passes.
+            pub(crate) const fn proves(self) -> &'static str {
+                match self {
+                    $(Self::$gate => $proves,)+
+                }
+            }
+
+            const fn row(self) -> Row {
+                match self {
+                    $(Self::$gate => $row,)+
+                }
+            }
+        }
+    };
+}
+
+gates! {
+    /// No other rollout of the cluster is unfinished.
+    ClusterFree: "no other rollout of the cluster runs"
+        => row("cluster-free", "S1", &[Start], host_agents::cluster_free),
+    /// No partner (`never_with`) of the cluster is being upgraded.
+    Partners: "no partner of the cluster is being upgraded"
+        => row("partners", "S4", &[Start, Grant, FirstGo], start_options::partners),
+    /// Every host agent of the cluster is connected and may work.
+    AgentsConnected: "every host agent is connected"
+        => row("agents-connected", "S2", &[Start, Grant], host_agents::agents_connected),
+    /// No host agent has a lock open beside ours.
+    LocksClosed: "no other host is locked"
+        => row("holds-closed", "S3", &[Start, Grant, FirstGo], host_agents::locks_closed),
+    /// Every DolphinDB controller has its own settings again.
+    DebtsPaid: "every temporary setting is restored"
+        => row("debts-paid", "S10", &[After, End], start_options::debts_paid),
+    /// The facts of every host and of the cluster are there and fresh.
+    FactsFresh: "what is known of hosts and cluster is new enough"
+        => row("facts-fresh", "S9", &[Start, Grant, After, End], host_agents::facts_fresh),
+    /// Every live node is claimed by exactly one host agent.
+    NodesClaimed: "every node belongs to one host agent"
+        => row("nodes-claimed", "S1", &[Start, Grant, End], host_agents::nodes_claimed),
+    /// The configuration is the same on all hosts and in the live cluster.
+    ConfigEqual: "cluster.nodes is the same everywhere"
+        => row("config-equal", "S1", &[Start, Grant], host_agents::config_equal),
+    /// The host agents found nothing wrong.
+    HostChecks: "the host agents found nothing wrong"
+        => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable(),
+    /// Every node is up and answers.
+    NodesUp: "every node is up and answers"
+        => row("nodes-up", "S4", &[Start, Grant, FirstGo, After], host_agents::nodes_up).overridable(),
+    /// Nodes answer with the target version.
+    Versions: "every node runs the new version"
+        => row("versions", "S7", &[After, End], after_host::versions),
+    /// A majority of the configured DolphinDB controllers names the same leader.
+    LeaderClear: "the DolphinDB controllers agree on a leader"
+        => row("leader-clear", "S4", &[Start, Grant, FirstGo, Go, After], stays_up::leader_clear),
+    /// Every DolphinDB controller follows the same leader, for long enough.
+    ControllersCaughtUp: "every controller follows the leader"
+        => row("controllers-caught-up", "S4", &[Grant, After], after_host::controllers_caught_up),
+    /// The DolphinDB controllers that stay are a majority of all configured.
+    ControllerQuorum: "a majority of the controllers stays up"
+        => row("controller-quorum", "S4", &[Start, Grant, FirstGo, Go], stays_up::controller_quorum),
+    /// Every streaming and MVCC Raft group keeps a majority of its members.
+    RaftGroups: "every Raft group of data nodes keeps a majority"
+        => row("raft-groups", "S4", &[Start, Grant, FirstGo, Go], stays_up::raft_groups),
+    /// Every running member of such a group has what its leader had.
+    GroupsCaughtUp: "the members of Raft groups have caught up"
+        => row("groups-caught-up", "S7", &[Start, Grant, FirstGo, After], stays_up::groups_caught_up).overridable().may_wait(),
+    /// Every chunk keeps a current replica on a live node of another host.
+    ReplicaElsewhere: "no host takes the last copy of a chunk away"
+        => row("replica-elsewhere", "S4", &[Start, Grant, FirstGo, Go], stays_up::replica_elsewhere),
+    /// Enough data nodes stay for new partitions.
+    PartitionCapacity: "enough data nodes stay up for new partitions"
+        => row("partition-capacity", "S4", &[Start, Grant, FirstGo, Go], stays_up::partition_capacity).overridable(),
+    /// No chunk is recovering or stuck in construction.
+    ChunksSettled: "no chunk is recovering"
+        => row("chunks-settled", "S7", &[Start, Grant, After], after_host::chunks_settled).overridable().may_wait(),
+    /// Every chunk has its replicas, or as many as in the baseline.
+    ReplicasWhole: "no chunk lacks copies"
+        => row("replicas-whole", "S7", &[Start, Grant, After], replicas::replicas_whole).overridable().may_wait(),
+    /// No recovery task waits or runs.
+    RecoveryIdle: "no recovery runs"
+        => row("recovery-idle", "S7", &[Start, Grant, After], after_host::recovery_idle).overridable().may_wait(),
+    /// The vendor supports the upgrade host by host, or an operator accepted the risk.
+    Compat: "the versions can run side by side"
+        => row("compat", "S12", &[Start], software::compat),
+    /// No setting is known to keep the target from starting.
+    StartBlockers: "nothing known keeps the new version from starting"
+        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable(),
+    /// The target is not older than what is installed.
+    Downgrade: "the new version is not older"
+        => row("downgrade", "S12", &[Start], software::downgrade),
+    /// The target has the installed variant.
+    Variant: "the package fits the installed build"
+        => row("variant", "S5", &[Start], software::variant),
+    /// The package is there, intact and the same everywhere.
+    Package: "every host has the same complete package"
+        => row("package", "S5", &[Start], software::package),
+    /// There is room for backup, upgrade and ledger.
+    Room: "there is room for backup and upgrade"
+        => row("room", "S5", &[Start], software::room).overridable(),
+    /// Installed plugins match the target.
+    Plugins: "the plugins fit the new version"
+        => row("plugins", "S5", &[Start], software::plugins).overridable(),
+    /// The licence lets the target start.
+    Licence: "the licence covers the new version"
+        => row("licence", "S5", &[Start, Grant], software::licence).overridable(),
+    /// What lives only in memory is provided for or accepted by name.
+    MemoryLoss: "nothing that lives only in memory is lost"
+        => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable(),
+    /// The predicted time down is within DolphinDB's recovery wait, or more is allowed.
+    RecoveryWait: "DolphinDB copies nothing while a host is down, or has room for it"
+        => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable(),
+    /// Every DolphinDB controller ends when it is told to, or may be killed.
+    ControllersEnd: "every controller ends on SIGTERM"
+        => row("controllers-end", "S5", &[Start], stays_up::controllers_end).overridable(),
+    /// A maintenance window is open.
+    Window: "a maintenance window is open"
+        => row("window", "S9", &[Grant, FirstGo], start_options::window).overridable(),
+    /// The campaign that the rollout belongs to goes on.
+    Campaign: "no paused campaign stops it"
+        => row("campaign", "S9", &[Grant, FirstGo], start_options::campaign),
+    /// The canary writes, and not on the host that is to go down.
+    Canary: "the canary can write"
+        => row("canary", "S11", &[Start, Grant], start_options::canary).overridable(),
 }

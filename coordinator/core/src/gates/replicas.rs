@@ -7,16 +7,15 @@
 
 use grayfin_types::{
     Code,
-    amount::some,
-    chunks::Compared,
-    facts::{ChunkFacts, Probe, UnsettledChunk},
-    gate::Reason,
+    cluster::{ChunkFacts, Compared, UnsettledChunk},
     rule::rule,
+    text::some,
+    why::{Probe, Reason},
 };
 
-use super::{Answer, Input, Moment, Verdict};
 use crate::{
-    reason::{reason, start_agent},
+    gates::{Answer, Input, Moment, Verdict},
+    operator_actions::{reason, start_agent},
     state::Rollout,
     view::{are_too_many, short_of_replicas},
 };

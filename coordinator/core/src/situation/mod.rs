@@ -3,33 +3,31 @@
 //! [`of`] makes it from the state, the view and the time. [`bare`] makes as much of it as a
 //! [`RolloutStatus`] tells: for a coordinator that does not lead, and for readers of an older one.
 
-mod actions;
-mod hosts;
-mod waits;
+pub mod hosts;
+pub mod lists;
 
 use grayfin_types::{
     Code,
-    amount::{count, some},
-    gate::Reason,
-    limits,
-    plan::HostPlan,
-    situation::{HostGroup, OperatorAction, Progress, Situation, Standing, Wait, Who},
-    status::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
-    time::duration,
+    host_sequence::{SequenceState, Step},
+    plan::{self, HostPlan},
+    rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    situation::{HostGroup, OperatorAction, Progress, Situation, Standing, Wait},
+    text::{count, duration, some, time},
+    why::{Reason, Who},
 };
 
-pub use self::hosts::doing;
-pub(crate) use self::hosts::goes_back;
-pub use self::waits::together;
 use crate::{
-    explain,
-    fleet::is_for_later,
     forecast::Forecast,
     gates::{self, Gate, Input, Moment},
-    lock, operator_actions,
+    locks,
+    operator_actions::{self, RolloutAction},
     state::{CanaryPhase, HostRun, Rollout, State},
     view::View,
+    windows::is_for_later,
 };
+
+pub use hosts::doing;
+pub(crate) use hosts::goes_back;
 
 /// Says what is going on. `live` is what a leader sees now, with the present time of the view's clock;
 /// `wall_ms` is the same moment by the wall clock.
@@ -41,7 +39,7 @@ pub fn of(
     wall_ms: u64,
 ) -> Situation {
     let mut now = bare(status, wall_ms);
-    now.actions = actions::of(state, rollout);
+    now.actions = actions_of(state, rollout);
     hosts::by_staging(rollout, &mut now.hosts);
     if rollout.state == RolloutState::Staging {
         let (ready, all) = hosts::prepared(rollout);
@@ -50,9 +48,9 @@ pub fn of(
     let Some((view, now_ms)) = live else { return now };
     let seen = Seen { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
-    explain::add_obstacles(state, view, rollout, &mut reasons, now_ms);
+    hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
     now.waits =
-        waits::of(&reasons, |reason, alike| seen.progress(reason, alike), |code| seen.who(code));
+        waits_of(&reasons, |reason, alike| seen.progress(reason, alike), |code| seen.who(code));
     seen.postpone(&mut now.waits);
     now.standing = standing(status, &now.waits);
     if rollout.state.is_final() {
@@ -101,7 +99,7 @@ pub fn bare(status: &RolloutStatus, wall_ms: u64) -> Situation {
 
 /// Puts reasons into words, a line for each kind.
 pub fn waits(reasons: &[Reason]) -> Vec<Wait> {
-    waits::of(reasons, |_, _| None, Code::who)
+    waits_of(reasons, |_, _| None, Code::who)
 }
 
 /// The same for what a rollout waits for. What stopped it does not clear by itself, whatever else its code is used for.
@@ -109,7 +107,7 @@ fn waits_in(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
     let stopped =
         matches!(state, RolloutState::Halted | RolloutState::Incomplete | RolloutState::Failed);
     let clears = |code: Code| if stopped { a_person(code.who()) } else { code.who() };
-    waits::of(reasons, |_, _| None, clears)
+    waits_of(reasons, |_, _| None, clears)
 }
 
 const fn a_person(who: Who) -> Who {
@@ -374,7 +372,7 @@ impl Seen<'_> {
         }
         let away = || {
             let missing =
-                self.state.lock_of(&self.rollout.id).map(|held| lock::missing(self.state, held));
+                self.state.lock_of(&self.rollout.id).map(|held| locks::missing(self.state, held));
             missing.into_iter().flatten().any(|(host, _)| !self.view.is_connected(&host))
         };
         if code == Code::PromiseMissing && away() { Who::HostAdmin } else { code.who() }
@@ -401,7 +399,7 @@ impl Seen<'_> {
         let limit_ms = if let (HostPhase::Working { step }, false) = (&run.phase, is_stuck) {
             let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
             let undo = goes_back(&run.phase, run.sequence.as_ref(), self.rollout.state);
-            Some(limits::of(*step, undo, policy, nodes))
+            Some(plan::of(*step, undo, policy, nodes))
         } else {
             None
         };
@@ -440,5 +438,155 @@ impl Seen<'_> {
         if !open.is_empty() && !pauses {
             now.left = Some(forecast.sum(open, passed_ms));
         }
+    }
+}
+
+// ----
+// What stands in the way, a line for each kind.
+
+/// So many are named; beyond, it is said how many more there are.
+const NAMES_MAX: usize = 4;
+
+/// Puts reasons into words: those with the same code share a line. `progress` says how far something is that
+/// takes a known time; it is told how many reasons are alike. `who` says who can clear a kind.
+fn waits_of(
+    reasons: &[Reason],
+    progress: impl Fn(&Reason, usize) -> Option<Progress>,
+    who: impl Fn(Code) -> Who,
+) -> Vec<Wait> {
+    let mut waits: Vec<Wait> = Vec::new();
+    for reason in reasons {
+        if waits.iter().any(|wait| wait.code == reason.code) {
+            continue;
+        }
+        let alike: Vec<&Reason> =
+            reasons.iter().filter(|other| other.code == reason.code).collect();
+        let progress = progress(reason, alike.len());
+        let text = progress.as_ref().and_then(|so_far| timed(reason, so_far));
+        waits.push(Wait {
+            code: reason.code,
+            text: text.unwrap_or_else(|| together(&alike)),
+            progress,
+            who: who(reason.code),
+            remedy: reason.remedy.clone(),
+        });
+    }
+    // Somebody who has to act wants to know that first.
+    waits.sort_by_key(|wait| wait.who == Who::Itself);
+    waits
+}
+
+/// Writes reasons that are alike in one line: what is the same is said once.
+pub fn together(alike: &[&Reason]) -> String {
+    let Some((first, others)) = alike.split_first() else { return String::new() };
+    if first.subject.is_empty() {
+        return first.evidence.clone();
+    }
+    if others.iter().all(|other| other.evidence == first.evidence) {
+        return format!("{}: {}", names(alike), first.evidence);
+    }
+    format!("{}: {} (also {})", first.subject, first.evidence, names(others))
+}
+
+fn names(reasons: &[&Reason]) -> String {
+    let mut names: Vec<&str> = reasons.iter().map(|reason| reason.subject.as_str()).collect();
+    names.dedup();
+    let more = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    names.join(", ") + &more
+}
+
+/// Says how much of a known time has passed.
+fn timed(reason: &Reason, so_far: &Progress) -> Option<String> {
+    let passed = time(so_far.done, so_far.total);
+    let host = &reason.subject;
+    if reason.code == Code::NotCaughtUp {
+        Some(format!("Waiting for a stable DolphinDB leader: {passed}"))
+    } else if reason.code == Code::Soaking {
+        Some(format!("Checking {host} after its upgrade: healthy for {passed}"))
+    } else if reason.code == Code::StagingWatched {
+        Some(format!("Watching {host} before the other hosts are prepared: {passed}"))
+    } else {
+        None
+    }
+}
+
+// ----
+// What an operator may do now, and what it does.
+
+/// Lists the commands that are accepted now, the most likely one first.
+fn actions_of(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
+    if rollout.state == RolloutState::Succeeded {
+        return Vec::new();
+    }
+    let verbs = operator_actions::possible(state, rollout);
+    let forgotten = state.lock_of(&rollout.id).is_some_and(|held| held.forgotten);
+    let commands = operator_actions::commands(state, rollout);
+    if forgotten || verbs.is_empty() {
+        let effect = if forgotten {
+            "break the lock: the new agent of its host does not know it"
+        } else {
+            "start again; finished hosts are skipped"
+        };
+        let action = |command| OperatorAction { command, effect: effect.to_owned() };
+        return commands.into_iter().map(action).collect();
+    }
+    let effects = verbs.into_iter().map(|verb| effect(verb, rollout));
+    let both = commands.into_iter().zip(effects);
+    both.map(|(command, effect)| OperatorAction { command, effect }).collect()
+}
+
+fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
+    let run = rollout.host_in_turn();
+    let host = run.map(|run| run.host.as_str()).unwrap_or_default();
+    match verb {
+        RolloutAction::Watch => "see its progress".to_owned(),
+        RolloutAction::Pause if run.is_some() => {
+            format!("finish {host}, then stop until you resume")
+        }
+        RolloutAction::Pause => "start no host until you resume".to_owned(),
+        RolloutAction::Resume if rollout.state == RolloutState::Halted => {
+            "check again, and go on".to_owned()
+        }
+        RolloutAction::Resume => "go on".to_owned(),
+        RolloutAction::Retry if run.is_none() => "prepare the host again".to_owned(),
+        RolloutAction::Retry if run.is_some_and(operator_actions::is_as_before) => {
+            format!("upgrade {host} again from the beginning")
+        }
+        RolloutAction::Retry if run.is_some_and(operator_actions::cannot_go_back) => {
+            format!("finish the upgrade of {host}")
+        }
+        RolloutAction::Retry => format!("try {host} again from where it failed"),
+        RolloutAction::Skip if run.is_some() => {
+            format!("leave {host} out; it keeps the old version")
+        }
+        RolloutAction::Skip => "leave the host out; it keeps the old version".to_owned(),
+        RolloutAction::RollbackHost => format!("bring {host} back to the old version"),
+        RolloutAction::Abort => run.map_or_else(
+            || "end the rollout; no host is down".to_owned(),
+            |run| abort(run, rollout),
+        ),
+    }
+}
+
+/// Says what an abort does to the host in turn.
+fn abort(run: &HostRun, rollout: &Rollout) -> String {
+    let (host, target) = (&run.host, &rollout.plan.target);
+    let forward = operator_actions::started_new(run)
+        || matches!(run.phase, HostPhase::Working { step: Step::Start | Step::Join });
+    match &run.sequence {
+        Some(SequenceState::Up) => format!("end the rollout; {host} stays on {target}"),
+        _ if operator_actions::cannot_go_back(run) => {
+            format!("bring {host} back, if its metadata is as in the backup again")
+        }
+        _ if forward => format!("start {host} with {target}, then end the rollout"),
+        Some(SequenceState::Running { .. } | SequenceState::Failed { .. }) => {
+            format!("bring {host} back to the old version, then end the rollout")
+        }
+        Some(
+            SequenceState::Refused { .. } | SequenceState::Undone { .. } | SequenceState::Closed,
+        )
+        | None => format!("end the rollout; {host} keeps the old version"),
     }
 }

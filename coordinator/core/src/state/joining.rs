@@ -1,11 +1,14 @@
 //! Tokens with which others may join, and who has joined with one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+};
 
-use grayfin_types::{Generation, HostId, Token};
+use grayfin_types::{Generation, HostId, Token, lost_state::SignedRecoveryAct};
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use crate::state::State;
 
 /// Tokens that are remembered. A site of a thousand hosts joins them with one each.
 pub const TOKENS_KEPT: usize = 2_000;
@@ -121,4 +124,194 @@ impl State {
         let newest = self.generation_of(host);
         newest.is_some_and(|newest| generation < newest || left && generation == newest)
     }
+}
+
+// ----
+// Who may join, and who leaves.
+
+/// Something about who may join, or who leaves.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "admission")]
+pub enum Admission {
+    /// An operator made a token.
+    Offer {
+        /// Its id.
+        id: String,
+        /// SHA-256 of its secret.
+        secret: String,
+        /// What it is good for.
+        admits: Admits,
+        /// Until when, in milliseconds since 1970.
+        until_ms: u64,
+        /// The operator, by the certificate.
+        by: String,
+    },
+    /// An operator takes a token back.
+    Withdraw {
+        /// Its id.
+        id: String,
+        /// The operator, by the certificate.
+        by: String,
+    },
+    /// Somebody joins with a token.
+    Join(Join),
+    /// A host is taken out.
+    Leave {
+        /// The host that leaves.
+        host: HostId,
+        /// The reason, for the event log.
+        reason: String,
+        /// Its own agent, or an operator.
+        by: String,
+    },
+}
+
+/// Somebody who joins with a token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Join {
+    /// The token's id.
+    pub token: String,
+    /// SHA-256 of the secret that came with it.
+    pub secret: String,
+    /// A hash of the key that the certificate is wanted for.
+    pub key: String,
+    /// The host or coordinator that joins.
+    pub party: Party,
+}
+
+/// Who joins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Party {
+    /// A host.
+    Host {
+        /// Its name.
+        name: HostId,
+        /// A hash of what tells its machine from others; empty if nothing does.
+        machine: String,
+        /// Where its nodes are.
+        addresses: BTreeSet<String>,
+        /// It takes the place of the host that has this name.
+        replace: bool,
+    },
+    /// A coordinator, with the number that it gets.
+    Coordinator(u64),
+}
+
+// ----
+// The group of coordinators itself: what operators did to it, and who may never come back.
+
+/// Acts that are remembered; a group changes a few times in its life.
+const ACTS_KEPT: usize = 200;
+
+/// What operators did to the group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Coordinators {
+    /// Oldest first.
+    pub acts: VecDeque<Act>,
+    /// Ids that are never given again: whoever had one may come back with an old folder.
+    pub removed: BTreeSet<u64>,
+    /// Serial numbers of certificates that are not accepted any more.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub revoked: BTreeSet<String>,
+    /// The operator's act that raised the incarnation, which host agents verify (S2).
+    #[serde(rename = "raise")]
+    pub recovery_act: Option<SignedRecoveryAct>,
+}
+
+impl Coordinators {
+    /// Remembers an act.
+    pub fn record(&mut self, act: Act) {
+        self.acts.push_back(act);
+        while self.acts.len() > ACTS_KEPT {
+            self.acts.pop_front();
+        }
+    }
+}
+
+/// What an operator has done to the group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Act {
+    /// When, milliseconds since 1970.
+    pub at_ms: u64,
+    /// The operator's name, by the certificate.
+    pub by: String,
+    /// Serial number of the certificate that was used.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub signed_with: String,
+    /// What happened to the group.
+    pub what: GroupAct,
+    /// Which coordinator.
+    pub id: u64,
+    /// Where it listens, if it was added.
+    pub address: String,
+    /// Serial number of the certificate, if one was revoked.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub certificate: String,
+    /// The operator's reason.
+    pub reason: String,
+}
+
+/// What can be done to the group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GroupAct {
+    /// It learns the log, then votes.
+    Add,
+    /// It is taken out, for ever.
+    Remove,
+    /// The leader steps aside.
+    TransferLead,
+    /// A certificate is not accepted any more.
+    Revoke,
+    /// The state was restored from a backup, as a new group of one.
+    Restore,
+    /// The group had lost its majority and goes on as a group of one.
+    ForceRecover,
+}
+
+impl GroupAct {
+    /// Returns the word for logs and lists.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Add => "add",
+            Self::Remove => "remove",
+            Self::TransferLead => "transfer-lead",
+            Self::Revoke => "revoke",
+            Self::Restore => "restore",
+            Self::ForceRecover => "force-recover",
+        }
+    }
+}
+
+impl fmt::Display for GroupAct {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
+// ----
+// What an operator wishes of the group of coordinators.
+
+/// An operator's wish about the group of coordinators.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CoordinatorsWish {
+    /// Unique per wish.
+    pub request_id: String,
+    /// What is to happen to the group.
+    pub what: GroupAct,
+    /// Which coordinator; the one that led when the lead is transferred.
+    pub id: u64,
+    /// Where it listens; empty unless it is added.
+    pub address: String,
+    /// Serial number of the certificate that is revoked; empty otherwise.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub certificate: String,
+    /// The host agent whose certificate it is: all certificates of its generation are revoked.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub holder: String,
+    /// The operator's reason.
+    pub reason: String,
+    /// The operator's name, by the certificate.
+    pub by: String,
 }

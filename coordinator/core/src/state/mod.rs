@@ -3,45 +3,42 @@
 //! Everything here is plain data with a JSON form; [`STATE_VERSION`] numbers it. Only
 //! [`crate::apply()`] changes it.
 
-mod canary;
-mod coordinators;
-mod enrolment;
-mod fleet;
-mod hosts;
-mod joining;
-mod notices;
-mod packages;
-mod proofs;
-mod rollout;
-mod shared_map;
-mod temporary;
+pub mod commands;
+pub mod fleet;
+mod host_agents;
+mod host_run;
+pub mod joining;
+pub mod proofs;
+pub mod rollout;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Index,
+    sync::Arc,
+};
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
-    temporary::TemporarySettings,
+    notices::Notice,
+    temporary_settings::{Effect, TemporarySettings, add},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use canary::{CanaryPhase, CanaryRun, Check, WriterStatus};
-pub use coordinators::{Act, Coordinators, GroupAct};
-pub use enrolment::{
-    Enrolment, Gone, OrderBody, OrderEntry, OrderKind, Outbox, Readmission, Witness,
-};
+use self::commands::Response;
+
 pub use fleet::{
     Against, CAMPAIGNS_KEPT, Campaign, Declared, FREEZES_MAX, Fleet, MarketCalendar, Member, Stage,
 };
-pub use hosts::Hosts;
-pub use joining::{Admits, JoinToken, Joined, Joining, TOKEN_SHOWN_MS, TOKENS_KEPT, Used};
-pub use notices::{Notices, WAITING_MAX};
-pub use packages::Added;
+pub use host_agents::{
+    Enrolment, Gone, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission, Witness,
+};
+pub use host_run::{CloseAs, GoRecord, HostRun, Staging};
+pub use joining::{
+    Act, Admits, Coordinators, GroupAct, JoinToken, Joined, Joining, TOKEN_SHOWN_MS, TOKENS_KEPT,
+    Used,
+};
 pub use proofs::{PROVEN_MAX, Pair, Processes, Proofs, Proven, Trial, TrialStage};
-pub use rollout::{CloseAs, GoRecord, HostRun, Rollout, Staging, Watched};
-pub use shared_map::SharedMap;
-pub use temporary::Temporary;
-
-use crate::cmd::Response;
+pub use rollout::{CanaryPhase, CanaryRun, Check, Rollout, Watched, WriterStatus};
 
 /// The form of [`State`]; a reader refuses a larger one.
 pub const STATE_VERSION: u32 = 1;
@@ -58,7 +55,7 @@ pub const FINISHED_KEPT: usize = 100;
 pub struct State {
     /// [`STATE_VERSION`] of the writer.
     pub version: u32,
-    /// Random id of the group, empty until [`crate::cmd::Cmd::Found`].
+    /// Random id of the group, empty until [`crate::state::commands::Cmd::Found`].
     pub group: String,
     /// Raised by an operator's act when the state was restored or forced (S2).
     pub incarnation: Incarnation,
@@ -83,7 +80,7 @@ pub struct State {
     /// Locks that an operator broke and whose host agent has not closed them yet (S3).
     pub broken: Vec<BrokenLock>,
     /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in their place.
-    #[serde(default, rename = "debts", deserialize_with = "temporary::read")]
+    #[serde(default, rename = "debts", deserialize_with = "read")]
     pub temporary: BTreeMap<ClusterId, Temporary>,
     /// Rollouts by id.
     pub rollouts: SharedMap<RolloutId, Rollout>,
@@ -311,4 +308,189 @@ pub struct BrokenLock {
     pub rollout: RolloutId,
     /// The host agent reported since that nothing of the sequence runs any more.
     pub settled: bool,
+}
+
+// ----
+// The temporary settings of each cluster's DolphinDB controllers (S10).
+
+/// What the controllers of a cluster are to have set. Each host agent sets and restores the one on its own host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Temporary {
+    /// What every host agent is told.
+    pub asked: TemporarySettings,
+    /// The rollout that needed the last change.
+    pub rollout: Option<RolloutId>,
+}
+
+/// Reads them. Older coordinators had one host agent change a setting on every controller, and stored a debt for
+/// it: what is open is taken over, and every host agent restores its own controller. Version 1 means that nothing
+/// was changed before.
+fn read<'de, D: Deserializer<'de>>(stored: D) -> Result<BTreeMap<ClusterId, Temporary>, D::Error> {
+    #[derive(Deserialize)]
+    struct Debt {
+        cluster: ClusterId,
+        rollout: RolloutId,
+        token: Token,
+        effect: Effect,
+    }
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Now(BTreeMap<ClusterId, Temporary>),
+        Before(Vec<Debt>),
+    }
+    let debts = match Stored::deserialize(stored)? {
+        Stored::Now(temporary) => return Ok(temporary),
+        Stored::Before(debts) => debts,
+    };
+    let mut out = BTreeMap::<ClusterId, Temporary>::new();
+    for debt in debts {
+        let Temporary { asked, rollout } = out.entry(debt.cluster).or_default();
+        (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
+        add(&mut asked.changes, [debt.effect]);
+    }
+    Ok(out)
+}
+
+// ----
+// Packages that operators added. The files lie on the coordinators' disks; here is only what they are.
+
+/// A package that was added; its file name is the key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Added {
+    /// SHA-256 in hex.
+    pub sha256: String,
+    /// Size in bytes.
+    pub bytes: u64,
+    /// Who added it.
+    pub by: String,
+    /// When, milliseconds since 1970.
+    pub at_ms: u64,
+}
+
+// ----
+// What the site is to be told. It is kept here until it was told, whoever leads then.
+
+/// Notices that wait; a site that cannot be told for so long is told of the newest.
+pub const WAITING_MAX: usize = 100;
+
+/// Notices on their way.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notices {
+    /// To be told, oldest first.
+    pub pending: VecDeque<Notice>,
+    /// The beginning of the last wait that was told, by rollout.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub waits: BTreeMap<RolloutId, u64>,
+}
+
+impl Notices {
+    /// Tells whether there is nothing to store.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.waits.is_empty()
+    }
+}
+
+// ----
+// A map whose values are shared between its copies.
+//
+// Whoever looks at the state holds a copy of it, and each command that is applied meanwhile needs another
+// one. With a plan of a hundred hosts in each of a hundred rollouts that must not cost more than the keys.
+
+/// A sorted map. Changing a value copies it if somebody else holds it as well.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharedMap<K, V>(BTreeMap<K, Arc<V>>);
+
+impl<K, V> Default for SharedMap<K, V> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord, V: Clone> SharedMap<K, V> {
+    /// Returns a value.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.0.get(key).map(AsRef::as_ref)
+    }
+
+    /// Returns a value, to change it.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        self.0.get_mut(key).map(Arc::make_mut)
+    }
+
+    /// Tells whether there is a value.
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// Puts a value in, in the place of any other.
+    pub fn insert(&mut self, key: K, value: V) {
+        self.0.insert(key, Arc::new(value));
+    }
+
+    /// Takes a value out. Returns whether there was one.
+    pub fn remove(&mut self, key: &K) -> bool {
+        self.0.remove(key).is_some()
+    }
+
+    /// Takes all out.
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    /// Returns the number of values.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Tells whether there is none.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns keys and values in the order of the keys.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
+        self.0.iter().map(|(key, value)| (key, &**value))
+    }
+
+    /// Returns the keys in order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
+        self.0.keys()
+    }
+
+    /// Returns the values in the order of their keys.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+        self.0.values().map(AsRef::as_ref)
+    }
+
+    /// Returns the values, to change them: all are copied that somebody else holds.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.0.values_mut().map(Arc::make_mut)
+    }
+}
+
+impl<K: Ord, V: Clone> Index<&K> for SharedMap<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        &self.0[key]
+    }
+}
+
+impl<K: Ord, V> FromIterator<(K, V)> for SharedMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(all: I) -> Self {
+        Self(all.into_iter().map(|(key, value)| (key, Arc::new(value))).collect())
+    }
+}
+
+impl<K: Serialize, V: Serialize> Serialize for SharedMap<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(key, value)| (key, &**value)))
+    }
+}
+
+impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SharedMap<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        BTreeMap::<K, V>::deserialize(deserializer).map(|all| all.into_iter().collect())
+    }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, uses::Uses};
+use grayfin_types::{ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, proofs::Uses};
 use serde::{Deserialize, Serialize};
 
-use super::SharedMap;
+use crate::state::SharedMap;
 
 /// Proofs that are kept: the newest ones.
 pub const PROVEN_MAX: usize = 50;
@@ -121,4 +121,47 @@ impl Proofs {
         let mut trials = self.trials.iter();
         trials.find(|(_, it)| &it.rollout == rollout && it.is_open()).map(|(cluster, _)| cluster)
     }
+}
+
+// ----
+// What is seen of an upgrade that may prove that two versions work side by side.
+
+/// Something was seen of a trial.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialSeen {
+    /// Its rollout.
+    pub rollout: RolloutId,
+    /// What.
+    pub fact: TrialFact,
+}
+
+/// What was seen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "what")]
+pub enum TrialFact {
+    /// Nodes of both versions have run at the same time.
+    SideBySide {
+        /// For so long since this was said last.
+        ms: u64,
+        /// What the cluster uses, if that is known.
+        uses: Option<Uses>,
+    },
+    /// Every host is upgraded, and these processes run there. Said again for hosts that were rebooted since: their
+    /// day begins anew.
+    Run {
+        /// By host.
+        processes: BTreeMap<HostId, Processes>,
+    },
+    /// A leader has watched them.
+    Watched {
+        /// For so long since this was said last.
+        ms: u64,
+    },
+    /// The day is over, and every process is still the same.
+    Same,
+    /// It proves nothing.
+    Void {
+        /// Why, in words.
+        why: String,
+    },
 }

@@ -1,20 +1,36 @@
 //! One run over one cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
-    chunks::KeptList,
-    facts::UnsettledChunk,
-    gate::Reason,
+    ClusterId, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
+    cluster::{KeptList, UnsettledChunk},
     plan::{CanaryOrder, Plan},
+    rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
     rule::rule,
-    status::{HostPhase, RolloutState},
-    step::{Report, SequenceState},
+    why::{Finding, Reason},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{CanaryRun, OrderBody};
+use crate::state::{
+    OrderBody,
+    host_run::{HostRun, Staging},
+};
+
+/// A rollout to start.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// Unique per wish.
+    pub request_id: String,
+    /// The id of the new rollout.
+    pub rollout: RolloutId,
+    /// The plan; its hash was computed by the proposer.
+    pub plan: Plan,
+    /// What the gates said.
+    pub findings: Vec<Finding>,
+    /// The operator who started it, by the certificate.
+    pub by: String,
+}
 
 /// A rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,27 +124,6 @@ impl Rollout {
     }
 }
 
-/// How far a host's package is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "staging")]
-pub enum Staging {
-    /// On the target already.
-    NotNeeded,
-    /// Not ordered yet.
-    Waiting,
-    /// Its agent was told to check and unpack it.
-    Ordered,
-    /// Checked and unpacked.
-    Done,
-    /// It failed.
-    Failed {
-        /// The code of the failure.
-        code: Code,
-        /// In a person's words.
-        message: String,
-    },
-}
-
 /// A host that was prepared alone: preparing it must not disturb its nodes (S15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watched {
@@ -141,103 +136,214 @@ pub struct Watched {
     pub restarted: bool,
 }
 
-/// How a host's part ends when its lock is closed.
+// ----
+// The canary of a rollout: who writes, and what came of it.
+
+/// Where the canary stands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "as")]
-pub enum CloseAs {
-    /// On the new version, gates passed.
-    Done,
-    /// An operator left it out.
-    Skipped {
-        /// The operator's reason.
-        reason: String,
+#[serde(rename_all = "snake_case", tag = "phase")]
+pub enum CanaryPhase {
+    /// The plan wants none.
+    Off,
+    /// No writer runs, and none was ordered to.
+    Idle,
+    /// A writer was ordered to start.
+    Starting {
+        /// The host that writes.
+        host: HostId,
     },
-    /// The rollout is aborted.
-    Aborted,
+    /// It writes.
+    Writing {
+        /// The host that writes.
+        host: HostId,
+    },
+    /// It was ordered to stop.
+    Stopping {
+        /// The host that writes.
+        host: HostId,
+    },
+    /// It will not write again in this rollout.
+    Ended,
 }
 
-/// An answer to a request for a permit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GoRecord {
-    /// The request's number.
-    pub request: u64,
-    /// True if the nodes were allowed to stop.
-    pub allowed: bool,
+impl CanaryPhase {
+    /// Returns the host whose writer runs, or is to start or stop.
+    pub const fn host(&self) -> Option<&HostId> {
+        match self {
+            Self::Starting { host } | Self::Writing { host } | Self::Stopping { host } => {
+                Some(host)
+            }
+            Self::Off | Self::Idle | Self::Ended => None,
+        }
+    }
 }
 
-/// One host of a rollout.
+/// One round of reading back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostRun {
-    /// The host.
+pub struct Check {
+    /// The order's number at that host.
+    pub number: OrderNumber,
+    /// The answer.
+    pub result: Option<CanaryStatus>,
+    /// What the round before found, shown until the answer is there.
+    pub before: Option<CanaryStatus>,
+}
+
+impl Check {
+    /// Tells whether the answer is there and accounts for every acknowledged row.
+    pub fn complete(&self) -> bool {
+        self.result.as_ref().is_some_and(accounts_for_all)
+    }
+
+    /// Returns the last answer if it left something open; one that is being asked for again still
+    /// counts.
+    pub(crate) fn left_open(&self) -> Option<&CanaryStatus> {
+        self.result.as_ref().or(self.before.as_ref()).filter(|answer| !accounts_for_all(answer))
+    }
+}
+
+/// A row that could not be read, or of which a damaged journal does not tell, is neither there nor lost,
+/// and unknown is never fine (S9).
+fn accounts_for_all(answer: &CanaryStatus) -> bool {
+    let read = answer.verified.saturating_add(answer.lost);
+    rule("every-row-read", answer.problem.is_none() && read >= answer.acknowledged)
+}
+
+/// What one writer said last.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriterStatus {
+    /// Where it wrote.
     pub host: HostId,
+    /// Which writer.
+    pub epoch: u64,
+    /// What it said.
+    pub status: CanaryStatus,
+}
+
+/// The canary of one rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CanaryRun {
     /// Where it stands.
-    pub phase: HostPhase,
-    /// Its package.
-    pub staging: Staging,
-    /// What its agent said last.
-    pub sequence: Option<SequenceState>,
-    /// The token it works, or worked, under.
-    pub token: Option<Token>,
-    /// Its agent was permitted to stop nodes: it counts as disturbed until its lock is closed.
-    pub disturbed: bool,
-    /// Raised by each retry and resume, and by a host that has to come up once more: waits begin anew.
-    pub attempt: u32,
-    /// How it ends when the lock is closed.
-    pub close_as: Option<CloseAs>,
-    /// An operator's retry came while the machine was being restarted, or the host came too late for its window:
-    /// its turn comes again when it is up.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub retry_when_up: bool,
-    /// The last answer to a request for a permit.
-    pub last_go: Option<GoRecord>,
-    /// When its lock took effect, milliseconds since 1970.
-    pub started_ms: Option<u64>,
-    /// When its lock was released.
-    pub ended_ms: Option<u64>,
-    /// Name and bytes of its backup.
-    pub backup: Option<(String, u64)>,
-    /// When progress was recorded last, by the host's own wall clock.
-    pub progress_ms: u64,
-    /// About how many bytes of its agent's reports the events keep.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub reported_bytes: u64,
+    pub phase: CanaryPhase,
+    /// The last writer's epoch; each start has the next one.
+    pub epoch: u64,
+    /// Every host that ever wrote: each reads its own journals back.
+    pub wrote: BTreeSet<HostId>,
+    /// What each writer said last, in order of their epochs.
+    pub writers: Vec<WriterStatus>,
+    /// The present round of reading back, by host; empty before the first.
+    pub checks: BTreeMap<HostId, Check>,
+    /// What the present round is for; empty before the first.
+    pub purpose: String,
+    /// Rounds so far.
+    pub rounds: u32,
+    /// Hosts that refused to write, and why; they are not asked again before a retry or resume.
+    pub refused: BTreeMap<HostId, String>,
 }
 
-/// How much of one host's reports a rollout's events keep: what a host agent says in a turn is a thousandth of it.
-const REPORTS_MAX: u64 = 16 << 20;
+impl CanaryRun {
+    /// Makes the canary of a new rollout.
+    pub const fn new(off: bool) -> Self {
+        Self {
+            phase: if off { CanaryPhase::Off } else { CanaryPhase::Idle },
+            epoch: 0,
+            wrote: BTreeSet::new(),
+            writers: Vec::new(),
+            checks: BTreeMap::new(),
+            purpose: String::new(),
+            rounds: 0,
+            refused: BTreeMap::new(),
+        }
+    }
 
-/// What a report takes beside its texts.
-const REPORT_BYTES: u64 = 512;
+    /// Tells whether every host that wrote has answered the present round.
+    pub fn checked(&self) -> bool {
+        self.wrote.iter().all(|h| self.checks.get(h).is_some_and(|c| c.result.is_some()))
+    }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it with a reference")]
-const fn is_zero(number: &u64) -> bool {
-    *number == 0
+    /// Adds everything up. `live` is what the present writer said since (it may be newer).
+    pub fn total(&self, live: Option<&CanaryStatus>) -> CanaryStatus {
+        let mut sum = CanaryStatus {
+            state: match self.phase {
+                CanaryPhase::Off => "off",
+                CanaryPhase::Idle | CanaryPhase::Starting { .. } => "starting",
+                CanaryPhase::Writing { .. } => "writing",
+                CanaryPhase::Stopping { .. } => "moving",
+                CanaryPhase::Ended => "ended",
+            }
+            .to_owned(),
+            host: self.phase.host().cloned(),
+            ..CanaryStatus::default()
+        };
+        let last = self.writers.last().map(|w| w.epoch);
+        for writer in &self.writers {
+            let present = Some(writer.epoch) == last && writer.epoch == self.epoch;
+            let status = live.filter(|_| present).unwrap_or(&writer.status);
+            add_writer(&mut sum, status, present);
+        }
+        if self.writers.last().is_none_or(|w| w.epoch != self.epoch)
+            && let Some(status) = live
+        {
+            add_writer(&mut sum, status, true);
+        }
+        let mut read_back_of = 0u64;
+        for result in self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref())) {
+            read_back_of = read_back_of.saturating_add(result.acknowledged);
+            sum.verified = sum.verified.saturating_add(result.verified);
+            sum.lost = sum.lost.saturating_add(result.lost);
+            sum.duplicates = sum.duplicates.saturating_add(result.duplicates);
+            let room = 10usize.saturating_sub(sum.lost_examples.len());
+            sum.lost_examples.extend(result.lost_examples.iter().take(room).cloned());
+        }
+        // Who reads back knows of more than the writer's last report said.
+        sum.acknowledged = sum.acknowledged.max(read_back_of);
+        self.add_engines(&mut sum);
+        sum
+    }
+
+    /// The same for each storage engine.
+    fn add_engines(&self, sum: &mut CanaryStatus) {
+        let results = self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref()));
+        let mut read_back = Vec::new();
+        for one in results.flat_map(|result| &result.engines) {
+            let read = EngineRows::of(&mut read_back, &one.engine);
+            read.acknowledged = read.acknowledged.saturating_add(one.acknowledged);
+            read.verified = read.verified.saturating_add(one.verified);
+            read.lost = read.lost.saturating_add(one.lost);
+            read.duplicates = read.duplicates.saturating_add(one.duplicates);
+        }
+        for read in read_back {
+            let rows = EngineRows::of(&mut sum.engines, &read.engine);
+            rows.acknowledged = rows.acknowledged.max(read.acknowledged);
+            rows.verified = read.verified;
+            rows.lost = read.lost;
+            rows.duplicates = read.duplicates;
+        }
+    }
 }
 
-impl HostRun {
-    /// Counts a report, and tells whether the events have room for it. One that they do not keep counts all
-    /// the same: whoever has stolen a host agent's key fills no coordinator's disk.
-    pub(crate) fn keeps(&mut self, report: &mut Report) -> bool {
-        let texts: usize = report.texts_mut().iter().map(|text| text.len()).sum();
-        let bytes = REPORT_BYTES.saturating_add(u64::try_from(texts).unwrap_or(u64::MAX));
-        self.reported_bytes = self.reported_bytes.saturating_add(bytes).min(REPORTS_MAX);
-        self.reported_bytes < REPORTS_MAX
+fn add_writer(sum: &mut CanaryStatus, status: &CanaryStatus, present: bool) {
+    for one in &status.engines {
+        let rows = EngineRows::of(&mut sum.engines, &one.engine);
+        rows.acknowledged = rows.acknowledged.saturating_add(one.acknowledged);
+        rows.longest_gap_ms = rows.longest_gap_ms.max(one.longest_gap_ms);
+        if present {
+            rows.problem.clone_from(&one.problem);
+        }
     }
-
-    /// Tells whether nothing more is to be done here.
-    pub const fn ended(&self) -> bool {
-        matches!(self.phase, HostPhase::Done | HostPhase::Skipped)
-    }
-
-    /// Tells whether this host's turn is now.
-    pub const fn in_turn(&self) -> bool {
-        match self.phase {
-            HostPhase::Granting
-            | HostPhase::Working { .. }
-            | HostPhase::Recovering
-            | HostPhase::Closing
-            | HostPhase::Failed => self.token.is_some() && self.ended_ms.is_none(),
-            HostPhase::Waiting | HostPhase::Staged | HostPhase::Done | HostPhase::Skipped => false,
+    sum.sent = sum.sent.saturating_add(status.sent);
+    sum.acknowledged = sum.acknowledged.saturating_add(status.acknowledged);
+    sum.unknown = sum.unknown.saturating_add(status.unknown);
+    sum.retries = sum.retries.saturating_add(status.retries);
+    sum.longest_gap_ms = sum.longest_gap_ms.max(status.longest_gap_ms);
+    sum.writer_outage_ms = sum.writer_outage_ms.max(status.writer_outage_ms);
+    // Percentiles of several writers cannot be added up: the worst one is shown.
+    sum.p50_ms = sum.p50_ms.max(status.p50_ms);
+    sum.p99_ms = sum.p99_ms.max(status.p99_ms);
+    if present {
+        sum.problem.clone_from(&status.problem);
+        if sum.state == "writing" && status.state == "failed" {
+            status.state.clone_into(&mut sum.state);
         }
     }
 }

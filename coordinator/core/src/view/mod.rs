@@ -6,11 +6,7 @@
 //! Ten thousand host agents tell about themselves every few seconds. What time changes is therefore looked at
 //! for watched clusters alone ([`View::watched`]), and facts are shared, so that a copy costs little.
 
-mod cluster;
-mod fleet;
-mod packages;
-mod replicas;
-mod soak;
+pub mod cluster;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,20 +14,20 @@ use std::{
 };
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, LedgerId, OrderNumber, RolloutId, Token,
-    facts::{ClusterFacts, HostFacts, ProcessIdentity, ProcessState},
-    status::{CanaryStatus, HostPhase, RolloutState},
-    step::{Happened, Report},
+    ClusterId, Code, DdbVersion, HostId, LedgerId, NodeAlias, OrderNumber, RolloutId, Token,
+    cluster::ClusterFacts,
+    host::{HostFacts, ProcessIdentity, ProcessState},
+    host_sequence::{Happened, Report},
+    packages::{Arrival, PackageArrival},
+    rollout::{CanaryStatus, HostPhase, RolloutState},
+    why::Finding,
+    windows::Span,
 };
 
-pub use cluster::{ClusterView, Demand, Observer, SeenChunks};
-pub(crate) use cluster::{is_majority, votes_for};
-pub use fleet::{FleetView, Opening};
-pub use packages::Arrivals;
-pub(crate) use replicas::{are_too_many, short_of_replicas};
-pub use soak::Soak;
-
 use crate::state::{CanaryPhase, HostRun, Staging, State};
+
+pub use cluster::{ClusterView, Demand, Observer, SeenChunks};
+pub(crate) use cluster::{are_too_many, is_majority, short_of_replicas, votes_for};
 
 /// How long an observer may be silent before another host is asked: three looks at the default
 /// interval of 5 s, the default limit for the age of facts.
@@ -236,7 +232,7 @@ impl View {
         self.canaries.insert(rollout.clone(), Seen { at_ms: now_ms, value });
     }
 
-    /// Takes a passing progress report (position 0, [`grayfin_types::step::Happened::Progress`]);
+    /// Takes a passing progress report (position 0, [`Happened::Progress`]);
     /// `decide` has one recorded now and then. Other reports are proposed as they come.
     pub fn progress(&mut self, report: Report) {
         self.said(&report);
@@ -428,5 +424,97 @@ fn note<T: PartialEq>(
 ) {
     if known.get(id).is_none_or(|seen| seen.value != value) {
         known.insert(id.clone(), Seen { at_ms: now_ms, value });
+    }
+}
+
+// ----
+// How far packages are on their way, as host agents say.
+
+/// What host agents said last.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Arrivals {
+    by_host: BTreeMap<HostId, (u64, Vec<PackageArrival>)>,
+}
+
+impl Arrivals {
+    /// A host agent follows, in a stream with this number, and said this last. What an older stream still
+    /// says does not count.
+    pub fn said(&mut self, host: &HostId, stream: u64, all: Vec<PackageArrival>) {
+        if self.by_host.get(host).is_none_or(|(known, _)| *known <= stream) {
+            self.by_host.insert(host.clone(), (stream, all));
+        }
+    }
+
+    /// A stream has ended; nothing happens if the host has another one by now.
+    pub fn ended(&mut self, host: &HostId, stream: u64) {
+        if self.by_host.get(host).is_some_and(|(known, _)| *known == stream) {
+            self.by_host.remove(host);
+        }
+    }
+
+    /// Returns how far a package is at a host. None if its agent does not follow, as an older one.
+    pub fn of(&self, host: &HostId, cluster: &ClusterId, file: &str) -> Option<&Arrival> {
+        let (_, all) = self.by_host.get(host)?;
+        let found = all.iter().find(|one| &one.cluster == cluster && one.file == file);
+        Some(found.map_or(&Arrival::Unknown, |one| &one.arrival))
+    }
+}
+
+// ----
+// What a coordinator sees of a fleet beyond single clusters.
+
+/// A time in which hosts of a cluster may be taken down.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Opening {
+    /// From when until when.
+    pub span: Span,
+    /// Its beginning as people in its zone write it.
+    pub begins: String,
+}
+
+/// What is known of a fleet. The driver keeps the times current, for the core has neither clock nor zones.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FleetView {
+    /// The wall clock, milliseconds since 1970.
+    pub wall_ms: u64,
+    /// Since when this coordinator has looked, by the view's clock. Before that every host agent was away.
+    pub since_ms: Option<u64>,
+    /// The present and next openings of each cluster that is bounded by windows or freezes, in order. They
+    /// do not overlap.
+    pub openings: BTreeMap<ClusterId, Arc<Vec<Opening>>>,
+    /// In each cluster of a campaign one node that is down after its upgrade, since when by the view's clock.
+    pub down: BTreeMap<ClusterId, (NodeAlias, u64)>,
+}
+
+// ----
+// How long everything has been well after a host (S7).
+
+/// The soak of the host that is up and waits for the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Soak {
+    /// The host.
+    pub host: HostId,
+    /// Its lock's token.
+    pub token: Token,
+    /// A retry or resume begins it anew.
+    pub attempt: u32,
+    /// When it was first looked at.
+    pub began_ms: u64,
+    /// Since when every sample has been good; none if the last one was bad.
+    pub good_since_ms: Option<u64>,
+    /// The last look at the whole cluster that counted.
+    pub last_look_ms: Option<u64>,
+    /// The leader while it has been good.
+    pub leader: Option<NodeAlias>,
+    /// How often it began again.
+    pub restarts: u32,
+    /// What the gates said in the last sample.
+    pub findings: Vec<Finding>,
+}
+
+impl Soak {
+    /// Returns how long it has been good, as far as looks prove it.
+    pub fn soaked_ms(&self) -> Option<u64> {
+        Some(self.last_look_ms?.saturating_sub(self.good_since_ms?))
     }
 }

@@ -4,11 +4,6 @@
 //! last, so that a run that was cut off is simply run again.
 
 mod place;
-mod relied;
-mod report;
-#[cfg(test)]
-mod tests;
-mod whereabouts;
 
 use std::{
     fs, io,
@@ -18,31 +13,33 @@ use std::{
 
 use clap::Args;
 use grayfin_proto::{
-    WIRE, asking,
-    identity::Identity,
-    joining, pki, service,
-    terminal::typed,
-    token::JoinToken,
+    WIRE, calling,
+    certificate_files::{Lifetime, day},
+    certificates::{self, Identity},
+    command_line,
+    joining::{self, JoinToken},
+    running::system_ms,
+    service,
     v1::{
-        CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, JoinAnswer, JoinRequest,
-        join_request::Who,
+        CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Greeting, JoinAnswer,
+        JoinRequest, join_request::Who,
     },
 };
-use grayfin_types::{Code, id::MAX_ID_BYTES};
+use grayfin_types::{Code, ids::MAX_ID_BYTES, text::typed};
 use serde_json::json;
 
-use self::place::Place;
-pub(crate) use self::{place::how_to_start, relied::run as relied};
-use super::{
-    access::Access,
-    client::Client,
-    coordinator,
-    error::{Error, Exit},
-    output::Output,
-    person::Person,
-    token,
+use self::place::{Place, program};
+use crate::{
+    cli::{
+        client::{Access, Client, Person},
+        coordinators,
+        output::{Error, Exit, Output},
+        runtime,
+    },
+    config::{Config, read_text},
 };
-use crate::config::read_text;
+
+pub(crate) use place::relied;
 
 /// A coordinator that was just started answers within a second or two.
 const STARTS_WITHIN: Duration = Duration::from_secs(20);
@@ -84,9 +81,9 @@ pub(crate) fn run(asked: &Setup, output: Output) -> Result<Exit, Error> {
         ));
     }
     if place.config.exists() {
-        return report::run(&place, asked, output);
+        return report(&place, asked, output);
     }
-    let program = place::program(&place)?;
+    let program = program(&place)?;
     let made = match &asked.join {
         None => {
             ensure_meant(&place.config.with_file_name("agent.toml"))?;
@@ -108,13 +105,13 @@ fn not_served(error: &service::Error) -> Error {
 /// Asks first where the host agent of this server follows other coordinators. Whoever types `setup` on each server
 /// would get as many groups, and none of them would know the others' hosts.
 fn ensure_meant(agent: &Path) -> Result<(), Error> {
-    let Some(others) = followed(agent).filter(|_| asking::is_somebody_there()) else {
+    let Some(others) = followed(agent).filter(|_| command_line::is_somebody_there()) else {
         return Ok(());
     };
     let question = format!(
         "This server has joined the coordinators at {others}. Make a new group here, which does not know them?"
     );
-    let answer = asking::open(&question, "no");
+    let answer = command_line::open(&question, "no");
     let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
     if ["y", "yes"].iter().any(|yes| answer.eq_ignore_ascii_case(yes)) {
         return Ok(());
@@ -143,7 +140,7 @@ fn followed(agent: &Path) -> Option<String> {
 
 /// A CA, and a coordinator that is alone.
 fn begin(place: &Place, asked: &Setup, output: Output) -> Result<Made, Error> {
-    let address = whereabouts::choose(asked.address.as_deref(), place.access.is_some(), output)?;
+    let address = place::choose(asked.address.as_deref(), place.access.is_some(), output)?;
     let account = place.account()?;
     let owner = account.as_ref();
     place.ensure_ca(owner)?;
@@ -156,10 +153,10 @@ fn begin(place: &Place, asked: &Setup, output: Output) -> Result<Made, Error> {
 
 /// Makes a key and its certificate; returns the certificate first. The CA must be here.
 fn issue(place: &Place, identity: &Identity) -> Result<(String, String), Error> {
-    let failed = |e: pki::Error| Error::from_chain(Exit::Refused, &e);
-    let asking = pki::ask().map_err(failed)?;
-    let terms = pki::Terms { identity, clusters: &[], life: pki::YEAR };
-    Ok((pki::grant(&place.ca, &terms, &asking.request).map_err(failed)?, asking.key))
+    let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
+    let asking = certificates::ask().map_err(failed)?;
+    let terms = certificates::Terms { identity, clusters: &[], life: certificates::YEAR };
+    Ok((certificates::grant(&place.ca, &terms, &asking.request).map_err(failed)?, asking.key))
 }
 
 /// Certificates from the coordinators that are there, and one more of them.
@@ -167,8 +164,8 @@ fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Mad
     let first = others(first)?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let token = asking::token(token_file).map_err(|e| Error::usage(e.to_string()))?;
-    let runtime = super::runtime()?;
+    let token = command_line::token(token_file).map_err(|e| Error::usage(e.to_string()))?;
+    let runtime = runtime()?;
     let send = |trial: bool, one: CoordinatorJoins| -> Result<JoinAnswer, Error> {
         let request = JoinRequest {
             wire: WIRE,
@@ -187,11 +184,12 @@ fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Mad
     };
     // Before anybody is asked anything.
     send(true, CoordinatorJoins::default())?;
-    let address = whereabouts::choose(asked.address.as_deref(), place.access.is_some(), output)?;
+    let address = place::choose(asked.address.as_deref(), place.access.is_some(), output)?;
     let account = place.account()?;
     let person = Person::who_asks();
-    let internal = |e: pki::Error| Error::from_chain(Exit::Internal, &e);
-    let (own, operator) = (pki::ask().map_err(internal)?, pki::ask().map_err(internal)?);
+    let internal = |e: certificates::Error| Error::from_chain(Exit::Internal, &e);
+    let (own, operator) =
+        (certificates::ask().map_err(internal)?, certificates::ask().map_err(internal)?);
     let one = CoordinatorJoins {
         address: address.clone(),
         request: own.request.clone(),
@@ -215,7 +213,7 @@ fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Mad
 /// Reads where the others are.
 fn others(typed: &str) -> Result<String, Error> {
     ensure_no_token(typed)?;
-    grayfin_proto::address::read(typed).map_err(|e| Error::usage(e.to_string()))
+    calling::read(typed).map_err(|e| Error::usage(e.to_string()))
 }
 
 /// Somebody may have typed the token itself into the command line. Then it is no secret any more.
@@ -312,22 +310,22 @@ fn finish(place: &Place, asked: &Setup, made: &Made, output: Output) -> Result<E
         return Ok(Exit::Done);
     }
     let client = Client::with(made.access.clone(), output)?;
-    let runtime = super::runtime()?;
+    let runtime = runtime()?;
     runtime.block_on(async {
         let log = place.service.map(|service| service.log()).unwrap_or_default();
         answers(&client, address, &log).await?;
-        if let Some(shut) = whereabouts::firewall(address) {
+        if let Some(shut) = place::firewall(address) {
             output.note(&shut);
         }
         if asked.join.is_some() {
             return take_in(&client, place, made, output).await;
         }
-        let token = token::create(&client, "", false, VALID_MS).await?;
+        let token = crate::cli::joining::create(&client, "", false, VALID_MS).await?;
         let document = json!({
             "config": place.config, "address": address, "id": made.id, "started": true,
             "token": token.token, "until_ms": token.until_ms,
         });
-        let line = token::line(&token, false);
+        let line = crate::cli::joining::line(&token, false);
         let grayfin = if Person::closed_home().is_some() { "sudo grayfin" } else { "grayfin" };
         output.either(&document, || {
             format!(
@@ -387,7 +385,7 @@ async fn take_in(
         reason: "`grayfin setup --join`".to_owned(),
         ..CoordinatorsRequest::default()
     };
-    coordinator::change(client, &request).await.map_err(|error| {
+    coordinators::change(client, &request).await.map_err(|error| {
         error.hint(format!(
             "the new one runs; fix that, then `grayfin coordinator add {id} {address}`"
         ))
@@ -400,3 +398,235 @@ async fn take_in(
     })?;
     Ok(Exit::Done)
 }
+
+// ----
+// What `grayfin setup` says if a coordinator is already set up.
+
+/// Reports. It makes only what may be missing: the caller's own access, and the service, if an earlier run was cut off
+/// before that.
+fn report(place: &Place, asked: &Setup, output: Output) -> Result<Exit, Error> {
+    let config = Config::read(&place.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+    let person = Person::who_asks();
+    let folder = place.access_of(&person);
+    let (access, new, none) = match own_access(place, &config, &person, output)? {
+        Own::Kept(access) => (Some(access), false, None),
+        Own::Made(access) => (Some(access), true, None),
+        Own::None(why) => (None, false, Some(why)),
+    };
+    let active = place.service.map(|service| service.is_active());
+    let served = active == Some(false) && make_service(place)?;
+    let greeting = access.as_ref().map(|access| greet(access, &config, output)).transpose()?;
+    let answers = matches!(greeting, Some(Ok(_)));
+    let (access, new) = match access {
+        Some(access) if answers => {
+            let (access, moved) = follow(place, access, &config, &person, output)?;
+            (Some(access), new || moved)
+        }
+        other => (other, new),
+    };
+    let waits = waits(&config, greeting.as_ref());
+    if let Some(access) = access.clone().filter(|_| waits.is_some() && asked.join.is_some()) {
+        // The first run was cut off, or the others did not reach this machine then.
+        let client = Client::with(access.clone(), output)?;
+        let made = Made { access, address: config.advertise.clone(), id: config.id };
+        return runtime()?.block_on(take_in(&client, place, &made, output));
+    }
+    let shown = folder.display();
+    let own = |access: &Access| good_until(access.files.lifetime().ok());
+    let mut lines = vec![
+        format!("Coordinator {} at {}: {}", config.id, config.advertise, place.config.display()),
+        format!("Its certificate is {}.", good_until(config.tls.lifetime().ok())),
+        match (&greeting, active) {
+            (Some(Ok(_)), _) => "It runs and answers.".to_owned(),
+            (_, Some(false)) => {
+                let start = place.service.map(|service| service.how_to_start()).unwrap_or_default();
+                format!("It does not run: `{start}`.")
+            }
+            (Some(Err(why)), _) => format!("It does not answer: {why}"),
+            (None, Some(true)) => "It runs.".to_owned(),
+            (None, None) => format!("You start it yourself: {}", place.by_hand()),
+        },
+        match &access {
+            Some(access) if new => {
+                format!("`{}` now has access, {}: {shown}", person.name, own(access))
+            }
+            Some(access) => format!("Your access is {}: {shown}", own(access)),
+            None => none.unwrap_or_default(),
+        },
+        if config.issuer_dir.is_some() {
+            "`grayfin token create` lets a server join.".to_owned()
+        } else {
+            "No server can join with a token: `issuer_dir` is not set.".to_owned()
+        },
+    ];
+    if place.access.is_some() {
+        lines.push(format!("To use it in a shell: `{}`", uses(&folder)));
+    }
+    lines.extend(waits);
+    lines.extend(not_done(asked, &config, answers));
+    if served {
+        lines.push("Its service was missing, and was made.".to_owned());
+    } else if !new {
+        lines.push("Nothing was changed.".to_owned());
+    }
+    let document = json!({
+        "config": place.config, "address": config.advertise, "id": config.id, "active": active,
+        "answers": answers, "changed": new || served,
+    });
+    output.either(&document, || lines.join("\n") + "\n")?;
+    Ok(Exit::Done)
+}
+
+/// Makes the service, unless it is there. Tells whether it was made.
+fn make_service(place: &Place) -> Result<bool, Error> {
+    let missing = place.service.filter(|service| service.file().is_none());
+    let Some(service) = missing else { return Ok(false) };
+    service.install(&program(place)?).map_err(|e| not_served(&e))?;
+    Ok(service.file().is_some())
+}
+
+/// Says what brings a new coordinator into its group, if it answers and the others have not taken it in yet.
+fn waits(config: &Config, greeting: Option<&Result<Greeting, String>>) -> Option<String> {
+    let greeting = greeting?.as_ref().ok()?;
+    (config.join && greeting.group.is_empty()).then(|| {
+        format!(
+            "The other coordinators have not taken it in yet: `grayfin coordinator add {} {}`.",
+            config.id, config.advertise
+        )
+    })
+}
+
+/// Says what was asked for, and is not done where there is a coordinator already.
+fn not_done(asked: &Setup, config: &Config, answers: bool) -> Option<String> {
+    if let Some(others) = asked.join.as_ref().filter(|_| !config.join) {
+        return Some(format!(
+            "It did not join the coordinators at {others}: it is a group of its own. `grayfin help coordinators.md` says more."
+        ));
+    }
+    if asked.join.is_some() && !answers {
+        return Some(
+            "If its group has removed it, `grayfin help coordinators.md` says how this machine joins again."
+                .to_owned(),
+        );
+    }
+    let wanted = calling::read(asked.address.as_deref()?).ok()?;
+    (wanted != config.advertise).then(|| {
+        format!(
+            "Its address is not {wanted}. To change that, correct `advertise` in {}, restart the coordinator, then type `grayfin setup` again.",
+            config.file.display()
+        )
+    })
+}
+
+fn greet(
+    access: &Access,
+    config: &Config,
+    output: Output,
+) -> Result<Result<Greeting, String>, Error> {
+    let client = Client::with(access.clone(), output)?;
+    Ok(runtime()?.block_on(client.greet(&config.advertise)))
+}
+
+/// Puts the coordinator's address into an access that knows others only, if none of them answers: somebody has corrected
+/// `advertise`.
+fn follow(
+    place: &Place,
+    access: Access,
+    config: &Config,
+    person: &Person,
+    output: Output,
+) -> Result<(Access, bool), Error> {
+    if access.addresses.contains(&config.advertise) {
+        return Ok((access, false));
+    }
+    if somebody_answers(&access, output)? {
+        return Ok((access, false));
+    }
+    let files = &access.files;
+    let (ca, cert, key) = (read(&files.ca)?, read(&files.cert)?, read(&files.key)?);
+    let mut coordinators = vec![config.advertise.clone()];
+    coordinators.extend(access.addresses);
+    Ok((keep(place, person, &coordinators, (&ca, &cert, &key), output)?, true))
+}
+
+fn somebody_answers(access: &Access, output: Output) -> Result<bool, Error> {
+    let (client, runtime) = (Client::with(access.clone(), output)?, runtime()?);
+    Ok(access.addresses.iter().any(|known| runtime.block_on(client.greet(known)).is_ok()))
+}
+
+fn good_until(life: Option<Lifetime>) -> String {
+    match life {
+        Some(life) if life.until_ms <= system_ms() => {
+            format!("expired on {}", day(life.until_ms))
+        }
+        Some(life) => format!("valid until {}", day(life.until_ms)),
+        None => "not readable".to_owned(),
+    }
+}
+
+/// The caller's access to this coordinator.
+enum Own {
+    /// It was there.
+    Kept(Access),
+    /// It was made now.
+    Made(Access),
+    /// There is none, and this says why and what helps.
+    None(String),
+}
+
+/// Finds the caller's access, and makes one if it was lost. An access to other coordinators gives way only if it is of
+/// no use: it is damaged, or none of them answers.
+fn own_access(
+    place: &Place,
+    config: &Config,
+    person: &Person,
+    output: Output,
+) -> Result<Own, Error> {
+    let (ca, folder) = (read(&config.tls.ca)?, place.access_of(person));
+    let kept = Access::read(&folder).ok().flatten().filter(|kept| kept.files.check().is_ok());
+    let is_ours = |kept: &Access| read(&kept.files.ca).is_ok_and(|known| known == ca);
+    let lasts = |access: &Access| access.files.lifetime().is_ok_and(|it| !it.is_late(system_ms()));
+    let made_here = config.issuer_dir.as_deref() == Some(&*place.ca);
+    let is_revoked = |access: &Access| {
+        let client = Client::with(access.clone(), output);
+        let asked =
+            client.and_then(|client| Ok(runtime()?.block_on(client.is_revoked(&config.advertise))));
+        asked.unwrap_or(false)
+    };
+    let known = match kept {
+        Some(ours) if is_ours(&ours) && (!made_here || lasts(&ours) && !is_revoked(&ours)) => {
+            return Ok(Own::Kept(ours));
+        }
+        // A new certificate changes nothing about where the coordinators are.
+        Some(ours) if is_ours(&ours) => ours.addresses,
+        Some(others) if made_here && somebody_answers(&others, output).unwrap_or(false) => {
+            return Ok(Own::None(in_use(&others, &folder)));
+        }
+        Some(_) | None => Vec::new(),
+    };
+    if !made_here {
+        return Ok(Own::None(
+            "You have no access to this coordinator, and the key of its CA is not here. Where the key is, \
+             `grayfin pki issue --dir FOLDER --out NAME operator NAME` makes a certificate."
+                .to_owned(),
+        ));
+    }
+    let coordinators = if known.is_empty() { vec![config.advertise.clone()] } else { known };
+    give_access(place, &coordinators, output).map(Own::Made)
+}
+
+/// Says how somebody changes over who works with other coordinators.
+fn in_use(others: &Access, folder: &Path) -> String {
+    let word = |folder: &Path| typed(&folder.display().to_string());
+    let beside = Access::free_beside(folder);
+    format!(
+        "Your access is for other coordinators, at {}, and stays as it is. To work with this one instead: \
+         `mv {} {}`, then `sudo grayfin setup`.",
+        others.addresses.join(", "),
+        word(folder),
+        word(&beside)
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,10 @@
 //! What somebody types, and what others have read that he should type.
 
 use clap::{Parser, error::ErrorKind};
-use grayfin_proto::token::{Fingerprint, JoinToken};
+use grayfin_proto::joining::Fingerprint;
 
-use super::{super::args::Cli, ensure_no_token, followed, others};
+use super::*;
+use crate::cli::Cli;
 
 /// Pages that a newcomer follows.
 const PAGES: [&str; 3] = [
@@ -96,7 +97,45 @@ fn a_server_that_has_joined_is_known_by_its_host_agents_configuration() {
     let folder = tempfile::tempdir().unwrap();
     let agent = folder.path().join("agent.toml");
     assert_eq!(followed(&agent), None);
-    std::fs::write(&agent, "host = \"db2\"\ncoordinators = [\"db1:7430\", \"db3:7430\"]\n")
-        .unwrap();
+    fs::write(&agent, "host = \"db2\"\ncoordinators = [\"db1:7430\", \"db3:7430\"]\n").unwrap();
     assert_eq!(followed(&agent).as_deref(), Some("db1:7430, db3:7430"));
+}
+
+#[test]
+fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = Place::of(Some(dir.path())).unwrap();
+    let said = |join: bool, group: &str| {
+        place.configure(2, join, "db2:7430").unwrap();
+        let config = Config::read(&place.config).unwrap();
+        let greeting = Greeting { group: group.to_owned(), ..Greeting::default() };
+        waits(&config, Some(&Ok(greeting)))
+    };
+    let waits = said(true, "").unwrap();
+    assert!(waits.contains("`grayfin coordinator add 2 db2:7430`"), "{waits}");
+    assert_eq!(said(true, "a1b2"), None);
+    assert_eq!(said(false, ""), None);
+}
+
+#[test]
+fn what_is_asked_for_and_not_done_is_told() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = Place::of(Some(dir.path())).unwrap();
+    place.configure(1, false, "db1:7430").unwrap();
+    let config = Config::read(&place.config).unwrap();
+    let said = |address: Option<&str>, join: Option<&str>| {
+        let (address, join) = (address.map(str::to_owned), join.map(str::to_owned));
+        not_done(&Setup { address, join, token_file: None, dir: None }, &config, false)
+    };
+    assert_eq!(said(None, None), None);
+    assert_eq!(said(Some("db1"), None), None);
+    let moved = said(Some("db2:7430"), None).unwrap();
+    assert!(moved.contains("correct `advertise` in "), "{moved}");
+    let joined = said(Some("db1"), Some("db3:7430")).unwrap();
+    assert!(joined.contains("did not join the coordinators at db3:7430"), "{joined}");
+    place.configure(2, true, "db2:7430").unwrap();
+    let config = Config::read(&place.config).unwrap();
+    let again = Setup { address: None, join: Some("db1".to_owned()), token_file: None, dir: None };
+    assert!(not_done(&again, &config, false).unwrap().contains("joins again"));
+    assert_eq!(not_done(&again, &config, true), None);
 }

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_coordinator::fleet::{ms_of, of_cluster};
+use grayfin_coordinator::windows::{ms_of, of_cluster};
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{FleetCmd, Found},
     fleet::{Candidate, plan, shown, strategy},
+    state::fleet::{FleetCmd, Found},
 };
 use grayfin_types::{
     Code,
-    facts::Probe,
-    fleet::{CalendarFacts, Readiness, Terms},
-    situation::Who,
+    fleet::{Readiness, Terms},
+    why::{Probe, Who},
+    windows::CalendarFacts,
 };
 use jiff::{
     Timestamp, ToSpan,

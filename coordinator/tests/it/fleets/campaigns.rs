@@ -2,17 +2,21 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{FleetAct, FleetCmd, Found, Launch, Start, Steer},
     fleet::{self, Candidate, found},
     gates::Gate,
     notices::Waits,
-    preflight,
+    situation::lists,
+    state::{
+        fleet::{FleetAct, FleetCmd, Found, Launch, Steer},
+        rollout::Start,
+    },
 };
 use grayfin_types::{
     CampaignId, Code, RolloutId,
-    fleet::{CampaignState, ClusterState, Selector, Terms, WaveState},
-    gate::{Decision, Finding},
+    fleet::{CampaignState, ClusterState, Terms, WaveState},
     plan::{Plan, PlanAnswer},
+    why::{Decision, Finding},
+    windows::Selector,
 };
 
 use super::world::{HOUR, MINUTE, World, cluster, reason, target};
@@ -431,7 +435,7 @@ fn a_check_names_what_keeps_a_rollout_from_starting() {
     ];
     let answer =
         PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let answer = PlanAnswer { preflight: Some(preflight::bare(&answer)), ..answer };
+    let answer = PlanAnswer { preflight: Some(lists::bare(&answer)), ..answer };
     let found = found(&answer);
     assert!(!found.supplied && !found.blocked, "{found:?}");
     assert_eq!(found.reason.map(|why| why.code), Some(Code::PackageTravels));

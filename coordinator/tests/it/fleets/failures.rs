@@ -2,13 +2,13 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::Start,
     fleet::{Speaks, speaks},
+    state::rollout::Start,
 };
 use grayfin_types::{
     Code, RolloutId,
-    facts::ProcessState,
     fleet::{CampaignState, ClusterStatus},
+    host::ProcessState,
     plan::{HostPlan, Plan},
 };
 

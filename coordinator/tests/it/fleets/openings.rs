@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
-    fleet::{Fit, fit, with_margin},
     state::{Declared, Fleet},
+    windows::{Fit, fit, with_margin},
 };
 use grayfin_types::{
     ClusterId,
-    fleet::{Calendar, ClusterSettings, Day, Freeze, MaintenanceWindow, Selector, Settings, Span},
+    fleet::{Calendar, ClusterSettings, Settings},
+    windows::{Day, Freeze, MaintenanceWindow, Selector, Span},
 };
 
-use grayfin_coordinator::fleet::{ms_of, of_cluster};
+use grayfin_coordinator::windows::{ms_of, of_cluster};
 use jiff::Timestamp;
 
 fn trade() -> ClusterId {

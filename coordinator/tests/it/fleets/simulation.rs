@@ -6,10 +6,11 @@ use std::{
     fmt::Write,
 };
 
-use grayfin_coordinator_core::cmd::{FleetAct, Steer};
+use grayfin_coordinator_core::state::fleet::{FleetAct, Steer};
 use grayfin_types::{
     ClusterId, Code,
-    fleet::{CampaignState, ClusterState, Selector},
+    fleet::{CampaignState, ClusterState},
+    windows::Selector,
 };
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
 

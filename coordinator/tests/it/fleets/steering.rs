@@ -2,12 +2,16 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, Control, FleetAct, FleetCmd, FleetWish, Steer},
+    state::{
+        commands::{Action, Control},
+        fleet::{FleetAct, FleetCmd, FleetWish, Steer},
+    },
 };
 use grayfin_types::{
     Code,
-    fleet::{CampaignState, ClusterState, Selector},
-    status::RolloutState,
+    fleet::{CampaignState, ClusterState},
+    rollout::RolloutState,
+    windows::Selector,
 };
 
 use super::world::{HOUR, MINUTE, World, cluster};

@@ -1,10 +1,10 @@
 //! Clusters after their upgrade: they are watched, and a node that goes down there stops all others.
 
-use grayfin_coordinator_core::cmd::Steer;
+use grayfin_coordinator_core::state::fleet::Steer;
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    facts::{HostFacts, NodeFacts, ProcessState},
     fleet::{CampaignState, ClusterState},
+    host::{HostFacts, NodeFacts, ProcessState},
 };
 
 use super::{

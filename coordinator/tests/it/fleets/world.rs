@@ -2,22 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_coordinator::fleet::openings;
+use grayfin_coordinator::windows::openings;
 use grayfin_coordinator_core::{
     Cmd, Response, Stamped, State, View, apply,
-    cmd::{Enrol, FleetAct, FleetCmd, FleetWish, Found, Launch, Start, Steer},
     fleet::{FleetDecision, Wanted, decide, status},
     gates::{Gate, Input, Moment, against, ask},
-    state::{Rollout, Staging},
+    state::{
+        Rollout, Staging,
+        commands::Enrol,
+        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
+        rollout::Start,
+    },
     view::Connection,
 };
 use grayfin_types::{
     CampaignId, ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, RolloutId,
-    facts::{BackupClass, BackupPart, Probe},
     fleet::{CampaignStatus, ClusterState, Settings, Terms},
-    gate::Reason,
+    host::{BackupClass, BackupPart},
     plan::{HostPlan, Plan},
-    status::{HostPhase, RolloutState},
+    rollout::{HostPhase, RolloutState},
+    why::{Probe, Reason},
 };
 use jiff::Timestamp;
 

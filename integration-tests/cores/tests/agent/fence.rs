@@ -3,13 +3,13 @@
 use crate::common::{CLUSTER, Driver, authority, order, plan};
 use grayfin_agent_core::{
     Body,
-    entry::Task,
+    entries::Task,
     fence::{self, Promise, Standing, Verdict},
 };
 use grayfin_types::{
     Code, Incarnation, Token,
+    lost_state::RecoveryAct,
     plan::{CanaryOrder, CanarySpec},
-    recovery_act::RecoveryAct,
 };
 
 fn promise(driver: &mut Driver, token: u64) -> Result<(), Code> {
@@ -75,7 +75,7 @@ fn a_ledger_accounts_for_what_was_opened_closed_or_readmitted_here() {
     assert_eq!(driver.state.own, Token(5));
     driver.finish_well();
     assert!(driver.order(5, Task::Close));
-    let readmit = |act: &str, floor, forget| grayfin_types::ledger::Readmit {
+    let readmit = |act: &str, floor, forget| grayfin_types::lost_state::Readmit {
         act: act.to_owned(),
         floor: Token(floor),
         closes: None,

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_agent_core::guard::{Question, judge};
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    facts::{
-        ChunkFacts, ClusterFacts, ClusterNode, NodeRole, NodeSpec, Placement, Probe, RaftGroup,
-        SettingsFacts, ZoneFacts,
-    },
+    cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, RaftGroup, ZoneFacts},
+    host::NodeSpec,
+    ids::NodeRole,
+    known_problems::SettingsFacts,
+    why::Probe,
 };
 
 fn alias(text: &str) -> NodeAlias {
@@ -71,7 +72,7 @@ fn facts() -> ClusterFacts {
         recovery_tasks: Probe::Known(0),
         copies_to: Vec::new(),
         settings: Probe::Known(SettingsFacts::of(Vec::new())),
-        uses: Probe::Known(grayfin_types::uses::Uses::default()),
+        uses: Probe::Known(grayfin_types::proofs::Uses::default()),
         raft_groups: Probe::Known(vec![RaftGroup {
             kind: "streaming".to_owned(),
             id: "7".to_owned(),

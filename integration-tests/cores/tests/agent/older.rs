@@ -3,11 +3,11 @@
 use crate::common::{Driver, kind, refuses};
 use grayfin_agent_core::{
     Body,
-    entry::{Event, VERSION},
+    entries::{Event, VERSION},
 };
 use grayfin_types::{
     Token,
-    step::{SequenceState, Step},
+    host_sequence::{SequenceState, Step},
 };
 
 /// Reads a ledger as if the build that wrote it had not known a step.

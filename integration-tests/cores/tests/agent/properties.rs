@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use crate::common::{self, Driver, authority, failure, kind, order, plan};
 use grayfin_agent_core::{
     Body, Entry, State,
-    entry::{Event, Task},
+    entries::{self, Event, Task},
     fence::{self, Promise, Verdict},
-    fold, report,
-    sequence::{Action, Checked, Outcome},
+    fold,
+    host_sequence::{Action, Checked, Outcome},
 };
-use grayfin_types::{OrderNumber, Token, step::Step};
+use grayfin_types::{OrderNumber, Token, host_sequence::Step};
 use proptest::prelude::*;
 
 /// One thing that happens.
@@ -60,7 +60,7 @@ fn fail(action: &Action) -> Option<Outcome> {
 }
 
 /// Sends an order; tells whether it was taken (not merely answered again).
-fn send(driver: &mut Driver, order: &grayfin_agent_core::entry::Order) -> bool {
+fn send(driver: &mut Driver, order: &entries::Order) -> bool {
     let boot_id = driver.boot_id();
     match fence::order(&driver.state, order, &boot_id) {
         Verdict::Record(body, _) => {
@@ -200,7 +200,7 @@ proptest! {
         for (position, entry) in (1u64..).zip(&driver.entries) {
             let text = serde_json::to_vec(entry).unwrap();
             prop_assert_eq!(&serde_json::from_slice::<Entry>(&text).unwrap(), entry);
-            if let Some(report) = report::of(&host, position, "", entry) {
+            if let Some(report) = entries::of(&host, position, "", entry) {
                 prop_assert_eq!(report.position, position);
                 let tells = matches!(entry.body, Body::Sequence { .. } | Body::Ordered { .. });
                 prop_assert!(tells, "{:?}", entry.body);

@@ -3,13 +3,13 @@
 use crate::common::{Driver, authority, fails, kind, order, refuses};
 use grayfin_agent_core::{
     Body, Entry,
-    entry::{Answer, Event, Task},
+    entries::{Answer, Event, Task},
     fence::{self, Readmission},
 };
 use grayfin_types::{
     Token,
-    ledger::Readmit,
-    step::{SequenceState, Step},
+    host_sequence::{SequenceState, Step},
+    lost_state::Readmit,
 };
 
 /// A host that was undone because its upgrade failed.

@@ -3,14 +3,12 @@
 use crate::common::{self, Driver, fails, failure, kind, refuses};
 use grayfin_agent_core::{
     Body,
-    entry::{BACKUP_TAKEN, Event, Task},
-    report,
-    sequence::{ATTEMPTS_MAX, Action, Checked, Outcome},
-    state::Phase,
+    entries::{self, BACKUP_TAKEN, Event, Task},
+    host_sequence::{ATTEMPTS_MAX, Action, Checked, Outcome, Phase},
 };
 use grayfin_types::{
     Code,
-    step::{Happened, SequenceState, Step, TakenBackup},
+    host_sequence::{Happened, SequenceState, Step, TakenBackup},
 };
 
 /// A driver that ended as `failed`, before or after the first start.
@@ -544,7 +542,7 @@ fn a_backup_is_reported_with_its_name_and_size() {
     driver.event(Event::Journal { step: Step::Backup, key: BACKUP_TAKEN.to_owned(), value });
     driver.finish_well();
     let host = common::HOST.parse().unwrap();
-    let reports = driver.entries.iter().filter_map(|entry| report::of(&host, 1, "", entry));
+    let reports = driver.entries.iter().filter_map(|entry| entries::of(&host, 1, "", entry));
     let taken: Vec<(Step, TakenBackup)> = reports
         .filter_map(|report| {
             let Happened::Finished { backup, .. } = report.happened else { return None };

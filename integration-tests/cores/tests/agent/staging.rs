@@ -3,13 +3,12 @@
 use crate::common::{self, CLUSTER, Driver, failure, plan, success};
 use grayfin_agent_core::{
     Body,
-    entry::{StagingEvent, Task},
-    report,
-    sequence::ATTEMPTS_MAX,
+    entries::{self, StagingEvent, Task},
+    host_sequence::ATTEMPTS_MAX,
     staging::{self, Action},
     state::{Staging, StagingState},
 };
-use grayfin_types::{Code, OrderNumber, Token, step::Step};
+use grayfin_types::{Code, OrderNumber, Token, host_sequence::Step};
 
 fn staged(driver: &Driver) -> &Staging {
     let cluster = CLUSTER.parse().unwrap();
@@ -38,7 +37,7 @@ fn staging_is_begun_again_after_a_crash_and_ends_once() {
     driver.write(body(1, event.clone()));
     assert_eq!(staging::next(staged(&driver), None), Action::Rest);
     assert!(!driver.try_write(body(1, event)), "it ends once");
-    let told = report::of(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();
+    let told = entries::of(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();
     assert_eq!((told.step, told.token, told.position), (Step::Stage, Token(0), 4));
     assert!(told.cluster.is_some(), "a machine may serve several");
 }

@@ -2,9 +2,13 @@
 
 use grayfin_agent_core::{
     Body, Entry, fold,
-    temporary::{Temporary, calls_left, changes},
+    state::Temporary,
+    temporary_settings::{calls_left, changes},
 };
-use grayfin_types::{ClusterId, Token, plan::Effect, temporary::TemporarySettings};
+use grayfin_types::{
+    ClusterId, Token,
+    temporary_settings::{Effect, TemporarySettings},
+};
 
 use crate::common::{CLUSTER, Driver};
 

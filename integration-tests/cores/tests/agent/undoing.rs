@@ -2,13 +2,12 @@
 
 use crate::common::{Driver, failure, success};
 use grayfin_agent_core::{
-    entry::Task,
-    sequence::{Action, Outcome},
-    state::Failure,
+    entries::Task,
+    host_sequence::{Action, Failure, Outcome},
 };
 use grayfin_types::{
     Code, NodeAlias,
-    step::{SequenceState, Step},
+    host_sequence::{SequenceState, Step},
 };
 
 /// However often it is tried, the message names the step that failed first, and once.

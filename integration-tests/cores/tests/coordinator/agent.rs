@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
-    cmd::{CanaryReported, OrderAnswered, PromiseAnswered},
     permit::Request,
-    state::{OrderBody, OrderEntry, OrderKind},
+    state::{
+        OrderBody, OrderEntry, OrderKind,
+        commands::{CanaryReported, OrderAnswered, PromiseAnswered},
+    },
 };
 use grayfin_types::{
     Code, DdbVersion, Generation, HostId, NodeAlias, OrderNumber, RolloutId, Token,
-    facts::{NodeRole, Probe},
-    plan::Effect,
-    status::{CanaryStatus, EngineRows},
-    step::{Happened, Report, SequenceState, Step},
-    temporary::{TemporaryFacts, TemporarySettings, add},
+    host_sequence::{Happened, Report, SequenceState, Step},
+    ids::NodeRole,
+    rollout::{CanaryStatus, EngineRows},
+    temporary_settings::{Effect, TemporaryFacts, TemporarySettings, add},
+    why::Probe,
 };
 
 use crate::model::{Model, cluster, version};

@@ -1,12 +1,13 @@
 //! Risk assessments: what is known about versions, held against a cluster's settings.
 
-use grayfin_coordinator_core::{assess::assess, gates::Gate, status};
+use grayfin_coordinator_core::{assess::assess, gates::Gate, situation::lists};
 use grayfin_types::{
     Code,
-    assessment::{Assessment, Risk},
-    facts::{NodeRole, Probe, Problem, SettingValue, SettingsFacts},
-    knowledge::Severity,
-    status::HostLine,
+    host::Problem,
+    ids::NodeRole,
+    known_problems::{Assessment, Risk, SettingValue, SettingsFacts, Severity},
+    rollout::HostLine,
+    why::Probe,
 };
 
 use crate::{
@@ -50,7 +51,8 @@ fn find<'a>(assessment: &'a Assessment, id: &str) -> Option<&'a Risk> {
 }
 
 fn places(risk: &Risk) -> Vec<String> {
-    let host = |e: &grayfin_types::assessment::Evidence| e.host.as_ref().map(ToString::to_string);
+    let host =
+        |e: &grayfin_types::known_problems::Evidence| e.host.as_ref().map(ToString::to_string);
     let line = |e| format!("{} {}: {}", host(e).unwrap_or_default(), e.subject, e.value);
     risk.evidence.iter().map(line).collect()
 }
@@ -75,7 +77,7 @@ fn a_certificate_that_ends_soon_is_mentioned_with_what_follows() {
     assert!(risk.effect.contains("refused") && risk.remedy.contains("pki issue"), "{risk:?}");
     assert!(places(risk)[0].starts_with("db2 /etc/grayfin/agent.pem"), "{risk:?}");
     let world = &bench.world;
-    let hosts = status::hosts(&world.state, &world.view, world.now_ms);
+    let hosts = lists::hosts(&world.state, &world.view, world.now_ms);
     let told = |line: &HostLine| line.problems.iter().any(|it| it.code == Code::CertificateEnds);
     assert_eq!(hosts.iter().map(told).collect::<Vec<_>>(), [false, true, false]);
 }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use grayfin_coordinator_core::gates::{Gate, Input, Moment, ask, passes};
 use grayfin_types::{
     Code, HostId,
-    facts::{ClusterFacts, HostFacts, Probe},
-    gate::Decision,
+    cluster::ClusterFacts,
+    host::HostFacts,
     plan::{CanarySpec, Override, Policy},
+    why::{Decision, Probe},
 };
 
 use crate::{
@@ -59,7 +60,7 @@ impl Bench {
         &mut seen.facts.as_mut().unwrap().value
     }
 
-    pub(crate) fn chunks(&mut self) -> &mut grayfin_types::facts::ChunkFacts {
+    pub(crate) fn chunks(&mut self) -> &mut grayfin_types::cluster::ChunkFacts {
         let seen = self.world.view.clusters.get_mut(&cluster()).unwrap();
         Arc::make_mut(&mut seen.chunks.as_mut().unwrap().facts)
     }
@@ -112,7 +113,7 @@ impl Bench {
     pub(crate) fn against(&self, gate: Gate, stop: bool, code: Code, subject: &str) {
         let found = self.ask(gate);
         let is_stop = matches!(found, Decision::Block { .. });
-        let about = |r: &grayfin_types::gate::Reason| r.code == code && r.subject.contains(subject);
+        let about = |r: &grayfin_types::why::Reason| r.code == code && r.subject.contains(subject);
         assert!(found.reasons().iter().any(about), "{}: {found:#?}", gate.name());
         assert_eq!(is_stop, stop, "{}: {found:#?}", gate.name());
         assert!(found.reasons().iter().all(|r| !r.remedy.is_empty() && !r.evidence.is_empty()));

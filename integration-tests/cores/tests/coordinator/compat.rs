@@ -1,7 +1,7 @@
 //! What DolphinDB publishes about rolling upgrade between two versions.
 
-use grayfin_coordinator_core::compat::{LEVELS, between};
-use grayfin_types::plan::{Compatibility, EvidenceKind};
+use grayfin_coordinator_core::gates::known_problems::{LEVELS, between};
+use grayfin_types::proofs::{Compatibility, EvidenceKind};
 
 fn of(from: &str, to: &str) -> Compatibility {
     between(&from.parse().unwrap(), &to.parse().unwrap())

@@ -8,8 +8,8 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     ClusterId, HostId, LedgerId, OrderNumber, Token,
-    facts::Probe,
     plan::{CanarySpec, PlanAnswer},
+    why::Probe,
 };
 
 use crate::{

@@ -2,18 +2,16 @@
 //! start it again, and an operator's word leads there.
 
 use grayfin_coordinator_core::{
-    Response,
-    cmd::Action,
-    explain::explain,
-    fleet,
+    Response, fleet,
     gates::{Gate, Moment},
-    state::Staging,
+    situation::hosts::explain,
+    state::{Staging, commands::Action},
 };
 use grayfin_types::{
     Code, HostId,
-    facts::ProcessState,
+    host::ProcessState,
     plan::{CanarySpec, PauseAfter, PlanRequest},
-    status::{HostPhase, RolloutState},
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{

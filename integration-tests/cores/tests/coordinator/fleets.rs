@@ -4,19 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, Enrol, FleetAct, FleetCmd, FleetWish, Found, Launch, Start, Steer},
     fleet::{decide, found, status},
     gates::Gate,
-    preflight,
-    state::{HostLock, LockStage, Rollout, Stage},
+    situation::lists,
+    state::{
+        HostLock, LockStage, Rollout, Stage,
+        commands::{Action, Enrol},
+        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
+        rollout::Start,
+    },
 };
 use grayfin_types::{
     CampaignId, ClusterId, Code, Token,
     fleet::{ClusterSettings, Settings, Strategy, Terms, Wave},
-    gate::{Decision, Finding, Reason},
+    host_sequence::Step,
     plan::{CanarySpec, Plan, PlanAnswer, RecoveryPolicy},
-    status::{HostPhase, RolloutState},
-    step::Step,
+    rollout::{HostPhase, RolloutState},
+    why::{Decision, Finding, Reason},
 };
 
 use crate::{
@@ -97,7 +101,7 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
     }];
     let answer =
         PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let found = found(&PlanAnswer { preflight: Some(preflight::bare(&answer)), ..answer });
+    let found = found(&PlanAnswer { preflight: Some(lists::bare(&answer)), ..answer });
     let campaign = CampaignId::new("c1").unwrap();
     world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
     assert_eq!(next_stage(&mut world), None);

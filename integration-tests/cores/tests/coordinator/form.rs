@@ -6,11 +6,11 @@
 
 use std::{fs, path::Path};
 
-use grayfin_coordinator_core::{FORM, Stamped, State, apply, cmd::Action};
+use grayfin_coordinator_core::{FORM, Stamped, State, apply, state::commands::Action};
 use grayfin_types::{
+    host_sequence::Step,
     plan::{CanarySpec, RecoveryPolicy},
-    status::RolloutState,
-    step::Step,
+    rollout::RolloutState,
 };
 
 use crate::{

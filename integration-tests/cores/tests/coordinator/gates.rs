@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     gates::{Gate, Moment},
-    status::hosts,
+    situation::lists::hosts,
 };
 use grayfin_types::{
     Code, Token,
-    facts::{Probe, Problem, ProcessState, ShortChunks, ZoneFacts},
-    gate::Decision,
+    cluster::{ShortChunks, ZoneFacts},
+    host::{Problem, ProcessState},
     plan::Override,
+    why::{Decision, Probe},
 };
 
 use crate::{
@@ -463,7 +464,7 @@ fn chunks_settled_knows_recovering_stuck_and_strange_ones() {
 fn replicas_whole_takes_a_bounded_baseline() {
     let mut bench = Bench::new(3);
     bench.policy.baseline_max = 3;
-    let short = |id: usize| grayfin_types::facts::UnsettledChunk {
+    let short = |id: usize| grayfin_types::cluster::UnsettledChunk {
         id: format!("c{id}"),
         path: format!("/db/c{id}"),
         state: "COMPLETE".to_owned(),

@@ -3,8 +3,11 @@
 use grayfin_coordinator_core::gates::Gate;
 use grayfin_types::{
     Code,
-    facts::{LicenceFacts, MemoryObject, NodeRole, Probe, Problem, VolumeFacts, ZoneFacts},
+    cluster::ZoneFacts,
+    host::{LicenceFacts, MemoryObject, Problem, VolumeFacts},
+    ids::NodeRole,
     plan::{CanarySpec, RecoveryPolicy},
+    why::Probe,
 };
 
 use crate::{

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_coordinator_core::explain::explain;
+use grayfin_coordinator_core::situation::hosts::explain;
 use grayfin_types::{
     Code, HostId, RolloutId,
-    chunks::{Compared, FewerReplicas, KeptList, ListWanted},
-    event::Body,
-    facts::{ClusterFacts, Probe},
+    cluster::{ClusterFacts, Compared, FewerReplicas, KeptList, ListWanted},
+    events::Body,
     plan::{CanarySpec, Policy},
-    status::RolloutState,
+    rollout::RolloutState,
+    why::Probe,
 };
 
 use crate::{

@@ -5,16 +5,18 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
-    Cmd, Response, Stamped, State, View, apply,
-    cmd::{Action, Control, Enrol, LedgerSaid, PromiseAnswered, Start},
-    decide,
+    Cmd, Response, Stamped, State, View, apply, decide,
     gates::{Gate, Input, Moment, ask, passes},
-    lock,
-    state::Staging,
+    locks,
+    state::{
+        Staging,
+        commands::{Action, Control, Enrol, LedgerSaid, PromiseAnswered},
+        rollout::Start,
+    },
 };
 use grayfin_types::{
     ClusterId, HostId, Incarnation, RolloutId, Token,
-    step::{Happened, Report, SequenceState, Step},
+    host_sequence::{Happened, Report, SequenceState, Step},
 };
 
 use crate::{
@@ -183,7 +185,7 @@ fn a_machine_that_serves_two_clusters_has_one_lock_over_both() {
     let token = group.allot(&a, &host(2)).unwrap();
     let held = &group.0.locks[&cluster("a")];
     assert_eq!(held.covers, BTreeSet::from([cluster("a"), cluster("b")]));
-    let missing = lock::missing(&group.0, held);
+    let missing = locks::missing(&group.0, held);
     assert_eq!(missing, [(host(1), cluster("a")), (host(3), cluster("b"))]);
     // Meanwhile no host of the other cluster is taken, not even one that is in that alone.
     assert_eq!(group.allot(&b, &host(3)), None);

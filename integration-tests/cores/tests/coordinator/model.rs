@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
-    facts::{
-        AgentStanding, BackupClass, BackupPart, ChunkFacts, ClusterFacts, ClusterNode, HostFacts,
-        LicenceFacts, NodeFacts, NodeRole, NodeSpec, PackageFacts, Placement, Probe,
-        ProcessIdentity, ProcessState, SettingsFacts, ShortChunks, UnsettledChunk, VolumeFacts,
+    cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, ShortChunks, UnsettledChunk},
+    host::{
+        AgentStanding, BackupClass, BackupPart, HostFacts, LicenceFacts, NodeFacts, NodeSpec,
+        PackageFacts, ProcessIdentity, ProcessState, VolumeFacts,
     },
-    uses::Uses,
+    ids::NodeRole,
+    known_problems::SettingsFacts,
+    proofs::Uses,
+    why::Probe,
 };
 
 /// What hosts run before.

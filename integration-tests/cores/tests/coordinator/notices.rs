@@ -2,15 +2,15 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, NoticeAct},
     notices::Waits,
-    reason::reason,
+    operator_actions::reason,
+    state::commands::{Action, NoticeAct},
 };
 use grayfin_types::{
     Code,
-    notice::{Notice, Occasion},
+    notices::{Notice, Occasion},
     plan::CanarySpec,
-    status::RolloutState,
+    rollout::RolloutState,
 };
 
 use crate::world::World;

@@ -3,16 +3,16 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::Action,
-    explain::explain,
     operator_actions::{self, RolloutAction},
+    situation::hosts::explain,
+    state::commands::Action,
 };
 use grayfin_types::{
     Code,
-    facts::Probe,
+    host_sequence::{Happened, Report, SequenceState, Step},
     plan::CanarySpec,
-    status::{HostPhase, RolloutState},
-    step::{Happened, Report, SequenceState, Step},
+    rollout::{HostPhase, RolloutState},
+    why::Probe,
 };
 
 use crate::{

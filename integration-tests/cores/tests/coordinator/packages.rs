@@ -2,19 +2,17 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, PackageAct, PackageWish},
     gates::Gate,
     packages::{lines, offered},
     situation::waits,
+    state::commands::{Action, PackageAct, PackageWish},
 };
 use grayfin_types::{
     Code,
-    facts::Probe,
-    gate::Decision,
-    package::{Arrival, PackageArrival},
+    packages::{Arrival, PackageArrival},
     plan::CanarySpec,
-    situation::Who,
-    status::RolloutState,
+    rollout::RolloutState,
+    why::{Decision, Probe, Who},
 };
 
 use crate::{

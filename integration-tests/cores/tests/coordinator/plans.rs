@@ -5,8 +5,12 @@ use std::sync::Arc;
 use grayfin_coordinator_core::{decide, gates::Gate, plan};
 use grayfin_types::{
     Code,
-    facts::{BackupClass, NodeRole, Probe, RaftGroup, ZoneFacts},
-    plan::{CanarySpec, EvidenceKind, PlanAnswer, PlanRequest, RecoveryPolicy, UpgradeMode},
+    cluster::{RaftGroup, ZoneFacts},
+    host::BackupClass,
+    ids::NodeRole,
+    plan::{CanarySpec, PlanAnswer, PlanRequest, RecoveryPolicy, UpgradeMode},
+    proofs::EvidenceKind,
+    why::Probe,
 };
 
 use crate::{
@@ -182,7 +186,7 @@ fn a_chunk_that_recovers_lets_a_rollout_start_and_wait() {
     let waiting = &world.state.rollouts[&world.id].waiting;
     assert_eq!(waiting[0].code, Code::ChunksRecovering);
     world.model.chunks[0].state = "COMPLETE".to_owned();
-    world.finish(grayfin_types::status::RolloutState::Succeeded);
+    world.finish(grayfin_types::rollout::RolloutState::Succeeded);
 }
 
 #[test]

@@ -2,15 +2,15 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, Control, Enrol},
-    status,
+    situation::lists,
+    state::commands::{Action, Control, Enrol},
 };
 use grayfin_types::{
     Code, HostId, Token,
-    event::Body,
+    events::Body,
+    host_sequence::Step,
     plan::{CanarySpec, PauseAfter, PlanRequest},
-    status::{HostPhase, RolloutState},
-    step::Step,
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{
@@ -64,7 +64,7 @@ fn an_attestation_needs_a_known_host_that_is_not_held_its_token_and_a_reason() {
     assert_eq!(attest(&mut world, &host(5), token), Response::Done);
     assert_eq!(code(&attest(&mut world, &host(5), token)), Some(Code::WrongState));
     assert_eq!(told(&world, "attest-powered-off"), ["`db5` is powered off: because"]);
-    let lines = status::hosts(&world.state, &world.view, world.now_ms);
+    let lines = lists::hosts(&world.state, &world.view, world.now_ms);
     assert!(lines[4].problems.iter().any(|p| p.code == Code::PoweredOff));
 }
 

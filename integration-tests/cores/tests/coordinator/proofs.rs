@@ -2,19 +2,16 @@
 
 use grayfin_coordinator_core::{
     Cmd, State,
-    cmd::{Action, Start},
-    proof::{SIDE_BY_SIDE_MS, WATCHED_MS},
-    state::{Proofs, TrialStage},
+    gates::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
+    state::{Proofs, TrialStage, commands::Action, rollout::Start},
 };
 use grayfin_types::{
     Code, HostId,
-    facts::Probe,
-    plan::{
-        CanarySpec, Compatibility, Evidence, EvidenceKind, HostPlan, PauseAfter, Plan, PlanRequest,
-    },
-    status::RolloutState,
-    step::Step,
-    uses::Uses,
+    host_sequence::Step,
+    plan::{CanarySpec, HostPlan, PauseAfter, Plan, PlanRequest},
+    proofs::{Compatibility, Evidence, EvidenceKind, Uses},
+    rollout::RolloutState,
+    why::Probe,
 };
 
 use crate::{

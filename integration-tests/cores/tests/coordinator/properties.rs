@@ -1,12 +1,12 @@
 //! Rollouts under random trouble and random operators: the rules hold at every step (the world
 //! checks them), and when the trouble ends the remedies that Grayfin names lead to an end.
 
-use grayfin_coordinator_core::{Response, cmd::Action, explain::explain};
+use grayfin_coordinator_core::{Response, situation::hosts::explain, state::commands::Action};
 use grayfin_types::{
     Code,
+    host_sequence::Step,
     plan::CanarySpec,
-    status::{HostPhase, RolloutState},
-    step::Step,
+    rollout::{HostPhase, RolloutState},
 };
 use proptest::prelude::*;
 
@@ -156,7 +156,7 @@ fn run(seed: u64, canary: bool, seen: &mut Sometimes) {
         seen.halted |= world.rollout_state() == Some(RolloutState::Halted);
         seen.undone |= world.agents.values().any(|a| {
             a.lock.as_ref().is_some_and(|h| {
-                matches!(h.ended, Some(grayfin_types::step::SequenceState::Undone { .. }))
+                matches!(h.ended, Some(grayfin_types::host_sequence::SequenceState::Undone { .. }))
             })
         });
     }

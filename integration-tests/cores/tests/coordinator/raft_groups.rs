@@ -3,8 +3,8 @@
 use grayfin_coordinator_core::gates::Gate;
 use grayfin_types::{
     Code,
-    facts::{Behind, GroupProgress, Probe, RaftGroup},
-    gate::Decision,
+    cluster::{Behind, GroupProgress, RaftGroup},
+    why::{Decision, Probe},
 };
 
 use crate::{

@@ -1,18 +1,17 @@
 //! Readmitting hosts whose ledger is old, or that have a lock open which nobody here knows (S8).
 
 use grayfin_coordinator_core::{
-    Cmd, Response,
-    cmd::{Action, Enrol, LedgerSaid},
-    explain::explain,
-    readmit,
+    Cmd, Response, lost_state,
+    situation::hosts::explain,
+    state::commands::{Action, Enrol, LedgerSaid},
 };
 use grayfin_types::{
     Code, Generation, LedgerId, OrderNumber, Token,
-    event::Body,
-    ledger::{LedgerMark, Readmit},
+    events::Body,
+    host_sequence::Step,
+    lost_state::{LedgerMark, Readmit},
     plan::CanarySpec,
-    status::{HostPhase, RolloutState},
-    step::Step,
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{
@@ -24,7 +23,7 @@ use crate::{
 
 fn prove(world: &World, number: usize) -> Result<Action, Vec<Code>> {
     let of = (&world.state, &world.view);
-    readmit::prove(of.0, of.1, &cluster(), &host(number), world.now_ms)
+    lost_state::prove(of.0, of.1, &cluster(), &host(number), world.now_ms)
         .map_err(|against| against.iter().map(|why| why.code).collect())
 }
 

@@ -2,10 +2,10 @@
 
 use grayfin_coordinator_core::Cmd;
 use grayfin_types::{
-    event::Body,
+    events::Body,
+    host_sequence::{Happened, Report, Step},
     plan::CanarySpec,
-    status::RolloutState,
-    step::{Happened, Report, Step},
+    rollout::RolloutState,
 };
 
 use crate::{model::host, world::World};

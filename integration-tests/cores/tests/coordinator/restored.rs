@@ -2,16 +2,17 @@
 //! nothing down any more (S2, S3).
 
 use grayfin_coordinator_core::{
-    Cmd, Response,
-    cmd::{Action, OrderAnswered},
-    restore as apply_restore,
-    state::{LockStage, OrderBody, OrderEntry, OrderKind},
+    Cmd, Response, restore as apply_restore,
+    state::{
+        LockStage, OrderBody, OrderEntry, OrderKind,
+        commands::{Action, OrderAnswered},
+    },
 };
 use grayfin_types::{
     Code, Incarnation, Token,
+    host_sequence::{SequenceState, Step},
     plan::CanarySpec,
-    status::{HostPhase, RolloutState},
-    step::{SequenceState, Step},
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{

@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     Cmd,
-    cmd::CanaryReported,
-    state::{CanaryRun, Check, WriterStatus},
-    status,
+    situation::lists,
+    state::{CanaryRun, Check, WriterStatus, commands::CanaryReported},
 };
 use grayfin_types::{
     Code, OrderNumber,
-    event::Body,
-    gate::Reason,
+    events::Body,
     plan::CanarySpec,
-    status::{CanaryStatus, EngineRows, HostPhase, RolloutState},
+    rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
+    why::Reason,
 };
 
 use crate::{
@@ -122,10 +121,10 @@ fn a_status_says_how_far_the_soak_is() {
         let rollout = &world.state.rollouts[&world.id];
         let recorded = rollout.waiting.iter().find(|why| why.code == Code::Soaking);
         let Some(recorded) = recorded.filter(|_| world.granted().len() == 1) else { continue };
-        let live = status::rollout(&world.state, rollout, Some((&world.view, world.now_ms)));
+        let live = lists::rollout(&world.state, rollout, Some((&world.view, world.now_ms)));
         assert!(!live.stale);
         told.extend(live.waiting.into_iter().map(|why| why.evidence));
-        let old = status::rollout(&world.state, rollout, None);
+        let old = lists::rollout(&world.state, rollout, None);
         assert!(old.stale);
         assert_eq!(old.waiting, std::slice::from_ref(recorded));
         let soaks = |body: &&Body| {

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
-    Cmd, Response, cmd::Action, decide, explain, situation::canary, status,
+    Cmd, Response, decide,
+    situation::{canary, hosts, lists},
+    state::commands::Action,
 };
 use grayfin_types::{
     Code,
-    gate::Reason,
+    host_sequence::{Happened, Report, SequenceState, Step},
     plan::{CanarySpec, PlanAnswer},
-    preflight::{CheckResult, Outcome},
-    situation::{HostGroup, Situation, Standing, Who},
-    status::{CanaryStatus, EngineRows, HostPhase, RolloutState},
-    step::{Happened, Report, SequenceState, Step},
+    rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
+    situation::{CheckResult, HostGroup, Outcome, Situation, Standing},
+    why::{Reason, Who},
 };
 
 use crate::{
@@ -30,7 +31,7 @@ fn wall_ms(world: &World) -> u64 {
 fn now(world: &World) -> Situation {
     let rollout = &world.state.rollouts[&world.id];
     let live = Some((&world.view, world.now_ms));
-    let status = status::in_words(&world.state, rollout, live, wall_ms(world));
+    let status = lists::in_words(&world.state, rollout, live, wall_ms(world));
     let read = serde_json::from_str(&serde_json::to_string(&status).unwrap()).unwrap();
     assert_eq!(status, read, "it survives its way to a reader");
     status.situation.unwrap()
@@ -144,8 +145,7 @@ fn a_halted_rollout_names_the_commands_that_are_accepted_and_what_they_do() {
         assert_eq!(now.standing, Standing::Halted, "{now:?}");
         assert!(now.now.starts_with("halted, db2 "), "{}", now.now);
         assert_ne!(now.waits[0].who, Who::Itself, "{:?}", now.waits);
-        let explained =
-            explain::explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
+        let explained = hosts::explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
         let commands: Vec<_> = now.actions.iter().map(|action| action.command.clone()).collect();
         assert_eq!(commands, explained.commands);
         assert!(now.actions.iter().all(|action| !action.effect.is_empty()), "{:?}", now.actions);

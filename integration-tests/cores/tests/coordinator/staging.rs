@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, OrderAnswered},
-    explain::explain,
-    state::Staging,
+    situation::hosts::explain,
+    state::{
+        Staging,
+        commands::{Action, OrderAnswered},
+    },
 };
 use grayfin_types::{
     Code, Generation, HostId, Token,
-    event::Body,
+    events::Body,
+    host_sequence::{Happened, Step},
     plan::CanarySpec,
-    status::RolloutState,
-    step::{Happened, Step},
+    rollout::RolloutState,
 };
 
 use crate::{

@@ -2,15 +2,14 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, Control, OrderAnswered},
-    explain::explain,
-    status,
+    situation::{hosts::explain, lists},
+    state::commands::{Action, Control, OrderAnswered},
 };
 use grayfin_types::{
     Code, Token,
+    host_sequence::{SequenceState, Step},
     plan::{CanarySpec, PauseAfter},
-    status::{HostPhase, RolloutState},
-    step::{SequenceState, Step},
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{
@@ -201,7 +200,7 @@ fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
     mend(&mut world);
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
     assert_eq!(explained.commands, ["grayfin rollout abort r1"]);
-    assert_eq!(status::holds(&world.state)[1].state, "broken");
+    assert_eq!(lists::holds(&world.state)[1].state, "broken");
     assert_eq!(world.control(Action::Abort), Response::Done);
     world.until_closed();
     world.start_another();
@@ -259,7 +258,7 @@ fn a_second_rollout_of_a_cluster_is_refused() {
     let first = world.id.clone();
     world.id = "r2".parse().unwrap();
     assert!(!world.plan(&request(CanarySpec::Off)).ready);
-    let start = grayfin_coordinator_core::cmd::Start {
+    let start = grayfin_coordinator_core::state::rollout::Start {
         request_id: "second".to_owned(),
         rollout: world.id.clone(),
         plan: world.state.rollouts[&first].plan.clone(),
@@ -274,12 +273,12 @@ fn a_second_rollout_of_a_cluster_is_refused() {
 fn a_status_says_what_halted_a_rollout_and_which_host_is_locked() {
     let world = failing(Fault::Fail(Step::Start));
     let rollout = &world.state.rollouts[&world.id];
-    let status = status::rollout(&world.state, rollout, Some((&world.view, world.now_ms)));
+    let status = lists::rollout(&world.state, rollout, Some((&world.view, world.now_ms)));
     assert!(!status.stale);
     assert_eq!(status.waiting[0].code, Code::StartFailed);
-    let locks = status::holds(&world.state);
+    let locks = lists::holds(&world.state);
     assert_eq!((locks[0].state.as_str(), locks[0].host.as_ref()), ("held", Some(&host(2))));
-    let lines = status::hosts(&world.state, &world.view, world.now_ms);
+    let lines = lists::hosts(&world.state, &world.view, world.now_ms);
     assert_eq!(lines.len(), 3);
     assert_eq!(lines[1].open_lock, Some(world.token()));
 }

@@ -3,10 +3,7 @@
 
 use std::sync::Arc;
 
-use grayfin_types::{
-    facts::{NodeRole, Probe},
-    plan::CanarySpec,
-};
+use grayfin_types::{ids::NodeRole, plan::CanarySpec, why::Probe};
 
 use crate::{
     model::{NEW, alias, cluster, version},

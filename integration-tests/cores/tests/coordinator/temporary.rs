@@ -1,16 +1,18 @@
 //! Temporary settings of DolphinDB's controllers: each host agent sets and restores its own (S10).
 
 use grayfin_coordinator_core::{
-    Response, State, View, cmd::Action, explain::explain, restore, status,
+    Response, State, View, restore,
+    situation::{hosts::explain, lists},
+    state::commands::Action,
 };
 use grayfin_types::{
     Code, Incarnation,
-    event::Body,
-    facts::Probe,
-    gate::Reason,
-    plan::{CanarySpec, Effect, RecoveryPolicy},
-    status::RolloutState,
-    step::Step,
+    events::Body,
+    host_sequence::Step,
+    plan::{CanarySpec, RecoveryPolicy},
+    rollout::RolloutState,
+    temporary_settings::Effect,
+    why::{Probe, Reason},
 };
 
 use crate::{
@@ -97,7 +99,7 @@ fn a_host_is_not_held_before_every_agent_has_confirmed_and_each_missing_one_is_n
     {
         assert!(why.remedy.contains(way), "{way}: {why:?}");
     }
-    assert!(status::holds(&world.state)[0].debts[0].starts_with("recovery is suspended"));
+    assert!(lists::holds(&world.state)[0].debts[0].starts_with("recovery is suspended"));
     all(&mut world, false);
     world.finish(RolloutState::Succeeded);
 }

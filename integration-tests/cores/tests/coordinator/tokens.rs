@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     Cmd, Response, Stamped, State, apply,
-    cmd::{Admission, Join, Party},
-    state::{Admits, TOKEN_SHOWN_MS, TOKENS_KEPT},
+    state::{
+        Admits, TOKEN_SHOWN_MS, TOKENS_KEPT,
+        joining::{Admission, Join, Party},
+    },
 };
 use grayfin_types::{Code, Generation, HostId, Incarnation};
 

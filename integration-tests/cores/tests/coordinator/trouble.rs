@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use grayfin_coordinator_core::{
-    Cmd, Response,
-    cmd::{Action, Enrol},
-    explain::explain,
-    gates,
-    state::{CanaryPhase, LockStage},
+    Cmd, Response, gates,
+    situation::hosts::explain,
+    state::{
+        CanaryPhase, LockStage,
+        commands::{Action, Enrol},
+    },
 };
 use grayfin_types::{
     Code, HostId,
-    event::Body,
+    events::Body,
+    host_sequence::{SequenceState, Step},
     plan::CanarySpec,
-    status::{HostPhase, RolloutState},
-    step::{SequenceState, Step},
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{

@@ -4,19 +4,21 @@ use std::sync::Arc;
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    cmd::{Action, FleetAct, GoDecided},
     permit::{Request, permit},
+    state::{
+        commands::{Action, GoDecided},
+        fleet::FleetAct,
+    },
     view::Opening,
 };
 use grayfin_types::{
     Code,
-    event::Body,
-    facts::Probe,
-    fleet::{Selector, Span},
-    gate::Reason,
+    events::Body,
+    host_sequence::Step,
     plan::CanarySpec,
-    status::{HostPhase, RolloutState},
-    step::Step,
+    rollout::{HostPhase, RolloutState},
+    why::{Probe, Reason},
+    windows::{Selector, Span},
 };
 
 use crate::{

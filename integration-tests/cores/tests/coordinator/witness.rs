@@ -2,12 +2,14 @@
 //! state were put back (S2, S8).
 
 use grayfin_coordinator_core::{
-    Cmd, Response, State,
-    cmd::{Admission, CoordinatorsWish, Enrol, LedgerSaid},
-    decide, lock,
-    state::{GroupAct, LockStage},
+    Cmd, Response, State, decide, locks,
+    state::{
+        GroupAct, LockStage,
+        commands::{Enrol, LedgerSaid},
+        joining::{Admission, CoordinatorsWish},
+    },
 };
-use grayfin_types::{HostId, Token, ledger::Readmit, plan::CanarySpec};
+use grayfin_types::{HostId, Token, lost_state::Readmit, plan::CanarySpec};
 
 use crate::{
     model::{cluster, host},
@@ -122,7 +124,7 @@ fn a_host_that_was_held_later_and_has_left_does_not_end_an_earlier_lock() {
     let leave = Cmd::Admission(Admission::Leave { host: host(9), reason, by });
     assert_eq!(world.apply(leave), Response::Done);
 
-    let why = |w: &World| lock::outdated(&w.state, &w.state.locks[&cluster()]);
+    let why = |w: &World| locks::outdated(&w.state, &w.state.locks[&cluster()]);
     assert_eq!(hello(&mut world, 1, said(0, &[(9, later.0)])).0, None);
     assert_eq!(why(&world), None);
     // Of this one nobody here has ever heard.

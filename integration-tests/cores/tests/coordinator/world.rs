@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
-    Applied, Cmd, Response, Stamped, State, View, apply,
-    cmd::{Action, Control, Enrol, Start},
-    decide, event,
-    permit::{self, permit},
-    plan,
-    state::{LockStage, Staging},
+    Applied, Cmd, Response, Stamped, State, View, apply, decide, permit, plan,
+    state::{
+        LockStage, Staging,
+        commands::{Action, Control, Enrol},
+        rollout::Start,
+    },
     view::{Connection, Fence},
 };
 use grayfin_types::{
     Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
-    event::{Body, Event},
+    events::{Body, Event},
+    host_sequence::Step,
     plan::{CanarySpec, PlanAnswer, PlanRequest, Policy},
-    status::{HostPhase, RolloutState},
-    step::Step,
+    rollout::{HostPhase, RolloutState},
 };
 
 use crate::{
@@ -493,7 +493,7 @@ impl World {
     pub(crate) fn check_log(&self) {
         let own: Vec<Event> =
             self.events.iter().filter(|e| e.rollout == self.id).cloned().collect();
-        event::verify(0, String::new(), &own, &hasher).unwrap();
+        apply::verify(0, String::new(), &own, &hasher).unwrap();
         assert_eq!(own.last().map(|e| e.seq), Some(self.state.rollouts[&self.id].last_seq));
     }
 

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use grayfin_types::{
-    amount::{about, bytes, count, part, some},
-    time::{duration, millis},
-};
+use grayfin_types::text::{about, bytes, count, duration, millis, part, some};
 
 #[test]
 fn quantities_are_short() {

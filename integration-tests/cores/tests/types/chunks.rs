@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     NodeAlias,
-    chunks::Loss,
-    facts::{ChunkFacts, Others, Placement, Spread},
+    cluster::{ChunkFacts, Loss, Others, Placement, Spread},
 };
 
 /// A small generator: the same seed gives the same run.

@@ -2,8 +2,9 @@
 
 use grayfin_types::{
     Code, HostId,
-    package::{Arrival, PackageArrival, file_name, parse_name},
-    situation::{HostGroup, Situation, Standing, Who},
+    packages::{Arrival, PackageArrival, file_name, parse_name},
+    situation::{HostGroup, Situation, Standing},
+    why::Who,
 };
 
 #[test]

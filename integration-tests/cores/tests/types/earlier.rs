@@ -2,9 +2,9 @@
 //! fields and words today, and perhaps more of them.
 
 use grayfin_types::{
-    event::Event,
+    events::Event,
     plan::PlanAnswer,
-    status::{Explanation, HostLine, LockStatus, RolloutStatus},
+    rollout::{Explanation, HostLine, LockStatus, RolloutStatus},
 };
 use serde_json::{Value, json};
 

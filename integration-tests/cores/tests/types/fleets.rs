@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId,
-    fleet::{Selector, TimeOfDay, Wave},
+    fleet::Wave,
+    windows::{Selector, TimeOfDay},
 };
 
 fn labels(text: &str) -> BTreeMap<String, String> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     DdbVersion,
-    knowledge::{
+    known_problems::{
         Condition, Outcome, Severity, Standing, Test, controller_outlives_sigterm, has, knowledge,
     },
 };

@@ -1,4 +1,4 @@
-use grayfin_types::letters::{misleading, misleading_in, plain, typed};
+use grayfin_types::text::{misleading, misleading_in, plain, typed};
 
 #[test]
 fn letters_of_a_chinese_keyboard_are_told_from_those_that_are_meant() {

@@ -1,14 +1,17 @@
 //! How long steps may take.
 
-use grayfin_types::{limits, plan::Policy, step::Step};
+use grayfin_types::{
+    host_sequence::Step,
+    plan::{self, Policy},
+};
 
 #[test]
 fn every_step_has_a_limit_and_silly_policies_do_not_overflow() {
     let silly = Policy { start_timeout_ms: u64::MAX, ..Policy::default() };
     for step in Step::ALL {
         for undo in [false, true] {
-            assert!(limits::of(step, undo, &Policy::default(), 4) > 60_000);
-            assert!(limits::of(step, undo, &silly, usize::MAX) > 60_000);
+            assert!(plan::of(step, undo, &Policy::default(), 4) > 60_000);
+            assert!(plan::of(step, undo, &silly, usize::MAX) > 60_000);
         }
     }
 }

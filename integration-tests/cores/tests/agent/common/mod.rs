@@ -2,15 +2,14 @@
 
 use grayfin_agent_core::{
     Body, Entry, State,
-    entry::{Authority, Event, Order, Task},
+    entries::{Authority, Event, Order, Task},
     fence::{self, Verdict},
-    sequence::{self, Action, Checked, Outcome, Seen, Success},
-    state::Failure,
+    host_sequence::{self, Action, Checked, Failure, Outcome, Seen, Success},
 };
 use grayfin_types::{
     Code, Incarnation, OrderNumber, Term, Token,
+    host_sequence::{SequenceState, Step},
     plan::{HostPlan, Plan, Policy},
-    step::{SequenceState, Step},
 };
 
 pub(crate) const HOST: &str = "host43";
@@ -160,7 +159,7 @@ impl Driver {
     pub(crate) fn next(&self) -> Action {
         let boot_id = self.boot_id();
         let seen = Seen { boot_id: &boot_id, outcome: self.outcome.clone() };
-        self.state.lock.as_ref().map_or(Action::Rest, |lock| sequence::next(lock, &seen))
+        self.state.lock.as_ref().map_or(Action::Rest, |lock| host_sequence::next(lock, &seen))
     }
 
     /// Crash of the process: what was not written is forgotten.

@@ -1,0 +1,519 @@
+//! What the ledger consists of.
+//!
+//! Stored as JSON behind a version byte ([`VERSION`]). A field is never given another meaning; new
+//! fields have defaults, new variants raise the version.
+
+use grayfin_types::{
+    ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Term, Token,
+    host_sequence::{Happened, Report, SequenceState, Step, TakenBackup},
+    lost_state::Readmit,
+    plan::{CanaryOrder, Plan},
+    temporary_settings::{DebtOrder, Effect, TemporarySettings},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The key under which the step `backup` notes a backup that is taken and proven: a [`TakenBackup`] and more.
+pub const BACKUP_TAKEN: &str = "taken";
+
+/// The newest form of entries that this build knows; it reads this one and older ones. Each entry is
+/// written in the oldest form that has it ([`Body::version`]).
+///
+/// 6: a start that changed nothing is taken back.
+pub const VERSION: u8 = 6;
+
+/// One entry. Its position in the ledger is its number, from 1.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// The wall clock, milliseconds since 1970; for display only.
+    pub at_ms: u64,
+    /// What is recorded.
+    pub body: Body,
+}
+
+/// What is recorded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "what")]
+pub enum Body {
+    /// The ledger was made; always the first entry and only that.
+    Made {
+        /// Its random id (S8).
+        ledger: LedgerId,
+        /// Whose it is.
+        host: HostId,
+    },
+    /// A higher authority than before was seen (S2).
+    Raised {
+        /// The authority that counts from now on; orders of an older one are refused.
+        authority: Authority,
+    },
+    /// A coordinator that leads presented itself with a newer authority or membership.
+    Welcomed {
+        /// Its authority; a higher incarnation came with an operator's signed act.
+        authority: Authority,
+        /// Place in the log of the group's membership.
+        membership: u64,
+    },
+    /// A token was promised: it and all lower ones are refused from here on (S2).
+    Promised {
+        /// For which cluster it was asked.
+        cluster: ClusterId,
+        /// The token.
+        token: Token,
+        /// Who asked.
+        authority: Authority,
+        /// The host that is to be held under it; none from a coordinator that does not say it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        held: Option<HostId>,
+    },
+    /// An operator readmitted the host, its state proven (S8): the open lock is closed, the floor
+    /// taken.
+    Readmitted {
+        /// The operator's act, with the token floor and the lock that it closes.
+        readmit: Readmit,
+        /// Who says so.
+        authority: Authority,
+    },
+    /// An order was taken up or refused; its number is used up.
+    Ordered {
+        /// The order.
+        order: Box<Order>,
+        /// What was answered, and is answered again to repeats.
+        answer: Answer,
+        /// The kernel's boot id at this time.
+        boot_id: String,
+    },
+    /// The preparation of a rollout went on.
+    Staging {
+        /// For which cluster.
+        cluster: ClusterId,
+        /// For which order.
+        number: OrderNumber,
+        /// What happened.
+        event: StagingEvent,
+    },
+    /// A canary order was carried out and its report was handed over.
+    CanaryAnswered {
+        /// The cluster.
+        cluster: ClusterId,
+        /// The order.
+        number: OrderNumber,
+    },
+    /// Intent: the controller of this host is about to get these temporary settings, or to be restored (S10).
+    /// Without changes: it is restored.
+    Temporary {
+        /// The cluster.
+        cluster: ClusterId,
+        /// What was asked for.
+        asked: TemporarySettings,
+        /// What is changed on the controller from here on, or may be, with what was there before.
+        changed: Vec<Effect>,
+    },
+    /// The intent of an older host agent to change a setting on every controller, or to restore it. It is not
+    /// written any more.
+    Effect {
+        /// The cluster.
+        cluster: ClusterId,
+        /// The setting, and what was there before.
+        debt: DebtOrder,
+    },
+    /// The sequence of the open lock went on.
+    Sequence {
+        /// The lock.
+        token: Token,
+        /// What happened.
+        event: Event,
+    },
+}
+
+impl Body {
+    /// Returns the oldest form that has it.
+    pub const fn version(&self) -> u8 {
+        match self {
+            // The first entry about it.
+            Self::Sequence { event: Event::UndoStarted { step: Step::Start, .. }, .. } => 6,
+            Self::Temporary { .. } => 5,
+            Self::Sequence { event: Event::UndoStarted { again: true, .. }, .. } => 4,
+            Self::Effect { .. } => 3,
+            Self::Readmitted { .. } => 2,
+            // One of these is the first entry that names a step.
+            Self::Sequence {
+                event: Event::Started { step, .. } | Event::Failed { step, .. },
+                ..
+            }
+            | Self::Ordered {
+                answer: Answer { state: Some(SequenceState::Running { step }), .. },
+                ..
+            } => form_of(*step),
+            Self::Made { .. }
+            | Self::Raised { .. }
+            | Self::Welcomed { .. }
+            | Self::Promised { .. }
+            | Self::Ordered { .. }
+            | Self::Staging { .. }
+            | Self::CanaryAnswered { .. }
+            | Self::Sequence { .. } => 1,
+        }
+    }
+}
+
+/// Returns the oldest form that has a step. One that is added gets a form of its own, the next
+/// [`VERSION`]: older builds then say that the ledger is newer, and not that it is damaged.
+const fn form_of(step: Step) -> u8 {
+    match step {
+        Step::Stage
+        | Step::Guard
+        | Step::Quiesce
+        | Step::Stop
+        | Step::Backup
+        | Step::Upgrade
+        | Step::Start
+        | Step::Join => 1,
+    }
+}
+
+/// Who commands: terms compare only within one incarnation, incarnations only within one group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authority {
+    /// Random id of the coordinator group.
+    pub group: String,
+    /// Raised by an operator's act.
+    pub incarnation: Incarnation,
+    /// Raft term.
+    pub term: Term,
+}
+
+/// An order of a coordinator, with its document read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// Who sent it.
+    pub authority: Authority,
+    /// For which installation.
+    pub cluster: ClusterId,
+    /// Its number for this cluster and host.
+    pub number: OrderNumber,
+    /// The lock's token; 0 where none is needed.
+    pub token: Token,
+    /// The rollout.
+    pub rollout: RolloutId,
+    /// What to do.
+    pub task: Task,
+}
+
+/// What an order asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "task")]
+pub enum Task {
+    /// Check, fetch and unpack the package.
+    Stage {
+        /// The plan.
+        plan: Box<Plan>,
+    },
+    /// Run the host sequence under the token.
+    Run {
+        /// The plan.
+        plan: Box<Plan>,
+    },
+    /// Go on after a failure.
+    Retry,
+    /// Take back what was done, as S12 allows.
+    Undo,
+    /// Undo before the upgrade, else go forward to up.
+    Abort,
+    /// Close the token (S3).
+    Close,
+    /// Write the canary here.
+    CanaryStart {
+        /// What to write.
+        canary: CanaryOrder,
+    },
+    /// Stop writing.
+    CanaryStop {
+        /// Which writer.
+        canary: CanaryOrder,
+    },
+    /// Read acknowledged rows back.
+    CanaryCheck {
+        /// Of which rollout.
+        canary: CanaryOrder,
+    },
+    /// The outcome of a [`Body::Effect`]. It is not ordered any more.
+    Debt {
+        /// The change, and whether it was made or undone.
+        debt: DebtOrder,
+    },
+}
+
+impl Task {
+    /// Tells whether it belongs to a lock, so that its token counts.
+    pub const fn needs_token(&self) -> bool {
+        match self {
+            Self::Run { .. } | Self::Retry | Self::Undo | Self::Abort | Self::Close => true,
+            Self::Stage { .. }
+            | Self::CanaryStart { .. }
+            | Self::CanaryStop { .. }
+            | Self::CanaryCheck { .. }
+            | Self::Debt { .. } => false,
+        }
+    }
+}
+
+/// What an order was answered with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// It was taken up.
+    pub accepted: bool,
+    /// Why not.
+    pub code: Option<Code>,
+    /// Why not, in words.
+    pub why: String,
+    /// The sequence's state after it, for orders with a token.
+    pub state: Option<SequenceState>,
+}
+
+impl Answer {
+    /// Says yes.
+    pub const fn yes(state: Option<SequenceState>) -> Self {
+        Self { accepted: true, code: None, why: String::new(), state }
+    }
+
+    /// Says no.
+    pub fn no(code: Code, why: impl Into<String>) -> Self {
+        Self { accepted: false, code: Some(code), why: why.into(), state: None }
+    }
+}
+
+/// What happened while staging.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "event")]
+pub enum StagingEvent {
+    /// It is about to begin.
+    Started {
+        /// Which attempt, from 1; a crash makes another one.
+        attempt: u32,
+    },
+    /// The package is here, verified and unpacked.
+    Finished {
+        /// What was seen.
+        seen: String,
+        /// How long it took.
+        took_ms: u64,
+    },
+    /// It failed; nothing was disturbed.
+    Failed {
+        /// The error code, which has a page.
+        code: Code,
+        /// In words.
+        message: String,
+    },
+}
+
+/// What happened in a sequence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "event")]
+pub enum Event {
+    /// Intent: the step is about to be done.
+    Started {
+        /// The step.
+        step: Step,
+        /// Which attempt, from 1; a crash makes another one.
+        attempt: u32,
+    },
+    /// Intent: processes of the new version may run from here on (S12).
+    FirstStart,
+    /// The step is done and verified.
+    Finished {
+        /// The step.
+        step: Step,
+        /// What was seen.
+        seen: String,
+        /// How long it took.
+        took_ms: u64,
+        /// The backup that was taken, where that was the step.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        backup: Option<TakenBackup>,
+    },
+    /// The step refused or failed.
+    Failed {
+        /// The step.
+        step: Step,
+        /// The error code, which has a page.
+        code: Code,
+        /// In words.
+        message: String,
+    },
+    /// Intent: the step is about to be undone. Of the step `start` this is the question whether it has changed
+    /// anything: the executable is held again, and the metadata are compared with the backup.
+    UndoStarted {
+        /// The step.
+        step: Step,
+        /// Which attempt, from 1.
+        attempt: u32,
+        /// It was undone earlier in this lock and not begun since: what has gone down again in the
+        /// meantime is brought back.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        again: bool,
+    },
+    /// The step is undone; its journal is empty again. Of the step `start`: nothing of the new version can have run
+    /// that the old one could not follow, and there is a way back again (S12).
+    Undone {
+        /// The step.
+        step: Step,
+        /// What was seen.
+        seen: String,
+        /// How long it took.
+        took_ms: u64,
+    },
+    /// The step could not be undone.
+    UndoFailed {
+        /// The step.
+        step: Step,
+        /// The error code, which has a page.
+        code: Code,
+        /// In words.
+        message: String,
+    },
+    /// An original value, captured once for the whole lock (S10).
+    Captured {
+        /// Its name.
+        key: String,
+        /// The value.
+        value: Value,
+    },
+    /// A line of a step's journal.
+    Journal {
+        /// The step.
+        step: Step,
+        /// What kind of line.
+        key: String,
+        /// The value.
+        value: Value,
+    },
+    /// Intent: these nodes go down now, with a fresh permit. The host is disturbed from here on.
+    GoingDown {
+        /// The nodes that are stopped next.
+        nodes: Vec<NodeAlias>,
+    },
+    /// The machine was restarted since the last entry that knew the boot id.
+    HostRestarted {
+        /// The new boot id.
+        boot_id: String,
+    },
+    /// The sequence has ended. Only an order, or a restart of the machine, makes it go on.
+    Ended {
+        /// Which: up, refused, undone or failed.
+        state: SequenceState,
+    },
+}
+
+// ----
+// What the coordinator is told about each entry. A pure function of the entry, so that after a
+// reconnect the same reports are sent again.
+
+/// What a report is about: step, undo or not, what happened, what was seen.
+type Told = (Token, Step, bool, Happened, String);
+
+/// Returns the report for the entry at `position`, if it makes one. `chain` is the ledger's running
+/// hash there.
+pub fn of(host: &HostId, position: u64, chain: &str, entry: &Entry) -> Option<Report> {
+    let (token, step, undo, happened, seen) = match &entry.body {
+        Body::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
+            let state = answer.state.clone()?;
+            (order.token, step_of(&state), false, Happened::State { state }, String::new())
+        }
+        Body::Sequence { token, event } => sequence(*token, event)?,
+        Body::Staging { event, .. } => staging(event),
+        Body::Made { .. }
+        | Body::Raised { .. }
+        | Body::Welcomed { .. }
+        | Body::Promised { .. }
+        | Body::Readmitted { .. }
+        | Body::Ordered { .. }
+        | Body::CanaryAnswered { .. }
+        | Body::Temporary { .. }
+        | Body::Effect { .. } => return None,
+    };
+    let staged_for =
+        if let Body::Staging { cluster, .. } = &entry.body { Some(cluster) } else { None };
+    let (host, cluster, at_ms) = (host.clone(), staged_for.cloned(), entry.at_ms);
+    let chain = chain.to_owned();
+    Some(Report { host, token, cluster, step, undo, happened, seen, position, chain, at_ms })
+}
+
+fn sequence(token: Token, event: &Event) -> Option<Told> {
+    let nothing = String::new;
+    Some(match event {
+        Event::Started { step, attempt } => {
+            let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
+            (token, *step, false, Happened::Started, seen)
+        }
+        Event::Finished { step, seen, took_ms, backup } => {
+            let happened = Happened::Finished { took_ms: *took_ms, backup: backup.clone() };
+            (token, *step, false, happened, seen.clone())
+        }
+        Event::Failed { step, code, message } => {
+            let happened = Happened::Failed { code: *code, message: message.clone() };
+            (token, *step, false, happened, nothing())
+        }
+        // The sequence may have ended before: it is at work again.
+        Event::UndoStarted { step, again: true, .. } => {
+            let state = SequenceState::Running { step: *step };
+            (token, *step, true, Happened::State { state }, nothing())
+        }
+        // It goes on with the start, as far as anybody knows; the end of the sequence says what was found.
+        Event::UndoStarted { step: Step::Start, .. } => {
+            let seen = "it failed; are the metadata as they were?".to_owned();
+            (token, Step::Start, false, Happened::Started, seen)
+        }
+        Event::Undone { step: Step::Start, .. } | Event::UndoFailed { step: Step::Start, .. } => {
+            return None;
+        }
+        Event::UndoStarted { step, attempt, .. } => {
+            let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
+            (token, *step, true, Happened::Started, seen)
+        }
+        Event::Undone { step, seen, took_ms } => (
+            token,
+            *step,
+            true,
+            Happened::Finished { took_ms: *took_ms, backup: None },
+            seen.clone(),
+        ),
+        Event::UndoFailed { step, code, message } => {
+            let happened = Happened::Failed { code: *code, message: message.clone() };
+            (token, *step, true, happened, nothing())
+        }
+        Event::Ended { state } => {
+            (token, step_of(state), false, Happened::State { state: state.clone() }, nothing())
+        }
+        Event::FirstStart
+        | Event::Captured { .. }
+        | Event::Journal { .. }
+        | Event::GoingDown { .. }
+        | Event::HostRestarted { .. } => return None,
+    })
+}
+
+fn staging(event: &StagingEvent) -> Told {
+    let (happened, seen) = match event {
+        StagingEvent::Started { .. } => (Happened::Started, String::new()),
+        StagingEvent::Finished { seen, took_ms } => {
+            (Happened::Finished { took_ms: *took_ms, backup: None }, seen.clone())
+        }
+        StagingEvent::Failed { code, message } => {
+            (Happened::Failed { code: *code, message: message.clone() }, String::new())
+        }
+    };
+    (Token(0), Step::Stage, false, happened, seen)
+}
+
+/// Returns the step that a state is about.
+const fn step_of(state: &SequenceState) -> Step {
+    match state {
+        SequenceState::Running { step }
+        | SequenceState::Refused { step, .. }
+        | SequenceState::Undone { step, .. }
+        | SequenceState::Failed { step, .. } => *step,
+        SequenceState::Up | SequenceState::Closed => Step::Join,
+    }
+}

@@ -1,0 +1,752 @@
+//! The states of a host at work: its lock, the next step, undo, and what follows a crash.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use grayfin_types::{
+    ClusterId, Code, NodeAlias, RolloutId, Token,
+    host_sequence::{SequenceState, Step, TakenBackup},
+    plan::Plan,
+    rule::{broken, rule},
+};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::entries::{BACKUP_TAKEN, Event};
+
+/// An open lock: the right, and the duty, to bring this host through.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostLock {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The token.
+    pub token: Token,
+    /// The rollout.
+    pub rollout: RolloutId,
+    /// The plan.
+    pub plan: Arc<Plan>,
+    /// The boot id that the sequence last knew.
+    pub boot_id: String,
+    /// The machine was restarted, and what ran before is gone: at a point from which the sequence cannot go
+    /// on, or after the host was brought back to the old version.
+    pub restarted: bool,
+    /// Every step that was begun since the last retry.
+    pub steps: BTreeMap<Step, Progress>,
+    /// Where the sequence goes.
+    pub phase: Phase,
+    /// What made the sequence turn round or stop.
+    pub failure: Option<Failure>,
+    /// What an undoing was for that failed itself.
+    pub undone_for: Option<Failure>,
+    /// What an operator asked for while it ran.
+    pub wanted: Wanted,
+    /// The first-start intent is recorded, and it is not proven that nothing came of it.
+    pub first_start: bool,
+    /// Failures of start and join since the first start or the last order.
+    pub start_failures: u32,
+    /// Nodes for which a down action was begun; not empty means disturbed.
+    pub down: Vec<NodeAlias>,
+    /// An operator retries although undoing has failed. Meanwhile somebody may have started the old version by hand, so
+    /// the backup may lack what its nodes have written.
+    pub backup_may_be_old: bool,
+    /// Captured values.
+    pub captured: BTreeMap<String, Value>,
+    /// Journals of the steps.
+    pub journal: Vec<(Step, String, Value)>,
+}
+
+/// How far a step is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// Begun, so many times.
+    Begun(u32),
+    /// Done and verified.
+    Done,
+    /// Refused or failed, perhaps half-way.
+    Failed,
+    /// Its undoing was begun, so many times.
+    UndoBegun(u32),
+    /// Its undoing failed.
+    UndoFailed,
+    /// Everything that the step did is taken back.
+    Undone,
+}
+
+/// Where a sequence goes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Phase {
+    /// To the new version: the next step that is not done follows.
+    Forward,
+    /// Back: the steps are undone, the last one first.
+    Undoing,
+    /// Nowhere: it is about to be recorded as failed.
+    Stuck,
+    /// It has ended, until an order comes.
+    Ended(SequenceState),
+}
+
+/// What an operator asked for while the sequence ran.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wanted {
+    /// No operator has asked for anything.
+    Nothing,
+    /// Abort: back before the upgrade, else forward.
+    Abort,
+    /// Undo: back before the first start.
+    Undo,
+}
+
+/// What went wrong.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// In which step.
+    pub step: Step,
+    /// The error code, which has a page.
+    pub code: Code,
+    /// In words.
+    pub message: String,
+}
+
+impl HostLock {
+    /// Tells whether a down action was begun under this lock.
+    pub fn disturbed(&self) -> bool {
+        !self.down.is_empty()
+    }
+
+    /// Tells whether the step was begun and not undone since.
+    pub fn begun(&self, step: Step) -> bool {
+        self.steps.get(&step).is_some_and(|progress| *progress != Progress::Undone)
+    }
+
+    /// Tells whether the step is done.
+    pub fn done(&self, step: Step) -> bool {
+        self.steps.get(&step) == Some(&Progress::Done)
+    }
+
+    /// Returns the step whose undoing brings the host up once more. An earlier undo does not count after a
+    /// retry, for a reboot or a person may have stopped nodes since. So a host that was disturbed is proven
+    /// to be up before the sequence ends as undone, and again if the machine was restarted since.
+    pub fn again(&self) -> Option<Step> {
+        let forgotten = match &self.phase {
+            Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
+            Phase::Ended(SequenceState::Undone { .. }) => {
+                self.restarted && !broken("up-since-restart")
+            }
+            Phase::Ended(_) | Phase::Forward | Phase::Stuck => false,
+        };
+        (forgotten && self.disturbed() && !self.first_start).then_some(Step::Quiesce)
+    }
+
+    /// Returns the nodes that this lock has down, or had, since an undoing failed: an operator retries, and the guard
+    /// has not answered yet. None if nothing was stopped, or if all of it was taken back. On a host that was down from
+    /// the beginning there were none to stop, and its interlock is on all the same.
+    pub fn left_down(&self) -> Option<&[NodeAlias]> {
+        let kept_down = self.disturbed() || self.begun(Step::Backup);
+        let left = kept_down && self.begun(Step::Quiesce) && !self.done(Step::Guard);
+        left.then_some(self.down.as_slice())
+    }
+
+    /// Tells whether a start has failed for good, and nobody has looked yet whether the new version has changed
+    /// anything. If it has not, there is a way back (S12).
+    pub fn doubts_start(&self) -> bool {
+        let looked = matches!(
+            self.steps.get(&Step::Start),
+            Some(Progress::Done | Progress::UndoFailed | Progress::Undone)
+        );
+        self.phase == Phase::Stuck && self.first_start && !looked
+    }
+
+    /// Returns the first step, in order, that is not done.
+    pub fn current(&self) -> Option<Step> {
+        let left_out = |step: Step| step == Step::Backup && broken("backup-before-upgrade");
+        Step::ALL.into_iter().find(|step| !self.done(*step) && !left_out(*step))
+    }
+
+    /// Tells whether an operator's wish makes the sequence turn round now (Commitment).
+    pub fn must_turn_round(&self) -> bool {
+        self.phase == Phase::Forward
+            && match self.wanted {
+                Wanted::Nothing => false,
+                Wanted::Abort if broken("abort-turns-round") => false,
+                Wanted::Abort if broken("abort-finishes-started-host") => true,
+                Wanted::Abort => !self.first_start && !self.begun(Step::Upgrade),
+                Wanted::Undo => !self.first_start,
+            }
+    }
+
+    /// Returns the state as the coordinator is told.
+    pub fn state(&self) -> SequenceState {
+        match &self.phase {
+            Phase::Ended(state) if self.again().is_none() => state.clone(),
+            Phase::Forward => SequenceState::Running { step: self.current().unwrap_or(Step::Join) },
+            Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {
+                let failed = self.failure.as_ref().map(|failure| failure.step);
+                SequenceState::Running { step: failed.unwrap_or(Step::Guard) }
+            }
+        }
+    }
+
+    /// Reads a captured value.
+    pub fn captured(&self, key: &str) -> Option<&Value> {
+        self.captured.get(key)
+    }
+
+    /// Reads a step's journal lines of one kind.
+    pub fn journal(&self, step: Step, key: &str) -> impl Iterator<Item = &Value> {
+        let wanted = key.to_owned();
+        self.journal
+            .iter()
+            .filter(move |(s, k, _)| *s == step && *k == wanted)
+            .map(|(_, _, value)| value)
+    }
+}
+
+// ----
+// What entries of the host sequence do to an open lock.
+
+impl HostLock {
+    /// Tells whether the lock may be closed: the host is up with the new version, or was never disturbed,
+    /// or is up again with the old one (S3). Whether the machine was restarted since is for
+    /// [`Self::in_boot`] and [`Self::again`].
+    pub(crate) fn may_close(&self) -> bool {
+        match &self.phase {
+            Phase::Ended(
+                SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. },
+            ) => true,
+            Phase::Ended(
+                SequenceState::Failed { .. }
+                | SequenceState::Running { .. }
+                | SequenceState::Closed,
+            )
+            | Phase::Forward
+            | Phase::Undoing
+            | Phase::Stuck => false,
+        }
+    }
+
+    pub(crate) fn retry(&mut self) {
+        // All before the start is as it was, and held.
+        let taken_back = self.steps.get(&Step::Start) == Some(&Progress::Undone);
+        if self.first_start || taken_back {
+            self.start_again();
+            self.start_failures = 0;
+        } else {
+            // A step that was undone begins anew. One that is half done stays begun, so that it is undone
+            // if the guard, which is asked again in any case (S4), refuses.
+            self.steps.retain(|step, now| *step != Step::Guard && *now != Progress::Undone);
+            self.backup_may_be_old = self.begun(Step::Backup);
+            // The package was moved into the installation and back, and anybody may have changed it there.
+            // It is verified again before anything is stopped (S5).
+            if !self.begun(Step::Upgrade) {
+                self.steps.remove(&Step::Stage);
+            }
+            for progress in self.steps.values_mut().filter(|now| **now != Progress::Done) {
+                *progress = Progress::Failed;
+            }
+        }
+        self.failure = None;
+        self.undone_for = None;
+        self.wanted = Wanted::Nothing;
+        self.restarted = false;
+        self.phase = Phase::Forward;
+    }
+
+    /// Returns the lock as it stands in this life of the machine, whether a restart is recorded yet or
+    /// not.
+    pub(crate) fn in_boot(&self, boot_id: &str) -> Self {
+        let mut now = self.clone();
+        if now.boot_id != boot_id {
+            now.host_restarted(boot_id);
+        }
+        now
+    }
+
+    pub(crate) fn undo(&mut self) {
+        match &self.phase {
+            Phase::Forward => self.wanted = Wanted::Undo,
+            Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
+            Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
+        }
+    }
+
+    pub(crate) fn abort(&mut self) {
+        match &self.phase {
+            Phase::Forward => self.wanted = self.wanted.max(Wanted::Abort),
+            Phase::Ended(SequenceState::Failed { .. }) if self.first_start => self.retry(),
+            Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
+            Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
+        }
+    }
+
+    /// Repeats start and join. After the first start no earlier step is repeated.
+    fn start_again(&mut self) {
+        self.steps.retain(|step, _| *step < Step::Start);
+    }
+
+    fn undo_again(&mut self) {
+        for progress in self.steps.values_mut() {
+            if matches!(progress, Progress::UndoBegun(_) | Progress::UndoFailed) {
+                // Counts its attempts anew.
+                *progress = Progress::Failed;
+            }
+        }
+        // The reason for undoing is the failure before, not that the last undoing failed too.
+        self.failure = self.undone_for.take().or_else(|| self.failure.take());
+        self.phase = Phase::Undoing;
+    }
+
+    /// Counts steps as done that a ledger leaves out before this event. Only for reading: the build that
+    /// wrote it went through every step that it knew, for [`Self::apply`] wants them in turn. A step that stops,
+    /// replaces or starts something is never taken for done.
+    pub(crate) fn pass_over(&mut self, event: &Event) {
+        let (Event::Started { step, .. } | Event::Failed { step, .. }) = event else { return };
+        while let Some(missing) = self.current()
+            && missing < *step
+            && !self.steps.contains_key(&missing)
+            && !UNDOABLE.contains(&missing)
+            && missing != Step::Start
+        {
+            self.steps.insert(missing, Progress::Done);
+        }
+    }
+
+    pub(crate) fn apply(&mut self, event: &Event) -> Result<(), String> {
+        match event {
+            Event::Started { step, attempt } => self.started(*step, *attempt)?,
+            Event::FirstStart => {
+                self.expect(Step::Start, Phase::Forward, |p| matches!(p, Progress::Begun(_)))?;
+                self.may_go_on()?;
+                self.first_start = true;
+            }
+            Event::Finished { step, .. } => {
+                self.expect(*step, Phase::Forward, |p| matches!(p, Progress::Begun(_)))?;
+                if !rule("first-start-written", *step != Step::Start || self.first_start) {
+                    return Err("a start without the first-start intent".to_owned());
+                }
+                self.steps.insert(*step, Progress::Done);
+            }
+            Event::Failed { step, code, message } => self.failed(*step, *code, message)?,
+            Event::UndoStarted { step: Step::Start, attempt, .. } => {
+                if !self.doubts_start() {
+                    return Err("a start is taken back that has not failed for good".to_owned());
+                }
+                self.steps.insert(Step::Start, Progress::UndoBegun(*attempt));
+            }
+            Event::Undone { step: Step::Start, .. } => {
+                self.expect(Step::Start, Phase::Stuck, |p| matches!(p, Progress::UndoBegun(_)))?;
+                self.steps.insert(Step::Start, Progress::Undone);
+                (self.first_start, self.start_failures) = (false, 0);
+                self.add_to_failure("the metadata are as they were, so you can also go back");
+            }
+            Event::UndoFailed { step: Step::Start, message, .. } => {
+                self.expect(Step::Start, Phase::Stuck, |p| matches!(p, Progress::UndoBegun(_)))?;
+                self.steps.insert(Step::Start, Progress::UndoFailed);
+                self.add_to_failure(&format!("there is no way back: {message}"));
+            }
+            Event::UndoStarted { step, attempt, again } => {
+                if !*again {
+                    self.expect(*step, Phase::Undoing, |p| p != Progress::Undone)?;
+                } else if self.again() != Some(*step) {
+                    return Err(format!("step `{step}` is not one to be undone again"));
+                }
+                if !rule("no-undo-after-first-start", !self.first_start) {
+                    return Err("an undo after the first start".to_owned());
+                }
+                self.restarted = false;
+                self.phase = Phase::Undoing;
+                self.steps.insert(*step, Progress::UndoBegun(*attempt));
+            }
+            Event::Undone { step, .. } => {
+                self.expect(*step, Phase::Undoing, |p| matches!(p, Progress::UndoBegun(_)))?;
+                self.steps.insert(*step, Progress::Undone);
+                self.journal.retain(|(of, _, _)| of != step);
+            }
+            Event::UndoFailed { step, code, message } => {
+                self.expect(*step, Phase::Undoing, |p| matches!(p, Progress::UndoBegun(_)))?;
+                self.steps.insert(*step, Progress::UndoFailed);
+                self.phase = Phase::Stuck;
+                self.undo_failed(*step, *code, message);
+            }
+            Event::Captured { key, value } => {
+                // The first one counts (S10).
+                if broken("original-captured-once") {
+                    self.captured.insert(key.clone(), value.clone());
+                }
+                self.captured.entry(key.clone()).or_insert_with(|| value.clone());
+            }
+            Event::Journal { step, key, value } => {
+                self.journal.push((*step, key.clone(), value.clone()));
+            }
+            Event::GoingDown { nodes } => self.going_down(nodes)?,
+            Event::HostRestarted { boot_id } => self.host_restarted(boot_id),
+            Event::Ended { state } => self.ended(state)?,
+        }
+        Ok(())
+    }
+
+    fn expect(
+        &self,
+        step: Step,
+        phase: Phase,
+        good: impl Fn(Progress) -> bool,
+    ) -> Result<(), String> {
+        if self.phase != phase {
+            return Err(format!("step `{step}` while the sequence is {:?}", self.phase));
+        }
+        match self.steps.get(&step) {
+            Some(progress) if good(*progress) => Ok(()),
+            other => Err(format!("step `{step}` while it is {other:?}")),
+        }
+    }
+
+    /// An order that came while an action was being prepared wins.
+    fn may_go_on(&self) -> Result<(), String> {
+        if self.must_turn_round() || self.restarted {
+            return Err("an operator, or a restart of the machine, turned the sequence".to_owned());
+        }
+        Ok(())
+    }
+
+    fn started(&mut self, step: Step, attempt: u32) -> Result<(), String> {
+        if self.phase != Phase::Forward {
+            return Err(format!("step `{step}` begins while the sequence is {:?}", self.phase));
+        }
+        if self.current() != Some(step) {
+            return Err(format!("step `{step}` begins before its turn or again"));
+        }
+        self.may_go_on()?;
+        self.steps.insert(step, Progress::Begun(attempt));
+        Ok(())
+    }
+
+    fn failed(&mut self, step: Step, code: Code, message: &str) -> Result<(), String> {
+        if self.phase != Phase::Forward || self.current() != Some(step) {
+            return Err(format!("step `{step}` failed while it was not its turn"));
+        }
+        if self.steps.contains_key(&step) {
+            self.steps.insert(step, Progress::Failed);
+        }
+        self.restarted = false;
+        if self.first_start {
+            self.start_failures = self.start_failures.saturating_add(1);
+            if self.start_failures <= self.plan.policy.start_attempts {
+                self.start_again();
+                return Ok(());
+            }
+        }
+        self.failure = Some(Failure { step, code, message: message.to_owned() });
+        let back = rule("no-undo-after-first-start", !self.first_start);
+        self.phase = if back { Phase::Undoing } else { Phase::Stuck };
+        Ok(())
+    }
+
+    fn add_to_failure(&mut self, words: &str) {
+        if let Some(failure) = &mut self.failure {
+            failure.message.push_str("; ");
+            failure.message.push_str(words);
+        }
+    }
+
+    fn undo_failed(&mut self, step: Step, code: Code, message: &str) {
+        self.undone_for = self.failure.take();
+        let because = self.undone_for.as_ref().map_or_else(String::new, |f| {
+            format!(
+                "; it was to be undone because step `{}` failed: {} {}",
+                f.step, f.code, f.message
+            )
+        });
+        // That one leaves only the way forward.
+        let known = if code == Code::UndoImpossible { code } else { Code::UndoFailed };
+        self.failure = Some(Failure {
+            step,
+            code: known,
+            message: format!("undoing step `{step}` failed: {code} {message}{because}"),
+        });
+    }
+
+    fn going_down(&mut self, nodes: &[NodeAlias]) -> Result<(), String> {
+        let stopping = self.phase == Phase::Forward
+            && self.done(Step::Guard)
+            && matches!(self.current(), Some(Step::Quiesce | Step::Stop));
+        if !stopping {
+            return Err("nodes go down outside `quiesce` and `stop`".to_owned());
+        }
+        self.may_go_on()?;
+        for node in nodes {
+            if !self.down.contains(node) {
+                self.down.push(node.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn host_restarted(&mut self, boot_id: &str) {
+        boot_id.clone_into(&mut self.boot_id);
+        match &self.phase {
+            // Processes of the new version are gone: they are started again.
+            Phase::Forward | Phase::Ended(SequenceState::Up) if self.first_start => {
+                self.start_again();
+                self.phase = Phase::Forward;
+            }
+            // The interlock is on and the backup complete: nothing can have run, so the upgrade may go on.
+            Phase::Forward if self.done(Step::Backup) => {}
+            // Anything may have started or not: back to how it was.
+            Phase::Forward if self.begun(Step::Quiesce) => self.restarted = true,
+            // Nothing was disturbed. But what the guard saw was before the restart, so it looks again.
+            Phase::Forward => {
+                self.steps.remove(&Step::Guard);
+            }
+            // What was started again is gone again.
+            Phase::Undoing => {
+                for step in [Step::Quiesce, Step::Stop] {
+                    if let Some(progress @ Progress::Undone) = self.steps.get_mut(&step) {
+                        *progress = Progress::Failed;
+                    }
+                }
+            }
+            Phase::Ended(SequenceState::Undone { .. }) => self.restarted = true,
+            Phase::Stuck | Phase::Ended(_) => {}
+        }
+    }
+
+    fn ended(&mut self, state: &SequenceState) -> Result<(), String> {
+        let fits = match state {
+            SequenceState::Up => self.phase == Phase::Forward && self.current().is_none(),
+            SequenceState::Refused { .. } => self.phase == Phase::Undoing && !self.disturbed(),
+            SequenceState::Undone { .. } => self.phase == Phase::Undoing,
+            SequenceState::Failed { .. } => self.phase == Phase::Stuck,
+            SequenceState::Running { .. } | SequenceState::Closed => false,
+        };
+        if !fits {
+            return Err(format!("end {state:?} while the sequence is {:?}", self.phase));
+        }
+        self.wanted = Wanted::Nothing;
+        self.phase = Phase::Ended(state.clone());
+        Ok(())
+    }
+}
+
+// ----
+// The host sequence: what comes next, from the ledger's state and what was seen last.
+//
+// `next` is called again and again by the runner, and after a crash by the next life of it. It
+// needs no memory but the `HostLock`: if the last outcome was lost, the step is looked at again.
+
+/// Steps with effects that are undone, in the order of undoing.
+pub const UNDOABLE: [Step; 4] = [Step::Upgrade, Step::Backup, Step::Stop, Step::Quiesce];
+
+/// How often a step, or its undoing, is begun before it counts as failed. Each death of the host agent in
+/// the middle costs one attempt. So a step that kills the host agent, for example by taking all memory, is
+/// not repeated for ever.
+pub const ATTEMPTS_MAX: u32 = 8;
+
+/// What is known besides the ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Seen<'a> {
+    /// The kernel's boot id, now.
+    pub boot_id: &'a str,
+    /// The outcome of the last action of this process; none after a write or a restart.
+    pub outcome: Option<Outcome>,
+}
+
+/// How an action ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// A look before a step.
+    Checked(Step, Checked),
+    /// A step was done and verified, or failed.
+    Ran(Step, Result<Success, Failure>),
+    /// A step was undone, or that failed.
+    Undid(Step, Result<Success, Failure>),
+}
+
+/// What a look before a step found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Checked {
+    /// Its effect is there already.
+    AlreadyDone,
+    /// It can begin or go on.
+    Ready,
+    /// It must not begin.
+    Refused(Failure),
+}
+
+/// How a step went well.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Success {
+    /// What was seen.
+    pub seen: String,
+    /// How long it took.
+    pub took_ms: u64,
+}
+
+/// What to do now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Nothing, until an order comes.
+    Rest,
+    /// Record this, then ask again without an outcome.
+    Write(Event),
+    /// Settle, and look whether the step can be done.
+    Check(Step),
+    /// Record the intents, each durable before the next; then do the step unless it is `already`
+    /// done; then verify it.
+    Run {
+        /// What to write to the ledger first, in this order.
+        intents: Vec<Event>,
+        /// The step.
+        step: Step,
+        /// Only verify.
+        already: bool,
+        /// Which attempt, from 1.
+        attempt: u32,
+    },
+    /// Record the intent, settle, then undo the step.
+    Undo {
+        /// What to write to the ledger first.
+        intent: Event,
+        /// The step.
+        step: Step,
+        /// Which attempt, from 1.
+        attempt: u32,
+    },
+}
+
+/// Says what comes next under an open lock.
+pub fn next(lock: &HostLock, seen: &Seen<'_>) -> Action {
+    if lock.boot_id != seen.boot_id {
+        return Action::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
+    }
+    match &lock.phase {
+        Phase::Forward => forward(lock, seen.outcome.as_ref()),
+        Phase::Undoing => undoing(lock, seen.outcome.as_ref()),
+        Phase::Stuck if lock.doubts_start() => {
+            undo(lock, Step::Start, false, seen.outcome.as_ref())
+        }
+        Phase::Stuck => Action::Write(Event::Ended { state: failed(lock) }),
+        Phase::Ended(_) if lock.again().is_some() => undoing(lock, None),
+        Phase::Ended(_) => Action::Rest,
+    }
+}
+
+fn forward(lock: &HostLock, outcome: Option<&Outcome>) -> Action {
+    let Some(step) = lock.current() else {
+        return Action::Write(Event::Ended { state: SequenceState::Up });
+    };
+    if lock.restarted {
+        let message =
+            format!("the machine was restarted at step `{step}`, before the backup was complete");
+        return fail(step, Code::HostRestarted, message);
+    }
+    match outcome {
+        // What was done is recorded, whatever an operator wants meanwhile.
+        Some(Outcome::Ran(ran, result)) if *ran == step => return ended(lock, step, result),
+        Some(Outcome::Checked(checked, _)) if *checked == step && lock.must_turn_round() => {}
+        Some(Outcome::Checked(checked, found)) if *checked == step => {
+            return checked_step(lock, step, found);
+        }
+        // An outcome that does not belong here says nothing.
+        Some(Outcome::Ran(..) | Outcome::Checked(..) | Outcome::Undid(..)) | None => {}
+    }
+    if lock.must_turn_round() {
+        return fail(step, Code::Aborted, format!("an operator asked for it before step `{step}`"));
+    }
+    Action::Check(step)
+}
+
+fn ended(lock: &HostLock, step: Step, result: &Result<Success, Failure>) -> Action {
+    Action::Write(match result {
+        Ok(success) => {
+            let taken = lock.journal(step, BACKUP_TAKEN).last();
+            let backup = taken.and_then(|it| TakenBackup::deserialize(it).ok());
+            Event::Finished { step, seen: success.seen.clone(), took_ms: success.took_ms, backup }
+        }
+        Err(failure) => {
+            Event::Failed { step, code: failure.code, message: failure.message.clone() }
+        }
+    })
+}
+
+fn checked_step(lock: &HostLock, step: Step, found: &Checked) -> Action {
+    let already = match found {
+        Checked::Refused(failure) => return fail(step, failure.code, failure.message.clone()),
+        Checked::AlreadyDone => true,
+        Checked::Ready => false,
+    };
+    let begun = if let Some(Progress::Begun(times)) = lock.steps.get(&step) { *times } else { 0 };
+    let attempt = begun.saturating_add(1);
+    if attempt > ATTEMPTS_MAX {
+        let message = format!(
+            "step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
+        );
+        return fail(step, Code::Internal, message);
+    }
+    // Write the intent also for a step that is done already, so that it is undone if need be.
+    let mut intents = vec![Event::Started { step, attempt }];
+    if step == Step::Upgrade && broken("written-before-done") {
+        intents.clear();
+    }
+    if step == Step::Start && !lock.first_start && !broken("first-start-written") {
+        intents.push(Event::FirstStart);
+    }
+    Action::Run { intents, step, already, attempt }
+}
+
+fn fail(step: Step, code: Code, message: String) -> Action {
+    Action::Write(Event::Failed { step, code, message })
+}
+
+fn undoing(lock: &HostLock, outcome: Option<&Outcome>) -> Action {
+    let begun = UNDOABLE.into_iter().find(|step| lock.begun(*step));
+    let Some(step) = begun.or_else(|| lock.again()) else {
+        return Action::Write(Event::Ended { state: undone(lock) });
+    };
+    undo(lock, step, begun.is_none(), outcome)
+}
+
+fn undo(lock: &HostLock, step: Step, again: bool, outcome: Option<&Outcome>) -> Action {
+    let before =
+        if let Some(Progress::UndoBegun(times)) = lock.steps.get(&step) { *times } else { 0 };
+    if let Some(Outcome::Undid(undid, result)) = outcome
+        && *undid == step
+        && before > 0
+    {
+        return Action::Write(match result {
+            Ok(success) => {
+                Event::Undone { step, seen: success.seen.clone(), took_ms: success.took_ms }
+            }
+            Err(failure) => {
+                Event::UndoFailed { step, code: failure.code, message: failure.message.clone() }
+            }
+        });
+    }
+    let attempt = before.saturating_add(1);
+    if attempt > ATTEMPTS_MAX {
+        let message = format!(
+            "undoing step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
+        );
+        return Action::Write(Event::UndoFailed { step, code: Code::Internal, message });
+    }
+    let intent = Event::UndoStarted { step, attempt, again };
+    Action::Undo { intent, step, attempt }
+}
+
+fn undone(lock: &HostLock) -> SequenceState {
+    let (step, code, message) = reason(lock);
+    if lock.disturbed() {
+        SequenceState::Undone { step, code, message }
+    } else {
+        SequenceState::Refused { step, code, message }
+    }
+}
+
+fn failed(lock: &HostLock) -> SequenceState {
+    let (step, code, message) = reason(lock);
+    SequenceState::Failed { step, code, message, first_start: lock.first_start }
+}
+
+fn reason(lock: &HostLock) -> (Step, Code, String) {
+    lock.failure.as_ref().map_or_else(
+        || (Step::Guard, Code::Internal, "the reason was not recorded".to_owned()),
+        |f| (f.step, f.code, f.message.clone()),
+    )
+}

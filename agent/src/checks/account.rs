@@ -1,0 +1,433 @@
+//! As whom a node is started: whether root may run its scripts, and can still become its account.
+
+use std::path::{Path, PathBuf};
+
+use grayfin_proto::calling::chain;
+use grayfin_types::{Code, host::Problem, ids::NodeRole, plan::UpgradeMode};
+
+use crate::{
+    checks::Asked,
+    config::{Installation, StopBy},
+    files::{self, Error as FilesError, LookAt, changeable, shown},
+    host::Running,
+    process::{self, Owner, how::user_name},
+    shell::{self, Command, Part, Word},
+    step_context::StepError,
+};
+
+/// A start script is smaller.
+const SCRIPT_BYTES_MAX: u64 = 1 << 20;
+
+/// Refuses a command that would run as root while others can change what it does.
+pub(crate) fn only_root_writes(
+    owner: &Owner,
+    installation: &Installation,
+    command: &[String],
+) -> Result<(), StepError> {
+    if owner.uid != 0 {
+        return Ok(());
+    }
+    let folder = &installation.work_dir;
+    let files = command.iter().map(|word| folder.join(word)).filter(|path| path.is_plain_file());
+    for path in files.chain([folder.clone()]) {
+        let found = changeable(&path).map_err(|e| {
+            let error = FilesError::at("look at", &path)(e);
+            StepError::new(Code::RootScript, chain(&error))
+        })?;
+        if let Some(part) = found {
+            let text = format!(
+                "`{}` would run as root, and accounts other than root can change {}: run DolphinDB as its \
+                 own account, named with `user` in agent.toml, or give this to root alone",
+                command.join(" "),
+                part.display()
+            );
+            return Err(StepError::new(Code::RootScript, text));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a start script that changes to the node's account with `su`: only root may, and it is run as that account.
+pub(crate) fn changes_no_account(
+    owner: &Owner,
+    installation: &Installation,
+    command: &[String],
+) -> Result<(), StepError> {
+    let files = command.iter().map(|word| installation.work_dir.join(word));
+    for file in files.filter(|file| owner.uid != 0 && file.is_plain_file()) {
+        let script = files::read(&file, SCRIPT_BYTES_MAX).ok().flatten();
+        if script.is_some_and(|script| needs_root(&script.text)) {
+            let text = format!(
+                "{} changes the account with `su` or `runuser`, which only root may. Grayfin runs it as {} already, so \
+                 the node could not start again: name a script without that in agent.toml (`start_controller`, \
+                 `start_ddb_agent`) and restart the host agent",
+                shown(&file),
+                user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid)),
+            );
+            return Err(StepError::new(Code::MayNotRestart, text));
+        }
+    }
+    Ok(())
+}
+
+/// Tells whether a script runs a command that only root may use.
+fn needs_root(script: &str) -> bool {
+    if script.starts_with("\u{7f}ELF") {
+        return false;
+    }
+    let commands = shell::read(script).commands;
+    let name_is = |command: &Command, names: &[&str]| {
+        command.name().is_some_and(|name| names.contains(&&*name))
+    };
+    // One that first looks who runs it may do without.
+    let names_user = |part: &Part| matches!(part, Part::Variable(name) if name.contains("USER") || name.contains("UID"));
+    let asks = |command: &Command| {
+        name_is(command, &["whoami", "id"])
+            || name_is(command, &["[", "[[", "test"])
+                && command.words.iter().flat_map(|word| &word.0).any(names_user)
+    };
+    let changes =
+        |command: &Command| name_is(command, &["su", "runuser"]) && !command.is_condition();
+    !commands.iter().any(asks) && commands.iter().any(changes)
+}
+
+// ----
+// What starts a node again, word by word: the command of its unit or of `agent.toml`, and the scripts that it names.
+
+/// A start script is smaller.
+const SCRIPT_MAX: u64 = 1 << 20;
+
+/// How a node is started.
+#[derive(Debug)]
+pub(crate) struct Start<'a> {
+    pub(super) command: &'a [String],
+    /// Where it begins.
+    folder: &'a Path,
+    /// Where it may go from there.
+    work_dir: &'a Path,
+    /// It begins as root: systemd runs a unit without `User=` so, and Grayfin a script as whom the node runs.
+    pub(super) as_root: bool,
+}
+
+impl<'a> Start<'a> {
+    /// None for nodes that their DolphinDB agent starts.
+    pub(crate) fn of(installation: &'a Installation, node: &'a Running) -> Option<Self> {
+        let (folder, work_dir) = (&*installation.work_dir, &*installation.work_dir);
+        let as_root = process::uid_of(node.process.pid) == Some(0);
+        match (&node.unit, node.source.spec.role) {
+            (Some(unit), _) => Some(Self {
+                command: &unit.command,
+                folder: unit.folder.as_deref().unwrap_or_else(|| Path::new("/")),
+                work_dir,
+                as_root: unit.user.as_deref().is_none_or(|user| ["root", "0"].contains(&user)),
+            }),
+            (None, NodeRole::Controller) => {
+                Some(Self { command: &installation.start_controller, folder, work_dir, as_root })
+            }
+            (None, NodeRole::DdbAgent) => {
+                Some(Self { command: &installation.start_ddb_agent, folder, work_dir, as_root })
+            }
+            (None, NodeRole::DataNode | NodeRole::ComputeNode) => None,
+        }
+    }
+
+    /// The scripts that the command names, with their texts.
+    pub(super) fn scripts(&self) -> impl Iterator<Item = (PathBuf, String)> {
+        let mut files: Vec<PathBuf> = Vec::new();
+        for folder in [self.folder, self.work_dir] {
+            files.extend(self.command.iter().map(|word| folder.join(word)));
+        }
+        files.sort();
+        files.dedup();
+        files.into_iter().filter_map(|file| {
+            let script = files::read(&file, SCRIPT_MAX).ok().flatten()?.text;
+            (!script.starts_with("\u{7f}ELF")).then_some((file, script))
+        })
+    }
+}
+
+// ----
+// What would run as root. A node is started again as whom it ran, perhaps because somebody started it by hand, and the
+// site's other scripts run as the account of its nodes. As root that has to be meant, and it is refused where others
+// can change the script. It is found here, while everything runs: with the nodes down it would be too late.
+
+/// The key of the script that replaces the software, which only some rollouts run.
+pub(super) const UPGRADE_SCRIPT: &str = "upgrade_script";
+
+pub(super) fn as_root(installation: &Installation, nodes: &[Running]) -> Vec<Problem> {
+    let named = match installation.user.as_deref().map(Owner::named).transpose() {
+        Ok(owner) => owner.map(|owner| owner.uid == 0),
+        Err(unknown) => {
+            let detail = format!(
+                "{}: correct `user` in agent.toml, or find out why the directory (LDAP) does not answer",
+                chain(&unknown)
+            );
+            return vec![Problem { code: unknown.code(), subject: "user".to_owned(), detail }];
+        }
+    };
+    let as_root = nodes.iter().filter(|node| runs_as_root(node));
+    let starts = as_root.filter_map(|node| {
+        let command = start_of(installation, node)?;
+        Some((node.alias().to_owned(), command.clone()))
+    });
+    let all_as_root = !nodes.is_empty() && nodes.iter().all(runs_as_root);
+    let others = scripts(installation).into_iter().filter(|_| named.unwrap_or(all_as_root));
+    let found = starts.chain(others).filter_map(|(subject, command)| {
+        let (code, detail) = against(installation, named == Some(true), &command)?;
+        Some(Problem { code, subject, detail })
+    });
+    found.collect()
+}
+
+fn runs_as_root(node: &Running) -> bool {
+    process::uid_of(node.process.pid) == Some(0)
+}
+
+/// Returns the script that starts a node again; none if systemd does, or its DolphinDB agent.
+fn start_of<'a>(installation: &'a Installation, node: &Running) -> Option<&'a Vec<String>> {
+    if node.unit.is_some() {
+        return None;
+    }
+    match node.source.spec.role {
+        NodeRole::Controller => Some(&installation.start_controller),
+        NodeRole::DdbAgent => Some(&installation.start_ddb_agent),
+        NodeRole::DataNode | NodeRole::ComputeNode => None,
+    }
+}
+
+/// Returns what else of the site is run in an upgrade, with its key in `agent.toml`.
+fn scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
+    let hooks = &installation.hooks;
+    let mut all = vec![
+        ("before_stop".to_owned(), hooks.before_stop.clone()),
+        ("after_join".to_owned(), hooks.after_join.clone()),
+    ];
+    if let StopBy::Script(script) = &installation.stop {
+        all.push(("stop_script".to_owned(), script.clone()));
+    }
+    if installation.upgrade_mode == UpgradeMode::Script {
+        let script = installation.upgrade_script.to_string_lossy().into_owned();
+        all.push((UPGRADE_SCRIPT.to_owned(), vec!["bash".to_owned(), script]));
+    }
+    all.retain(|(_, command)| !command.is_empty());
+    all
+}
+
+/// Says what stands against running a command as root, if anything does.
+fn against(
+    installation: &Installation,
+    is_meant: bool,
+    command: &[String],
+) -> Option<(Code, String)> {
+    let root = Owner { uid: 0, gid: 0, groups: vec![0] };
+    if let Err(refused) = only_root_writes(&root, installation, command) {
+        return Some((refused.code, refused.message));
+    }
+    if is_meant {
+        return None;
+    }
+    let why = format!(
+        "`{}` would run as root, as DolphinDB does here. If that is meant, write `user = \"root\"` below \
+         `[[installation]]` in agent.toml and restart the host agent; otherwise start DolphinDB as its own account",
+        command.join(" ")
+    );
+    Some((Code::MayNotRestart, why))
+}
+
+// ----
+// Whether `su` still lets root become the account that it starts a node as.
+//
+// What starts a node is not what runs now: since then the account's password may have expired, and `su` says so only
+// when it is called.
+
+/// Programs that change the account.
+const PROGRAMS: [&str; 2] = ["su", "runuser"];
+/// Their options that take a value.
+const WITH_VALUE: [&str; 10] = [
+    "-s",
+    "--shell",
+    "-c",
+    "--command",
+    "-g",
+    "--group",
+    "-G",
+    "--supp-group",
+    "-w",
+    "--whitelist-environment",
+];
+/// What only runs another command.
+const RUNNERS: [&str; 5] = ["exec", "nohup", "setsid", "time", "sudo"];
+
+/// Root becomes an account.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Login {
+    /// `su` or `runuser`.
+    pub program: String,
+    /// As whom.
+    pub account: String,
+}
+
+impl Login {
+    /// What tries it: it runs nothing but a shell that ends, and has nothing to read, neither a terminal nor input.
+    pub fn trial(&self) -> Vec<String> {
+        let trial =
+            format!("exec {} -s /bin/sh {} -c true < /dev/null", self.program, self.account);
+        ["/bin/sh", "-c", &trial].map(str::to_owned).to_vec()
+    }
+}
+
+/// The accounts that root becomes where this node is started.
+pub(super) fn by_root(installation: &Installation, node: &Running) -> Vec<Login> {
+    let Some(start) = Start::of(installation, node).filter(|start| start.as_root) else {
+        return Vec::new();
+    };
+    let of_command = in_words(start.command.iter().map(String::as_str));
+    let of_scripts = start.scripts().flat_map(|(_, text)| in_script(&text));
+    of_command.into_iter().chain(of_scripts.collect::<Vec<_>>()).collect()
+}
+
+pub(super) fn login(installation: &Installation, node: &Running, asked: &Asked) -> Vec<Problem> {
+    let alias = node.alias();
+    let Some(start) = Start::of(installation, node) else { return Vec::new() };
+    let mut words = start.command.iter().map(|word| file_name(word));
+    let program = words.find(|word| !RUNNERS.contains(word)).unwrap_or_default();
+    if !start.as_root && PROGRAMS.contains(&program) {
+        let who = if node.unit.is_some() { "systemd" } else { "Grayfin" };
+        let detail = format!(
+            "`{}` starts with `{program}`, which asks everybody but root for a password, and {who} runs it as the \
+             nodes' own account already: leave `{program}` out, and name the script behind it",
+            start.command.join(" "),
+        );
+        return vec![Problem { code: Code::MayNotRestart, subject: alias.to_owned(), detail }];
+    }
+    let refused = by_root(installation, node).into_iter().filter_map(|login| {
+        let why = asked.logins.get(&login)?.as_ref().err()?;
+        let Login { program, account } = &login;
+        let detail = format!(
+            "`{program} {account}`, which starts `{alias}`, fails: {why}. `chage -l {account}` shows what has \
+             expired, and `{program} -s /bin/sh {account} -c true` whether it works again"
+        );
+        Some(Problem { code: Code::MayNotRestart, subject: account.clone(), detail })
+    });
+    refused.collect()
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Looks through a script, command by command.
+fn in_script(script: &str) -> Vec<Login> {
+    let of_command = |command: &Command| {
+        let words = command.program().iter().map(Word::shown).skip_while(|word| word == "sudo");
+        let words: Vec<String> = words.collect();
+        let changes = words.first().is_some_and(|first| PROGRAMS.contains(&file_name(first)));
+        if changes { in_words(words.iter().map(String::as_str)) } else { Vec::new() }
+    };
+    shell::read(script).commands.iter().flat_map(of_command).collect()
+}
+
+/// Finds a program that changes the account, and as whom. What only a shell knows is not judged.
+fn in_words<'a>(words: impl Iterator<Item = &'a str>) -> Vec<Login> {
+    let mut words = words.map(|word| word.trim_matches(['"', '\'']));
+    let Some(program) = words.by_ref().map(file_name).find(|word| PROGRAMS.contains(word)) else {
+        return Vec::new();
+    };
+    let mut account = "root";
+    while let Some(word) = words.next() {
+        match word {
+            "-u" | "--user" => {
+                account = words.next().unwrap_or_default();
+                break;
+            }
+            option if WITH_VALUE.contains(&option) => drop(words.next()),
+            option if option.starts_with('-') => {}
+            name => {
+                account = name;
+                break;
+            }
+        }
+    }
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || ['_', '-', '.'].contains(&c);
+    let is_name = !account.is_empty() && !account.starts_with('-') && account.chars().all(is_plain);
+    let login = Login { program: program.to_owned(), account: account.to_owned() };
+    if is_name && account != "root" { vec![login] } else { Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::chown};
+
+    use super::*;
+    use crate::testing::installation;
+
+    #[test]
+    fn an_account_that_nobody_knows_is_found_before_its_host_goes_down() {
+        let mut site = installation(Path::new("/s"));
+        site.user = Some("nobody-has-this-name".to_owned());
+        let found = as_root(&site, &[]);
+        assert!(found[0].detail.contains("nobody-has-this-name"), "{found:?}");
+    }
+
+    #[test]
+    #[ignore = "needs root: `cargo lab suite --part root` runs it"]
+    fn what_would_run_as_root_is_found_unless_it_is_meant_and_closed_to_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut site = installation(dir.path());
+        fs::create_dir_all(&site.work_dir).unwrap();
+        let mut nodes = [Running::of_test(&site)];
+        let found = |site: &Installation, nodes: &[Running]| -> Vec<(Code, String)> {
+            as_root(site, nodes).into_iter().map(|it| (it.code, it.subject)).collect()
+        };
+        let of = |code, subject: &str| vec![(code, subject.to_owned())];
+        assert_eq!(found(&site, &nodes), of(Code::MayNotRestart, "c1"));
+        site.user = Some("root".to_owned());
+        assert!(found(&site, &nodes).is_empty());
+        chown(&site.work_dir, Some(4321), None).unwrap();
+        assert_eq!(found(&site, &nodes), of(Code::RootScript, "c1"));
+        nodes[0].unit = Some(process::units::Definition::default());
+        assert!(found(&site, &nodes).is_empty(), "systemd starts it");
+        // With all nodes down it would be refused, and the host was down for nothing.
+        site.stop = StopBy::Script(vec!["bash".to_owned(), "stopAllNode.sh".to_owned()]);
+        assert_eq!(found(&site, &nodes), of(Code::RootScript, "stop_script"));
+        site.user = None;
+        assert_eq!(found(&site, &nodes), of(Code::RootScript, "stop_script"), "as its nodes");
+        assert!(found(&site, &[]).is_empty(), "nothing runs");
+    }
+
+    fn found(of: &[Login]) -> Vec<(&str, &str)> {
+        of.iter().map(|login| (login.program.as_str(), login.account.as_str())).collect()
+    }
+
+    #[test]
+    fn as_whom_a_command_starts_a_node_is_read() {
+        let of = |command: &str| in_words(command.split_ascii_whitespace());
+        for (command, account) in [
+            ("/usr/bin/setsid su ddb -s /bin/sh -c cd /opt/ddb && sh startController.sh", "ddb"),
+            ("/bin/su - ddb -c 'sh start.sh'", "ddb"),
+            ("su -s /bin/sh -c start.sh ddb-2", "ddb-2"),
+            ("su -l \"ddb\" -c start.sh", "ddb"),
+        ] {
+            assert_eq!(found(&of(command)), [("su", account)], "{command}");
+        }
+        assert_eq!(found(&of("runuser -u ddb -- sh start.sh")), [("runuser", "ddb")]);
+        for other in
+            ["sh start.sh", "su -c start.sh", "su $OWNER -c start.sh", "su `id`", "/opt/sum x"]
+        {
+            assert_eq!(of(other), [], "{other}");
+        }
+    }
+
+    #[test]
+    fn a_script_is_read_command_by_command() {
+        let script =
+            "#!/bin/sh\n# su nobody -c x\necho su other\ncd /opt && exec su - ddb -c 'sh x.sh'\n";
+        assert_eq!(found(&in_script(script)), [("su", "ddb")]);
+    }
+
+    #[test]
+    fn the_trial_runs_nothing_of_the_site() {
+        let login = Login { program: "su".to_owned(), account: "ddb".to_owned() };
+        assert_eq!(login.trial()[2], "exec su -s /bin/sh ddb -c true < /dev/null");
+    }
+}

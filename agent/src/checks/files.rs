@@ -1,0 +1,603 @@
+//! Whether a node's files let it start again: rights, folders, mounts, room, and what it has open.
+
+use std::{
+    cell::{LazyCell, RefCell},
+    collections::BTreeMap,
+    fs::{self, Metadata},
+    io::ErrorKind,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::{
+    Code,
+    host::{BackupClass, Problem},
+    ids::NodeRole,
+};
+use rustix::{fs::Access, io::Errno};
+use walkdir::WalkDir;
+
+use crate::{
+    checks::{Found, START_KNOWN_MS, account::Start, problem, start_command::log_of},
+    config::Installation,
+    files::volumes::{Mount, OWN_WAYS, above, mounted, mounted_at_boot},
+    host::{Running, started_ms, state_folders::Part},
+    process::{
+        self,
+        rights::{ALL, ENTER, READ, READ_ENTER, READ_WRITE, User, WRITE, barrier, name_of},
+    },
+};
+
+impl User {
+    /// What it needs of a file or folder in a part of its backup. It writes to what it cannot be without; the
+    /// rest may be the site's own, such as a start script of root's. What it made read-only itself stays so.
+    fn needs(&self, part: &Part, file: &Metadata) -> u32 {
+        let writes = part.class == BackupClass::Must;
+        match file {
+            file if file.is_dir() => {
+                if writes {
+                    ALL
+                } else {
+                    READ_ENTER
+                }
+            }
+            file if file.uid() != self.uid && writes => READ_WRITE,
+            _ => READ,
+        }
+    }
+}
+
+// ----
+// Whether the user that a node runs as can still use its files.
+//
+// A process keeps the files that it has open, whoever owns them now; the next one has to open them.
+
+/// Names read in one part: metadata of ten million chunks has fewer.
+const NAMES_MAX: usize = 200_000;
+
+pub(super) fn rights(installation: &Installation, node: &Running, parts: &[Part]) -> Vec<Problem> {
+    // It has ended meanwhile: then others say so.
+    let Some(user) = User::of(node.process.pid).filter(|user| user.uid != 0) else {
+        return Vec::new();
+    };
+    // What nobody knows it may never have used.
+    let own = node.parts(parts).filter(|part| !part.is_stray());
+    let started_ms = started_ms(&node.process);
+    let shut = own.filter_map(|part| {
+        first_closed(&user, part, started_ms).or_else(|| barrier(&user, &part.path(), READ))
+    });
+    let mut found: Vec<PathBuf> = shut.collect();
+    let config = installation.work_dir.join("config");
+    for file in ["controller.cfg", "agent.cfg", "cluster.cfg", "cluster.nodes"] {
+        found.extend(barrier(&user, &config.join(file), READ));
+    }
+    found.extend(barrier(&user, &node.source.home, ALL));
+    found.extend(barrier(&user, &installation.executable_path(), ENTER));
+    found.iter().map(|file| closed(node, &user, file)).collect()
+}
+
+/// Finds a file or folder in a part that this user cannot use. What has been as it is since before the node started,
+/// such as a copy that root made there, did not keep it from starting.
+pub(super) fn first_closed(user: &User, part: &Part, started_ms: Option<i64>) -> Option<PathBuf> {
+    let (root, left_out) = (part.path(), part.left_out());
+    let kept = |path: &Path| {
+        let relative = path.strip_prefix(&root).unwrap_or(path);
+        relative.as_os_str().is_empty() || !left_out(relative)
+    };
+    // Also `chown` and `chmod` set this time, and nobody can set it back.
+    let is_older = |found: &Metadata| {
+        let changed_ms =
+            found.ctime().saturating_mul(1_000).saturating_add(found.ctime_nsec() / 1_000_000);
+        started_ms.is_some_and(|started| changed_ms.saturating_add(START_KNOWN_MS) < started)
+    };
+    let names = WalkDir::new(&root).into_iter().filter_entry(|entry| kept(entry.path()));
+    names.flatten().take(NAMES_MAX).find_map(|entry| {
+        let metadata = entry.metadata().ok().filter(|it| it.is_dir() || it.is_file())?;
+        let needs = user.needs(part, &metadata);
+        let shut = !user.may(&metadata, needs) && !user.may_use(entry.path(), &metadata, needs);
+        (shut && !is_older(&metadata)).then(|| entry.into_path())
+    })
+}
+
+fn closed(node: &Running, user: &User, file: &Path) -> Problem {
+    let (owner, mode) =
+        fs::symlink_metadata(file).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
+    problem(
+        file,
+        format!(
+            "`{}` runs as {} and could not use it after a restart: it belongs to {}, mode {mode:04o}. \
+             Give it back with chown or chmod",
+            node.alias(),
+            user.name(),
+            name_of(owner),
+        ),
+    )
+}
+
+// ----
+// Whether the folders of a node's state are still those that it works in.
+//
+// Whoever renames a folder and puts another one in its place does not disturb a process that has its
+// files open. The next process finds the other folder.
+
+pub(super) fn places(node: &Running, parts: &[Part]) -> Vec<Problem> {
+    let must: Vec<&Part> =
+        node.parts(parts).filter(|part| part.class == BackupClass::Must).collect();
+    let mut found: Vec<Problem> = must
+        .iter()
+        .filter(|part| part.required && is_wrongly_empty(node, &part.path()))
+        .map(|part| {
+            let detail = format!(
+                "it is empty although `{}` runs ({}): somebody replaced it. Put the old folder back; \
+                 without it the node could not start, and there would be nothing to go back to",
+                node.alias(),
+                part.what,
+            );
+            problem(&part.path(), detail)
+        })
+        .collect();
+    // Thousands of them may lie in a few folders, and only the folders matter.
+    let open = open_folders(node.process.pid);
+    // A folder that nobody knows may be the moved one.
+    let known: Vec<PathBuf> =
+        node.parts(parts).filter(|part| !part.is_stray()).map(Part::path).collect();
+    let is_another = |place: &PathBuf| known.iter().any(|path| path.starts_with(place));
+    for part in must {
+        let folder = part.path();
+        let mut moved = open.iter().filter_map(|file| moved_to(&folder, file));
+        let Some(moved) = moved.find(|place| !is_another(place)) else { continue };
+        let detail = format!(
+            "`{}` still works in `{}`, which this folder has replaced ({}): after a restart it would \
+             go on with other data. Put the old folder back",
+            node.alias(),
+            moved.display(),
+            part.what,
+        );
+        found.push(problem(&folder, detail));
+    }
+    found
+}
+
+/// Finds what no backup is made without: with the nodes stopped, it would be too late to say so.
+pub(super) fn missing(parts: &[Part]) -> impl Iterator<Item = Problem> {
+    let is_gone = |path: &Path| {
+        path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    };
+    parts.iter().filter(move |part| part.required && is_gone(&part.path())).map(|part| {
+        let detail = format!(
+            "it is not there, and belongs to {} ({}): put it back if somebody removed or renamed it. Without \
+             it there is no backup, and the host would stay as it is",
+            part.owner(),
+            part.what,
+        );
+        problem(&part.path(), detail)
+    })
+}
+
+/// Tells whether a folder has nothing in it that a running node must have put there. A data node without
+/// chunks has no metadata of them.
+fn is_wrongly_empty(node: &Running, folder: &Path) -> bool {
+    let is_empty = |folder: &Path| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_none());
+    let has_chunks = || folder.parent().is_some_and(|volume| has_entries(&volume.join("CHUNKS")));
+    is_empty(folder) && (node.source.spec.role == NodeRole::Controller || has_chunks())
+}
+
+fn has_entries(folder: &Path) -> bool {
+    fs::read_dir(folder).is_ok_and(|mut all| all.next().is_some())
+}
+
+/// For each folder in which a process has files open, one of them, under its name of now.
+fn open_folders(pid: u32) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(process::path_of(pid, "fd")) else { return Vec::new() };
+    let links = entries.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
+    let mut by_folder = BTreeMap::new();
+    for file in links.filter(|target| target.as_os_str().as_encoded_bytes().starts_with(b"/")) {
+        let folder = file.parent().unwrap_or(&file).as_os_str().to_owned();
+        by_folder.entry(folder).or_insert(file);
+    }
+    by_folder.into_values().collect()
+}
+
+/// Returns the folder that a file lies in if that is `folder` under a longer name beside it:
+/// `raft.moved` for `raft`.
+pub(super) fn moved_to(folder: &Path, file: &Path) -> Option<PathBuf> {
+    let (beside, name) = (folder.parent()?, folder.file_name()?.to_str()?);
+    let first = file.strip_prefix(beside).ok()?.components().next()?.as_os_str().to_str()?;
+    let place = beside.join(first);
+    let renamed = first.len() > name.len() && first.starts_with(name);
+    (renamed && place.is_dir() && file != place).then_some(place)
+}
+
+// ----
+// Whether the volumes that a node writes to would be mounted after a reboot.
+//
+// A volume that somebody mounted by hand is there until the machine restarts. Nodes that are started without it
+// begin on empty folders, and a host that loses its power while it is upgraded stays down.
+
+/// Where systemd looks for units; what it makes of `/etc/fstab` is among them.
+const UNITS: [&str; 4] = [
+    "/etc/systemd/system",
+    "/run/systemd/generator",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+];
+
+pub(super) fn notes(node: &Running, parts: &[Part]) -> Vec<Problem> {
+    let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
+    let table = mounted_at_boot(&read(Path::new("/etc/fstab")));
+    // Without any entry somebody else mounts everything, as in a container.
+    if table.is_empty() {
+        return vec![];
+    }
+    let mounts = mounted(&read(&process::path_of(node.process.pid, "mountinfo")));
+    let places = written_places(node, parts);
+    let mut found: Vec<&Mount> =
+        places.iter().filter_map(|it| forgotten(it, &mounts, &table)).collect();
+    found
+        .retain(|mount| !UNITS.iter().any(|it| Path::new(it).join(unit_of(&mount.place)).exists()));
+    found.sort_by(|a, b| a.place.cmp(&b.place));
+    found.dedup();
+    found
+        .into_iter()
+        .map(|mount| Problem {
+            code: Code::MountForgotten,
+            subject: mount.place.display().to_string(),
+            detail: format!(
+                "`{}` writes to it, and neither `/etc/fstab` nor a systemd unit mounts it",
+                node.alias()
+            ),
+        })
+        .collect()
+}
+
+/// Returns the mount that a place lies on, if nothing would mount it again.
+pub(super) fn forgotten<'a>(
+    place: &Path,
+    mounts: &'a [Mount],
+    table: &[PathBuf],
+) -> Option<&'a Mount> {
+    let here = above(place, mounts);
+    // The last one lies on top.
+    let mount = here.last().filter(|it| it.place != Path::new("/"))?;
+    let own_way = here.iter().any(|it| OWN_WAYS.contains(&it.kind.as_str()));
+    (!own_way && !table.contains(&mount.place)).then_some(*mount)
+}
+
+/// The name of the systemd unit that mounts something at a place: `/data/db-1` is `data-db\x2d1.mount`.
+pub(super) fn unit_of(place: &Path) -> String {
+    let mut name = String::new();
+    for byte in place.to_string_lossy().trim_matches('/').bytes() {
+        match byte {
+            b'/' => name.push('-'),
+            b':' | b'_' | b'.' => name.push(char::from(byte)),
+            _ if byte.is_ascii_alphanumeric() => name.push(char::from(byte)),
+            _ => name.push_str(&format!("\\x{byte:02x}")),
+        }
+    }
+    name + ".mount"
+}
+
+// ----
+// Whether a node can write when it starts: bytes and inodes on every volume that it uses.
+
+/// A start writes logs, locks and a checkpoint or two: some dozens of files, some megabytes. Below this a
+/// running node is near its end as well.
+const FILES_MIN: u64 = 1_000;
+const BYTES_MIN: u64 = 64 << 20;
+
+/// Where a node writes.
+fn written_places(node: &Running, parts: &[Part]) -> Vec<PathBuf> {
+    let mut places: Vec<PathBuf> = node.parts(parts).map(Part::path).collect();
+    places.push(node.source.home.clone());
+    let volumes = node.source.config.get("volumes").map(String::as_str).unwrap_or_default();
+    let volumes = volumes.replace("<ALIAS>", node.alias());
+    places
+        .extend(volumes.split(',').map(str::trim).filter(|it| it.starts_with('/')).map(Into::into));
+    places
+}
+
+pub(super) fn room(node: &Running, parts: &[Part]) -> Vec<Problem> {
+    let mut by_device: BTreeMap<u64, PathBuf> = BTreeMap::new();
+    for place in written_places(node, parts) {
+        if let Ok(found) = fs::metadata(&place) {
+            by_device.entry(found.dev()).or_insert(place);
+        }
+    }
+    by_device.into_values().filter_map(|place| short(node, place)).collect()
+}
+
+fn short(node: &Running, place: PathBuf) -> Option<Problem> {
+    let all = rustix::fs::statvfs(&place).ok()?;
+    // File systems that make inodes as they need them count none.
+    let files = (all.f_files > 0 && all.f_favail < FILES_MIN)
+        .then(|| format!("only {} more files fit on its volume (`df -i`)", all.f_favail));
+    let bytes =
+        all.f_bavail.saturating_mul(if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize });
+    let bytes = (bytes < BYTES_MIN).then(|| format!("its volume has {} MiB left", bytes >> 20));
+    let why = files.or(bytes)?;
+    let detail = format!("{why}: `{}` could not start again. Make room", node.alias());
+    Some(problem(&place, detail))
+}
+
+// ----
+// Whether a node could open again what it has open for writing, or make it anew where it was removed: its log, the
+// file that takes its output, its data.
+//
+// The node that runs is the witness. Nobody has to know what it writes, and its own files stay open to it whoever owns
+// them by now.
+
+/// A data node may have more files open than anybody wants to look at; what is wrong with one is wrong with many.
+const FILES_MAX: usize = 1_000;
+/// No files of a disk, though they may look so.
+const NO_FILES: [&str; 5] = ["/dev/", "/memfd:", "/proc/", "/sys/", "/SYSV"];
+/// Standard output and standard error.
+const OUTPUT: [u32; 2] = [1, 2];
+
+/// What a process has open for writing, under one name.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+struct Open {
+    /// As it is open: to write, or to read as well.
+    wanted: u32,
+    /// Whoever started the process opened it, not the process itself.
+    is_output: bool,
+}
+
+pub(super) fn look(installation: &Installation, node: &Running, parts: &[Part]) -> Found {
+    let mut found = Found::default();
+    let pid = node.process.pid;
+    // It has ended meanwhile: then others say so.
+    let Some(user) = User::of(pid) else { return found };
+    let log = real(&log_of(installation, node));
+    let own = LazyCell::new(|| own_places(installation, node, parts));
+    let witness =
+        Witness { root: process::path_of(pid, "root"), user, folders: RefCell::default() };
+    let mut files = open_files(pid);
+    if log.exists() {
+        // If it was renamed, the process has it open by its new name.
+        files.entry(log.clone()).or_insert(Open { wanted: WRITE, is_output: false });
+    }
+    for (file, open) in files {
+        let is_needed = open.is_output || file == log;
+        let Some(fault) = witness.fault(&file, &open, is_needed) else { continue };
+        let is_sure = if open.is_output {
+            let Some(opener) = opener(installation, node, &file) else { continue };
+            opener == Opener::Node
+        } else {
+            own.iter().any(|place| file.starts_with(place))
+        };
+        let (is_sure, alias) = (is_sure && fault.is_sure, node.alias());
+        let would = if is_sure { "could" } else { "might" };
+        let detail = format!("`{alias}` {would} not start again: {}", fault.why);
+        let problem = problem(&fault.place, detail);
+        if is_sure {
+            found.sure.push(problem);
+        } else {
+            found.perhaps.push(Problem { code: Code::StartAtRisk, ..problem });
+        }
+    }
+    found
+}
+
+/// Where files of a node's own lie. What it has open elsewhere may only have been left to it by whoever started it.
+fn own_places(installation: &Installation, node: &Running, parts: &[Part]) -> Vec<PathBuf> {
+    let mut places = written_places(node, parts);
+    places.push(installation.work_dir.clone());
+    places.extend(log_of(installation, node).parent().map(Path::to_path_buf));
+    places.iter().filter_map(|place| place.canonicalize().ok()).collect()
+}
+
+/// Returns the place of a file that may be gone, as the kernel names it.
+fn real(file: &Path) -> PathBuf {
+    let in_folder = || Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?));
+    file.canonicalize().ok().or_else(in_folder).unwrap_or_else(|| file.to_path_buf())
+}
+
+/// Who opens the file for a node's output at the next start.
+#[derive(Debug, PartialEq, Eq)]
+enum Opener {
+    /// Its own account.
+    Node,
+    /// Root, or the node's account once root has become it.
+    Unclear,
+}
+
+/// None if no script that starts the node names this file: then systemd opens it as root, or somebody's shell has.
+fn opener(installation: &Installation, node: &Running, file: &Path) -> Option<Opener> {
+    let start = Start::of(installation, node)?;
+    let name = file.file_name()?.to_str()?;
+    let is_named = start.scripts().any(|(_, text)| text.contains(name));
+    let by_node = process::uid_of(node.process.pid) == Some(0) || !start.as_root;
+    is_named.then_some(if by_node { Opener::Node } else { Opener::Unclear })
+}
+
+/// Lists the files of a disk that a process has open for writing.
+fn open_files(pid: u32) -> BTreeMap<PathBuf, Open> {
+    let mut found: BTreeMap<PathBuf, Open> = BTreeMap::new();
+    let Ok(entries) = fs::read_dir(process::path_of(pid, "fd")) else { return found };
+    for entry in entries.flatten() {
+        let number = entry.file_name();
+        let Some(number) = number.to_str().and_then(|name| name.parse::<u32>().ok()) else {
+            continue;
+        };
+        let Ok((file, _)) = process::link(pid, &format!("fd/{number}")) else { continue };
+        let is_other =
+            |prefix: &&str| file.as_os_str().as_encoded_bytes().starts_with(prefix.as_bytes());
+        if !file.is_absolute() || NO_FILES.iter().any(is_other) {
+            continue;
+        }
+        let Some(wanted) = written(pid, number) else { continue };
+        if !fs::metadata(entry.path()).is_ok_and(|it| it.is_file()) {
+            continue;
+        }
+        let open = found.entry(file).or_insert(Open { wanted, is_output: true });
+        open.wanted |= wanted;
+        open.is_output &= OUTPUT.contains(&number);
+        if found.len() >= FILES_MAX {
+            break;
+        }
+    }
+    found
+}
+
+/// The rights that a file was opened with; none if it is only read.
+fn written(pid: u32, number: u32) -> Option<u32> {
+    let text = fs::read_to_string(process::path_of(pid, &format!("fdinfo/{number}"))).ok()?;
+    let flags = text.lines().find_map(|line| line.strip_prefix("flags:"))?;
+    match u32::from_str_radix(flags.trim(), 8).ok()? & 0o3 {
+        0 => None,
+        1 => Some(WRITE),
+        _ => Some(READ_WRITE),
+    }
+}
+
+/// Why a file could not be opened again.
+struct Fault {
+    place: PathBuf,
+    why: String,
+    /// The node needs this file, and not only one like it.
+    is_sure: bool,
+}
+
+/// A node that runs, and what it sees: its service may have mounts of its own.
+struct Witness {
+    root: PathBuf,
+    user: User,
+    /// Whether the user may not enter them: most files lie in a few folders.
+    folders: RefCell<BTreeMap<PathBuf, bool>>,
+}
+
+impl Witness {
+    /// The file as the node sees it.
+    fn seen(&self, path: &Path) -> PathBuf {
+        self.root.join(path.strip_prefix("/").unwrap_or(path))
+    }
+
+    /// `is_needed` files are opened at each start; others the node may have made and removed itself.
+    fn fault(&self, file: &Path, open: &Open, is_needed: bool) -> Option<Fault> {
+        let there = match fs::symlink_metadata(self.seen(file)) {
+            Ok(there) => there,
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return self.cannot_make(file, is_needed);
+            }
+            // What cannot be looked at by root either has no owner here.
+            Err(_) => return None,
+        };
+        if there.is_dir() {
+            let why = "a folder lies there now, where it writes a file: move the folder away";
+            return Some(fault(file, why.to_owned(), is_needed));
+        }
+        let there = fs::metadata(self.seen(file)).ok().filter(Metadata::is_file)?;
+        if let Some(folder) = self.closed_way(file) {
+            return Some(self.not_allowed(&folder, "enter", true));
+        }
+        // What it has made read-only itself stays so.
+        let made_so = there.uid() == self.user.uid && !is_needed;
+        if !made_so && !self.user.may_use(&self.seen(file), &there, open.wanted) {
+            return Some(self.not_allowed(file, "write", true));
+        }
+        if self.is_guarded(file, &there) {
+            let why = format!(
+                "it belongs to {}, and in a folder with the sticky bit nobody else may open it to write: `chown` \
+                 it to {}",
+                name_of(there.uid()),
+                self.user.name()
+            );
+            return Some(fault(file, why, true));
+        }
+        if let Some(why) = self.shut_for_all(file) {
+            return Some(fault(file, why, true));
+        }
+        let folder = file.parent().filter(|_| is_needed && !open.is_output)?;
+        let place = self.seen(folder);
+        let there = fs::metadata(&place).ok()?;
+        let is_shut = !self.user.may_use(&place, &there, WRITE | ENTER);
+        is_shut.then(|| self.not_allowed(folder, "begin a new log in", false))
+    }
+
+    /// It was removed: whether it could be made anew.
+    fn cannot_make(&self, file: &Path, is_needed: bool) -> Option<Fault> {
+        let folder = file.parent()?;
+        let Ok(there) = fs::metadata(self.seen(folder)) else {
+            // Nodes remove folders of their data with files that are still open.
+            let why = format!(
+                "the folder was removed while it writes `{}` there: make it again, and give it to {}",
+                file.file_name().unwrap_or_default().to_string_lossy(),
+                self.user.name()
+            );
+            return is_needed.then(|| fault(folder, why, true));
+        };
+        if let Some(folder) = self.closed_way(file) {
+            return Some(self.not_allowed(&folder, "enter", is_needed));
+        }
+        if !self.user.may_use(&self.seen(folder), &there, WRITE | ENTER) {
+            let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            return Some(self.not_allowed(folder, &format!("make `{name}` anew in"), is_needed));
+        }
+        self.shut_for_all(folder).map(|why| fault(folder, why, is_needed))
+    }
+
+    /// A folder on the way to a file that the user may not enter.
+    fn closed_way(&self, file: &Path) -> Option<PathBuf> {
+        let mut known = self.folders.borrow_mut();
+        let mut is_closed = |folder: &&Path| {
+            if let Some(closed) = known.get(*folder) {
+                return *closed;
+            }
+            let place = self.seen(folder);
+            let closed =
+                fs::metadata(&place).is_ok_and(|it| !self.user.may_use(&place, &it, ENTER));
+            known.insert(folder.to_path_buf(), closed);
+            closed
+        };
+        file.ancestors().skip(1).find(|folder| is_closed(folder)).map(Path::to_path_buf)
+    }
+
+    /// Tells whether the kernel refuses to open somebody else's file in a folder that everybody may write to, as a
+    /// script's `>` does it.
+    fn is_guarded(&self, file: &Path, there: &Metadata) -> bool {
+        if there.uid() == self.user.uid {
+            return false;
+        }
+        let folder = file.parent().and_then(|folder| fs::metadata(self.seen(folder)).ok());
+        let is_shared = |it: &Metadata| it.mode() & 0o1002 == 0o1002 && it.uid() != there.uid();
+        let is_on = || {
+            let setting = fs::read_to_string("/proc/sys/fs/protected_regular").unwrap_or_default();
+            !matches!(setting.trim(), "" | "0")
+        };
+        folder.is_some_and(|it| is_shared(&it)) && is_on()
+    }
+
+    /// What keeps everybody from writing, root as well.
+    fn shut_for_all(&self, path: &Path) -> Option<String> {
+        match rustix::fs::access(self.seen(path), Access::WRITE_OK) {
+            Err(Errno::ROFS) => Some(
+                "its volume can only be read now. `dmesg` says why; then `mount -o remount,rw` opens it again"
+                    .to_owned(),
+            ),
+            Err(Errno::PERM) => Some(
+                "nobody may change it, for it is marked as immutable: `chattr -i` ends that".to_owned(),
+            ),
+            Ok(()) | Err(_) => None,
+        }
+    }
+
+    fn not_allowed(&self, path: &Path, what: &str, is_sure: bool) -> Fault {
+        let owner =
+            fs::metadata(self.seen(path)).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
+        let why = format!(
+            "{} may not {what} {}: it belongs to {}, mode {:04o}. Give it back with chown or chmod",
+            self.user.name(),
+            if what.ends_with("in") { "this folder" } else { "it" },
+            name_of(owner.0),
+            owner.1,
+        );
+        fault(path, why, is_sure)
+    }
+}
+
+fn fault(place: &Path, why: String, is_sure: bool) -> Fault {
+    Fault { place: place.to_path_buf(), why, is_sure }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,283 @@
+//! Whether nodes that run could be started again (S14).
+//!
+//! A process that has run for a year shows nothing of what its next start needs: its files may belong
+//! to somebody else by now, a folder may have been replaced under it, its start script may have been
+//! edited. All of that is looked for before a node is stopped: at each full look, and again by the guard.
+//! What is found is a [`Problem`] with a remedy; nothing here changes anything. What is only worth knowing is
+//! a note and stands against nothing.
+
+pub(crate) mod account;
+mod files;
+pub(crate) mod network;
+pub mod start_command;
+pub(crate) mod stop_script;
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::ErrorKind,
+    net::IpAddr,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::{
+    Code,
+    host::{NodeSpec, Problem, ProcessIdentity},
+    ids::NodeRole,
+    plan::UpgradeMode,
+};
+
+use crate::{
+    config::Installation,
+    files::{LookAt, shown},
+    host::{
+        Running, started_ms,
+        state_folders::{NodeSource, Part},
+    },
+    process,
+};
+
+pub use account::Login;
+
+/// To these a script is given by its name.
+const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];
+
+/// Says what keeps a command from running, as far as its files show: the program, and the script that a shell is given.
+/// `path` is its `PATH`.
+pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Option<String> {
+    let (program, arguments) = command.split_first()?;
+    let in_path =
+        |name: &str| path.split(':').any(|place| folder.join(place).join(name).is_plain_file());
+    if !program.contains('/') && !in_path(program) {
+        return Some(format!("is not there: `{program}` is in no folder of {path}"));
+    }
+    if program.contains('/') {
+        let path = folder.join(program);
+        match path.look_behind() {
+            Ok(found) if found.is_file() && found.mode() & 0o111 != 0 => {}
+            Ok(found) if found.is_file() => {
+                return Some(format!("may not be run: `chmod +x {}`", path.display()));
+            }
+            Ok(_) | Err(_) => return Some(format!("is not there: {}", shown(&path))),
+        }
+    }
+    let is_shell = SHELLS.contains(&program.rsplit('/').next().unwrap_or_default());
+    let script = arguments.first().filter(|it| is_shell && !it.starts_with('-'))?;
+    let file = folder.join(script);
+    // A shell looks for a bare name in its folder first, and then in `PATH`.
+    let is_there = file.look_behind().is_ok() || (!script.contains('/') && in_path(script));
+    (!is_there).then(|| format!("is not there: {}", shown(&file)))
+}
+
+/// What would keep nodes from starting, and what only might.
+#[derive(Debug, Default)]
+pub struct Found {
+    /// Stands against a stop.
+    pub sure: Vec<Problem>,
+    /// Is worth knowing.
+    pub perhaps: Vec<Problem>,
+}
+
+/// Says what would keep running nodes from starting again, or from being the same nodes afterwards.
+/// `asked` is what somebody else had to be asked for. Blocks while it reads the names in their state folders.
+pub fn obstacles(
+    installation: &Installation,
+    parts: &[Part],
+    nodes: &[Running],
+    asked: &Asked,
+) -> Found {
+    let (mut found, mut perhaps) = (Vec::new(), Vec::new());
+    if !nodes.is_empty() {
+        found.extend(files::missing(parts));
+    }
+    found.extend(account::as_root(installation, nodes));
+    found.extend(stop_script::problem(installation, nodes));
+    found.extend(hooks(installation));
+    let listeners = network::all_listeners(nodes);
+    found.extend(network::of_others(asked));
+    for node in nodes {
+        found.extend(files::places(node, parts));
+        found.extend(files::rights(installation, node, parts));
+        found.extend(files::room(node, parts));
+        found.extend(start_command::start_command(installation, node));
+        found.extend(start_command::private_loader(node));
+        found.extend(start_command::lost_libraries(node));
+        found.extend(network::ports(node, &listeners));
+        found.extend(start_command::limits(node, nodes));
+        found.extend(network::address(node, &listeners, asked));
+        found.extend(account::login(installation, node, asked));
+        let open = files::look(installation, node, parts);
+        let is_said = |one: &Problem| found.iter().any(|other| other.subject == one.subject);
+        found.extend(open.sure.into_iter().filter(|one| !is_said(one)).collect::<Vec<_>>());
+        perhaps.extend(open.perhaps);
+    }
+    Found { sure: each_once(found), perhaps: each_once(perhaps) }
+}
+
+/// Tells whether a step refuses the same again, with nodes down by then. So an operator cannot set it aside.
+pub(crate) fn comes_again(problem: &Problem, mode: UpgradeMode) -> bool {
+    let by_other_rollouts =
+        mode != UpgradeMode::Script && problem.subject == account::UPGRADE_SCRIPT;
+    problem.code == Code::StopScriptTooWide
+        || problem.code == Code::RootScript && !by_other_rollouts
+}
+
+/// Says what is worth knowing before running nodes are started again.
+pub fn notes(installation: &Installation, parts: &[Part], nodes: &[Running]) -> Vec<Problem> {
+    let mut found = other_homes(nodes);
+    for node in nodes {
+        found.extend(files::notes(node, parts));
+        found.extend(start_command::changed_settings(installation, node));
+        found.extend(start_command::log_line(installation, node));
+    }
+    found.extend(network::note(nodes));
+    each_once(found)
+}
+
+/// The site's hooks that could not run: nothing is stopped without the one, and no other host follows without the other.
+fn hooks(installation: &Installation) -> impl Iterator<Item = Problem> {
+    let hooks = &installation.hooks;
+    let both = [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)];
+    both.into_iter().filter_map(|(name, command)| {
+        let why = cannot_run(command, &installation.work_dir, &installation.path)?;
+        let detail = format!("the hook `{name}` {why}");
+        Some(Problem { code: Code::HookFailed, subject: name.to_owned(), detail })
+    })
+}
+
+fn each_once(mut found: Vec<Problem>) -> Vec<Problem> {
+    found.sort_by(|a, b| (&a.subject, &a.detail).cmp(&(&b.subject, &b.detail)));
+    found.dedup();
+    found
+}
+
+fn problem(subject: &Path, detail: String) -> Problem {
+    Problem { code: Code::MayNotRestart, subject: subject.display().to_string(), detail }
+}
+
+/// The kernel tells the time of its own start in whole seconds, and a process's start from there on.
+const START_KNOWN_MS: i64 = 2_000;
+
+/// Tells whether a file was changed after a process started; none if either is unknown.
+fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
+    let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
+    let changed =
+        found.mtime().saturating_mul(1_000).saturating_add(found.mtime_nsec() / 1_000_000);
+    Some(changed > started_ms(process)?.saturating_add(START_KNOWN_MS))
+}
+
+// ----
+// Data and compute nodes that somebody started by hand. What starts them again is their DolphinDB agent.
+
+/// Says which running nodes nobody could start again, for this host has no DolphinDB agent. `own` are all nodes of
+/// this host.
+pub fn by_hand(own: &[NodeSpec], nodes: &[Running]) -> Vec<Problem> {
+    if own.iter().any(|spec| spec.role == NodeRole::DdbAgent) {
+        return Vec::new();
+    }
+    started_by_agent(nodes).map(nobody).collect()
+}
+
+/// Says which running nodes their DolphinDB agent may start with another home. By the manual, a node's is
+/// `<home of the agent>/<alias>` by default: that leaves open what else a site can do, so it stands against nothing.
+fn other_homes(nodes: &[Running]) -> Vec<Problem> {
+    let is_agent = |node: &&Running| node.source.spec.role == NodeRole::DdbAgent;
+    let Some(agent) = nodes.iter().find(is_agent).filter(|agent| says_its_home(agent)) else {
+        return Vec::new();
+    };
+    let judged = started_by_agent(nodes).filter_map(|node| {
+        let other = other_home(&node.source, &agent.source.home)?;
+        let detail = format!(
+            "`{}` has its home here, and its DolphinDB agent may start it in `{}`, with other data or none. If \
+             somebody started it by hand, make that a link to this folder, or name the node's systemd unit under \
+             `[installation.units]` in agent.toml",
+            node.alias(),
+            other.display()
+        );
+        let subject = node.source.home.display().to_string();
+        Some(Problem { code: Code::SettingsSaved, subject, detail })
+    });
+    judged.collect()
+}
+
+fn started_by_agent(nodes: &[Running]) -> impl Iterator<Item = &Running> {
+    nodes.iter().filter(|node| match node.source.spec.role {
+        NodeRole::DataNode | NodeRole::ComputeNode => node.unit.is_none(),
+        NodeRole::Controller | NodeRole::DdbAgent => false,
+    })
+}
+
+fn nobody(node: &Running) -> Problem {
+    let detail = "it runs, and this host has no DolphinDB agent that could start it again: configure one, or name \
+                  the node's systemd unit under `[installation.units]` in agent.toml";
+    problem(Path::new(node.alias()), detail.to_owned())
+}
+
+/// Without the option, its home is only assumed.
+fn says_its_home(agent: &Running) -> bool {
+    process::arguments(agent.process.pid).is_ok_and(|all| all.iter().any(|word| word == "-home"))
+}
+
+/// Returns the home folder that a node would get instead of its own; none if it is the same, or cannot be told.
+fn other_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
+    let given = agent_home.join(node.spec.alias.as_str());
+    let own = fs::metadata(&node.home).ok()?;
+    let is_other = match fs::metadata(&given) {
+        Ok(found) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    };
+    is_other.then_some(given)
+}
+
+// ----
+// What somebody else is asked anew before a node is stopped: the resolver, and `su`. Both may say something else by now
+// than when the node started.
+
+/// Where a name leads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Place {
+    /// To these addresses.
+    Here(Vec<IpAddr>),
+    /// Nowhere, for this reason.
+    Nowhere(String),
+    /// Nobody said it in time.
+    Unknown,
+}
+
+/// The questions, and then the answers.
+#[derive(Debug, Clone, Default)]
+pub struct Asked {
+    /// Where names lead by which nodes are configured.
+    pub names: BTreeMap<String, Place>,
+    /// Controllers on other hosts that have such names.
+    pub others: Vec<NodeSpec>,
+    /// What `su` says of accounts that it starts nodes as; an error is why it refuses one.
+    pub logins: BTreeMap<Login, Result<(), String>>,
+}
+
+/// Returns the names that have to be looked up for these nodes, and the controllers of other hosts that have some.
+pub fn names(all: &[NodeSpec], nodes: &[Running]) -> (Vec<String>, Vec<NodeSpec>) {
+    let is_name = |spec: &&NodeSpec| spec.address.parse::<IpAddr>().is_err();
+    let is_here = |spec: &NodeSpec| nodes.iter().any(|node| node.source.spec.alias == spec.alias);
+    let others = all.iter().filter(is_name);
+    let others = others.filter(|spec| spec.role == NodeRole::Controller && !is_here(spec));
+    let others: Vec<NodeSpec> = others.cloned().collect();
+    let own = nodes.iter().map(|node| &node.source.spec).filter(is_name);
+    let mut names: Vec<String> = own.chain(&others).map(|spec| spec.address.clone()).collect();
+    names.sort();
+    names.dedup();
+    (names, others)
+}
+
+/// Returns the accounts that nodes are started as by root's `su`.
+pub fn logins(installation: &Installation, nodes: &[Running]) -> Vec<Login> {
+    let mut all: Vec<Login> =
+        nodes.iter().flat_map(|node| account::by_root(installation, node)).collect();
+    all.sort();
+    all.dedup();
+    all
+}
+
+#[cfg(test)]
+mod tests;

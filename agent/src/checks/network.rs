@@ -1,0 +1,364 @@
+//! Whether a node would get its address and its port again.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{BufRead, BufReader, ErrorKind},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
+    ops::RangeInclusive,
+};
+
+use grayfin_types::{
+    Code,
+    host::{NodeSpec, Problem},
+};
+
+use crate::{
+    checks::{Asked, Place},
+    host::Running,
+    process::{self, installation::describe},
+};
+
+// ----
+// Whether somebody else listens where a node has to when it starts.
+//
+// A node that listens on its port proves that it can. One whose port was changed since it started, or whose
+// listener was closed, does not: by now the port may be another program's.
+
+/// The state of a socket that takes connections, in `/proc/net/tcp`.
+const LISTENS: &str = "0A";
+/// That of a connection which is being opened. Before Linux 4.4 they stand among the sockets that take them.
+const OPENS: &str = "03";
+/// A table is read line by line. To fill more, the kernel searches the place of every connection that it could have,
+/// which takes milliseconds on a machine with much memory.
+const LINE_BYTES: usize = 128;
+
+/// A socket that takes connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Listener {
+    pub(super) address: IpAddr,
+    pub(super) port: u16,
+    pub(super) inode: u64,
+}
+
+/// Everything that listens on this host, as its nodes see it: they share a network.
+pub(super) fn all_listeners(nodes: &[Running]) -> Vec<Listener> {
+    let Some(first) = nodes.first() else { return Vec::new() };
+    let read = |name: &str| {
+        let file = File::open(process::path_of(first.process.pid, name)).ok()?;
+        Some(listeners(BufReader::with_capacity(LINE_BYTES, file)))
+    };
+    // The kernel would search its whole table for a first one.
+    let counts = fs::read_to_string(process::path_of(first.process.pid, "net/sockstat6"));
+    let has_none = counts.is_ok_and(|counts| counts.lines().any(|line| line == "TCP6: inuse 0"));
+    let tables = ["net/tcp"].into_iter().chain((!has_none).then_some("net/tcp6"));
+    tables.filter_map(read).flatten().collect()
+}
+
+pub(super) fn ports(node: &Running, all: &[Listener]) -> Option<Problem> {
+    let (pid, spec) = (node.process.pid, &node.source.spec);
+    let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
+    // If they cannot be seen, what listens may well be the node.
+    let own = if on_port.is_empty() { Vec::new() } else { sockets_of(pid)? };
+    if on_port.iter().any(|it| own.contains(&it.inode)) {
+        return None;
+    }
+    let other = on_port.into_iter().find(|it| is_in_the_way(it, spec))?;
+    let mut whose = process::pids().unwrap_or_default().into_iter();
+    let has_it = |pid: &u32| sockets_of(*pid).is_some_and(|all| all.contains(&other.inode));
+    let whose = whose.find(has_it).map_or_else(|| "another program".to_owned(), describe);
+    let detail = format!(
+        "{whose} listens there, and `{}`, whose port it is, could not start again: end it, or give it another \
+         port",
+        node.alias(),
+    );
+    let subject = format!("port {}", spec.port);
+    Some(Problem { code: Code::MayNotRestart, subject, detail })
+}
+
+/// Tells whether a node could not listen beside it. A host may have several addresses.
+pub(super) fn is_in_the_way(other: &Listener, spec: &NodeSpec) -> bool {
+    other.address.is_unspecified()
+        || spec.address.parse::<IpAddr>().is_ok_and(|own| own == other.address)
+}
+
+/// Reads the listening sockets of `/proc/net/tcp` or `tcp6`. They come first: a busy server has a hundred
+/// thousand connections behind them, and the kernel makes each line when it is read.
+pub(super) fn listeners(table: impl BufRead) -> Vec<Listener> {
+    let opens = |line: &String| line.split_ascii_whitespace().nth(3) == Some(OPENS);
+    let one = |line: &str| {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let (address, port) = fields.get(1)?.split_once(':')?;
+        let listener = Listener {
+            address: address_of(address)?,
+            port: u16::from_str_radix(port, 16).ok()?,
+            inode: fields.get(9)?.parse().ok()?,
+        };
+        (*fields.get(3)? == LISTENS).then_some(listener)
+    };
+    let lines = table.lines().map_while(Result::ok).skip(1);
+    lines.filter(|line| !opens(line)).map_while(|line| one(&line)).collect()
+}
+
+/// The kernel writes addresses as numbers of 32 bits in the machine's own order.
+pub(crate) fn address_of(hex: &str) -> Option<IpAddr> {
+    let word = |at: usize| {
+        let number = u32::from_str_radix(hex.get(at..at + 8)?, 16).ok()?;
+        Some(number.to_ne_bytes())
+    };
+    if hex.len() == 8 {
+        return Some(Ipv4Addr::from(word(0)?).into());
+    }
+    let words = [word(0)?, word(8)?, word(16)?, word(24)?];
+    let bytes: [u8; 16] = words.concat().try_into().ok()?;
+    let address = Ipv6Addr::from(bytes);
+    Some(address.to_ipv4_mapped().map_or(IpAddr::V6(address), IpAddr::V4))
+}
+
+/// The sockets that a process has open; none if it does not show them to us.
+pub(crate) fn sockets_of(pid: u32) -> Option<Vec<u64>> {
+    let entries = fs::read_dir(process::path_of(pid, "fd")).ok()?;
+    let links = entries.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
+    let inode = |link: std::path::PathBuf| {
+        link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    Some(links.filter_map(inode).collect())
+}
+
+// ----
+// Whether an outgoing connection may get the port of a node while the node is down.
+//
+// The kernel gives each connection a port from a range. Most nodes have ports below it.
+
+const RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
+const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
+/// Where the setting outlasts a reboot.
+const FILE: &str = "/etc/sysctl.d/90-reserved-ports.conf";
+
+pub(super) fn note(nodes: &[Running]) -> Option<Problem> {
+    let read = |file: &str| fs::read_to_string(file).ok();
+    let ports = nodes.iter().map(|node| node.source.spec.port).collect();
+    exposed(ports, &read(RANGE)?, read(RESERVED)?.trim())
+}
+
+fn exposed(mut ports: Vec<u16>, range: &str, reserved: &str) -> Option<Problem> {
+    let mut ends = range.split_ascii_whitespace().flat_map(str::parse::<u16>);
+    let given = ends.next()?..=ends.next()?;
+    let kept = ranges(reserved);
+    ports.retain(|port| given.contains(port) && !kept.iter().any(|range| range.contains(port)));
+    ports.sort_unstable();
+    ports.dedup();
+    if ports.is_empty() {
+        return None;
+    }
+    let own = written(&ports);
+    // The setting replaces what was there.
+    let all = [reserved, &own].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
+    let detail = format!(
+        "while a node is down, the kernel may give its port to an outgoing connection of any program, and the node \
+         could not start before that ends. Reserve them: `echo net.ipv4.ip_local_reserved_ports={} > {FILE} && \
+         sysctl -p {FILE}`",
+        all.join(",")
+    );
+    Some(Problem { code: Code::StartAtRisk, subject: format!("port {own}"), detail })
+}
+
+/// Reads `8920-8922,9000`.
+fn ranges(text: &str) -> Vec<RangeInclusive<u16>> {
+    let range = |part: &str| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        Some(first.trim().parse().ok()?..=last.trim().parse().ok()?)
+    };
+    text.split(',').filter_map(range).collect()
+}
+
+/// Writes ports that are in order in the same form.
+fn written(ports: &[u16]) -> String {
+    let runs = ports.chunk_by(|one, next| one.checked_add(1) == Some(*next));
+    let run = |run: &[u16]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        one => one.iter().map(u16::to_string).collect(),
+    };
+    runs.map(run).collect::<Vec<String>>().join(",")
+}
+
+// ----
+// Whether a name still means the address on which its node listens, and whether this machine still has that address.
+//
+// A process listens on where its name led when it started, and old connections live on: neither shows that somebody has
+// changed `/etc/hosts` since.
+
+pub(super) fn address(node: &Running, all: &[Listener], asked: &Asked) -> Vec<Problem> {
+    let spec = &node.source.spec;
+    let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
+    let own = if on_port.is_empty() { None } else { sockets_of(node.process.pid) };
+    let own = own.unwrap_or_default();
+    let own = on_port.into_iter().filter(|it| own.contains(&it.inode)).map(|it| it.address);
+    let own: BTreeSet<IpAddr> = own.collect();
+    let lost = own.iter().filter(|address| is_lost(**address)).map(|address| {
+        let detail = format!(
+            "`{}` listens there, and this machine does not have the address any more: the node could not start \
+             again. Give it back to the network card (`ip address`), or correct the node's address",
+            node.alias()
+        );
+        Problem { code: Code::MayNotRestart, subject: address.to_string(), detail }
+    });
+    let moved = asked.names.get(&spec.address).and_then(|place| moved(node, place, &own));
+    lost.chain(moved).collect()
+}
+
+/// A name that leads elsewhere by now.
+fn moved(node: &Running, place: &Place, own: &BTreeSet<IpAddr>) -> Option<Problem> {
+    let (name, alias) = (&node.source.spec.address, node.alias());
+    let found = match place {
+        Place::Here(found) => found,
+        Place::Nowhere(why) => {
+            return Some(problem(
+                name,
+                format!("`{alias}` has this name, which leads nowhere now: {why}"),
+            ));
+        }
+        Place::Unknown => return Some(unknown(name)),
+    };
+    // On all addresses it is reached by whichever the name means.
+    let stays = own.is_empty()
+        || own.iter().any(|address| address.is_unspecified() || found.contains(address));
+    (!stays).then(|| {
+        let detail = format!(
+            "it is {} now, and `{alias}` listens on {}: after a restart the others would not find it",
+            listed(found),
+            listed(own)
+        );
+        problem(name, detail)
+    })
+}
+
+/// Names of other hosts' controllers, which a node looks for when it starts.
+pub(super) fn of_others(asked: &Asked) -> Vec<Problem> {
+    let found = asked.others.iter().filter_map(|spec| {
+        let (name, alias) = (&spec.address, &spec.alias);
+        let why = match asked.names.get(name)? {
+            Place::Here(found) if found.iter().all(IpAddr::is_loopback) => {
+                format!("it is {} now, this machine itself", listed(found))
+            }
+            Place::Here(_) => return None,
+            Place::Nowhere(why) => format!("it leads nowhere now: {why}"),
+            Place::Unknown => return Some(unknown(name)),
+        };
+        let detail = format!(
+            "{why}. The nodes of this host would not find `{alias}`, on another host, after a restart"
+        );
+        Some(problem(name, detail))
+    });
+    found.collect()
+}
+
+fn problem(name: &str, why: String) -> Problem {
+    let detail = format!(
+        "{why}. Correct `/etc/hosts` or the DNS server: `getent ahosts {name}` shows what it means"
+    );
+    Problem { code: Code::MayNotRestart, subject: name.to_owned(), detail }
+}
+
+fn unknown(name: &str) -> Problem {
+    let detail = "nobody said in time what this name means: see whether the DNS servers in \
+                  /etc/resolv.conf answer";
+    Problem { code: Code::FactUnknown, subject: name.to_owned(), detail: detail.to_owned() }
+}
+
+fn listed<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> String {
+    let all: BTreeSet<String> = addresses.into_iter().map(ToString::to_string).collect();
+    all.into_iter().collect::<Vec<_>>().join(", ")
+}
+
+/// Tells whether nobody could begin to listen on an address. The port is any that is free, and is given back at once.
+fn is_lost(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, net::TcpListener, path::PathBuf};
+
+    use grayfin_types::ids::NodeRole;
+
+    use super::*;
+    use crate::host::{config_files::Site, state_folders::NodeSource};
+
+    #[test]
+    fn ports_that_the_kernel_may_give_away_are_named_with_the_setting_to_type() {
+        let usual = "32768\t60999\n";
+        assert_eq!(exposed(vec![8920, 8921], usual, ""), None);
+        let wide = "1024 65535";
+        let found = exposed(vec![8922, 8920, 8921, 8930], wide, "").unwrap();
+        assert_eq!(found.subject, "port 8920-8922,8930");
+        assert!(found.detail.contains("ip_local_reserved_ports=8920-8922,8930 >"), "{found:?}");
+        let found = exposed(vec![8920, 8921], wide, "8000,8900-8920").unwrap();
+        assert_eq!(found.subject, "port 8921");
+        assert!(found.detail.contains("reserved_ports=8000,8900-8920,8921 >"), "{found:?}");
+        assert_eq!(exposed(vec![8920, 8921], wide, "8900-8999"), None);
+        assert_eq!(exposed(vec![8920], "", ""), None, "nothing is known");
+    }
+
+    /// A node with this name, "run" by this very process.
+    fn node(name: &str, port: u16) -> Running {
+        let spec = Site::parse(&format!("{name}:{port}:c1")).unwrap().spec(NodeRole::Controller);
+        let source = NodeSource { spec, home: PathBuf::from("/"), config: BTreeMap::new() };
+        let process = process::identify(std::process::id()).unwrap().unwrap();
+        Running { source, process, unit: None }
+    }
+
+    fn asked(name: &str, place: Place) -> Asked {
+        Asked { names: [(name.to_owned(), place)].into(), ..Asked::default() }
+    }
+
+    fn here(address: &str) -> Place {
+        Place::Here(vec![address.parse().unwrap()])
+    }
+
+    #[test]
+    fn a_name_is_compared_with_where_its_node_listens() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = node("db1", listener.local_addr().unwrap().port());
+        let all = all_listeners(std::slice::from_ref(&node));
+        let found = |place: Place| -> Vec<(Code, String)> {
+            let found = address(&node, &all, &asked("db1", place));
+            found.into_iter().map(|it| (it.code, it.detail)).collect()
+        };
+        assert_eq!(found(here("127.0.0.1")), []);
+        let [(Code::MayNotRestart, why)] = &found(here("127.0.1.1"))[..] else { panic!() };
+        assert!(why.starts_with("it is 127.0.1.1 now, and `c1` listens on 127.0.0.1"), "{why}");
+        let [(Code::MayNotRestart, why)] = &found(Place::Nowhere("gone".to_owned()))[..] else {
+            panic!()
+        };
+        assert!(why.contains("leads nowhere now: gone"), "{why}");
+        assert_eq!(found(Place::Unknown)[0].0, Code::FactUnknown);
+    }
+
+    #[test]
+    fn a_node_on_all_addresses_is_found_by_any_of_them() {
+        let listener = TcpListener::bind("0.0.0.0:0").unwrap();
+        let node = node("db1", listener.local_addr().unwrap().port());
+        let all = all_listeners(std::slice::from_ref(&node));
+        assert_eq!(address(&node, &all, &asked("db1", here("127.0.1.1"))), []);
+    }
+
+    #[test]
+    fn a_controller_elsewhere_has_to_be_found_by_its_name() {
+        let other = Site::parse("db2:1:c2").unwrap().spec(NodeRole::Controller);
+        let found = |place: Place| {
+            let asked = Asked { others: vec![other.clone()], ..asked("db2", place) };
+            of_others(&asked).into_iter().map(|it| it.detail).collect::<String>()
+        };
+        assert_eq!(found(here("10.0.0.2")), "");
+        assert!(found(here("127.0.1.1")).contains("this machine itself"));
+        assert!(found(Place::Nowhere("gone".to_owned())).contains("would not find `c2`"));
+    }
+
+    #[test]
+    fn an_address_that_the_machine_has_lost_is_found() {
+        assert!(!is_lost("127.0.0.1".parse().unwrap()));
+        // For documentation alone: no machine has it.
+        assert!(is_lost("192.0.2.1".parse().unwrap()));
+    }
+}

@@ -1,0 +1,651 @@
+//! Whether a node would be started as it runs: its command, limits, software and settings.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::{Code, host::Problem, ids::NodeRole};
+
+use crate::{
+    checks::{account::changes_no_account, cannot_run, changed_since, problem},
+    config::Installation,
+    files,
+    host::{
+        Running,
+        config_files::{FILE_MAX, Properties, is_secret},
+    },
+    process::{
+        self, Owner, how::open_files, installation::behind, launch::loader_of, units::Definition,
+    },
+    shell::{self, Command, Part, Word},
+};
+
+// ----
+// Whether a node would be started in the way in which it runs.
+//
+// What was not changed since it started would start it in the same way again. What was is compared with the
+// process: its command, folder, user, environment and limits.
+
+/// A start script is smaller.
+const SCRIPT_MAX: u64 = 1 << 20;
+
+/// Where systemd looks for a program.
+const UNIT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// What a process shows of its start.
+#[derive(Debug, Default)]
+pub(super) struct RunsWith {
+    /// The program's name, without its folder.
+    pub(super) program: String,
+    /// Behind the program's name.
+    pub(super) arguments: Vec<String>,
+    pub(super) environment: Vec<(String, String)>,
+    /// How many files it may open; none for no limit.
+    pub(super) open_files: Option<u64>,
+}
+
+impl RunsWith {
+    fn of(pid: u32) -> Option<Self> {
+        let mut arguments = process::arguments(pid).ok()?.into_iter();
+        let program = file_name(&arguments.next()?).to_owned();
+        let environment = process::environment(pid).ok()?;
+        Some(Self {
+            program,
+            arguments: arguments.collect(),
+            environment,
+            open_files: open_files(pid)?.0,
+        })
+    }
+
+    /// Tells whether it has another value of a variable, or none. Start scripts add folders of their own to a
+    /// search path.
+    fn lacks(&self, name: &str, value: &str) -> bool {
+        let value = format!(":{value}:");
+        let is_same = |has: &str| format!(":{has}:").contains(&value);
+        !self.environment.iter().any(|(own, has)| own == name && is_same(has))
+    }
+}
+
+pub(super) fn start_command(installation: &Installation, node: &Running) -> Vec<Problem> {
+    let Some(runs_with) = RunsWith::of(node.process.pid) else { return Vec::new() };
+    let root = Path::new("/");
+    let (command, folder) = match (&node.unit, node.source.spec.role) {
+        (Some(unit), _) => (&unit.command, unit.folder.as_deref().unwrap_or(root)),
+        (None, NodeRole::Controller) => (&installation.start_controller, &*installation.work_dir),
+        (None, NodeRole::DdbAgent) => (&installation.start_ddb_agent, &*installation.work_dir),
+        // Its DolphinDB agent starts it, by the configuration of the controllers.
+        (None, NodeRole::DataNode | NodeRole::ComputeNode) => return Vec::new(),
+    };
+    if let Some(found) = no_way(installation, node, command, folder) {
+        return vec![found];
+    }
+    // A command that names the executable is no script.
+    if node.unit.is_none() && starts_itself(command, folder, &node.process.executable) {
+        let arguments: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
+        let key = key_of(node.source.spec.role);
+        let other = other_arguments(&arguments, &runs_with.arguments).map(|why| {
+            format!("`{key}` in agent.toml, which starts it, {why}: correct it, and restart the host agent")
+        });
+        let other = other.or_else(|| {
+            let works_in = Path::new(&node.process.working_directory);
+            Some(format!("it {}", elsewhere(&command.join(" "), folder, works_in)?))
+        });
+        return other.map(|why| problem(Path::new(node.alias()), why)).into_iter().collect();
+    }
+    let mut found = Vec::new();
+    if let (None, Some(uid)) = (&node.unit, process::uid_of(node.process.pid)) {
+        let owner = Owner { uid, gid: uid, groups: Vec::new() };
+        let refused = changes_no_account(&owner, installation, command).err();
+        found.extend(refused.map(|why| Problem {
+            code: why.code,
+            subject: node.alias().to_owned(),
+            detail: why.message,
+        }));
+    }
+    let unit = node.unit.as_ref();
+    found.extend(unit.and_then(|unit| changed_unit(node, unit, &runs_with)));
+    let works_in = Path::new(&node.process.working_directory);
+    for script in command.iter().map(|word| folder.join(word)) {
+        let Some(text) = read_script(&script) else { continue };
+        let is_new = changed_since(&script, &node.process) == Some(true);
+        let new = is_new.then(|| difference(&text, &runs_with)).flatten();
+        let old = elsewhere(&text, folder, works_in).or_else(|| {
+            let other = other_home(&text, folder, &runs_with.arguments, works_in);
+            other.filter(|_| new.is_none())
+        });
+        found.extend(old.map(|why| problem(&script, format!("`{}` {why}", node.alias()))));
+        found.extend(new.map(|why| changed(node, &script, &why)));
+    }
+    found
+}
+
+/// The key in `agent.toml` of a node's start command.
+fn key_of(role: NodeRole) -> &'static str {
+    match role {
+        NodeRole::Controller => "start_controller",
+        NodeRole::DdbAgent | NodeRole::DataNode | NodeRole::ComputeNode => "start_ddb_agent",
+    }
+}
+
+/// Tells whether a command is the node's executable itself.
+fn starts_itself(command: &[String], folder: &Path, executable: &str) -> bool {
+    let real = |path: &Path| path.canonicalize().ok();
+    let program = command.first().and_then(|program| real(&folder.join(program)));
+    program.is_some() && program == real(Path::new(executable))
+}
+
+/// Says that the command that would start a node is not there. Where somebody typed it, no script ever was.
+fn no_way(
+    installation: &Installation,
+    node: &Running,
+    command: &[String],
+    folder: &Path,
+) -> Option<Problem> {
+    if node.unit.is_some() && command.iter().any(|word| is_worked_out(word)) {
+        return None;
+    }
+    let path = if node.unit.is_some() { UNIT_PATH } else { &installation.path };
+    let why = cannot_run(command, folder, path)?;
+    let command = command.join(" ");
+    if let Some(unit) = &node.unit {
+        let detail = format!("`{command}`, which starts `{}`, {why}", node.alias());
+        return Some(problem(Path::new(&unit.name), detail));
+    }
+    let key = key_of(node.source.spec.role);
+    let arguments = process::arguments(node.process.pid).unwrap_or_default();
+    let executable = Path::new(&node.process.executable);
+    // Its relative paths begin where it works.
+    let typed = typed_command(&arguments, executable, folder)
+        .filter(|_| folder.canonicalize().is_ok_and(|it| it == *node.process.working_directory))
+        .map(|typed| toml::Value::from(typed).to_string());
+    let remedy = typed.map_or_else(
+        || format!("name its start script with `{key}`"),
+        |typed| format!("name its start script, or write the command that it was started with: `{key} = {typed}`"),
+    );
+    let detail = format!(
+        "nothing could start it again: `{command}` {why}. In agent.toml, below `[[installation]]`, {remedy}. Then \
+         restart the host agent"
+    );
+    Some(problem(Path::new(node.alias()), detail))
+}
+
+fn changed(node: &Running, what: &Path, why: &str) -> Problem {
+    let detail = format!(
+        "it was changed after `{}` started, and {why}: the node could come up in another way. Undo the change, or \
+         restart the node with it first",
+        node.alias(),
+    );
+    problem(what, detail)
+}
+
+/// Reads a script; none if it is a program, or not there.
+fn read_script(script: &Path) -> Option<String> {
+    let text = files::read(script, SCRIPT_MAX).ok()??.text;
+    (!text.starts_with("\u{7f}ELF")).then_some(text)
+}
+
+/// The commands of a script, word by word. What only a shell knows has a `$`.
+fn commands(script: &str) -> Vec<Vec<String>> {
+    let words = |command: &Command| command.words.iter().map(Word::shown).collect();
+    shell::read(script).commands.iter().map(words).collect()
+}
+
+/// Compares the folder in which a script would be run with the one in which its node works. Relative paths in
+/// its command and configuration begin there. A script that goes elsewhere by itself does so again.
+pub(super) fn elsewhere(script: &str, folder: &Path, works_in: &Path) -> Option<String> {
+    let starts = commands(script).iter().any(|words| behind(words, "-mode").is_some());
+    let real = |path: &Path| path.canonicalize().ok();
+    if !starts || moves(script) || real(folder)? == real(works_in)? {
+        return None;
+    }
+    Some(format!(
+        "works in `{}`, and this script would start it in `{}`, where it has no state: correct `work_dir` in \
+         agent.toml, or the unit",
+        works_in.display(),
+        folder.display()
+    ))
+}
+
+/// Tells whether a script goes to another folder, or may do so where it is not understood.
+fn moves(script: &str) -> bool {
+    let read = shell::read(script);
+    // What a substitution does leaves the script where it is.
+    let parts = read.commands.iter().flat_map(|command| &command.words).flat_map(|word| &word.0);
+    let inner: BTreeSet<usize> = parts
+        .filter_map(|part| if let Part::Output(ran) = part { Some(ran) } else { None })
+        .flatten()
+        .copied()
+        .collect();
+    let goes = |command: &Command| {
+        command.name().is_some_and(|name| ["cd", "pushd"].contains(&&*name))
+            && !inner.contains(&command.pipeline)
+    };
+    read.commands.iter().any(goes) || read.unclear.is_some() && script.contains("cd ")
+}
+
+/// Compares the home folder that a script gives to a node with the one that it has. They differ without any
+/// change since its start if somebody started it in another way. What only a shell knows is not judged.
+pub(super) fn other_home(
+    script: &str,
+    folder: &Path,
+    runs_with: &[String],
+    works_in: &Path,
+) -> Option<String> {
+    let mode = behind(runs_with, "-mode")?;
+    let home = works_in.join(behind(runs_with, "-home")?).canonicalize().ok()?;
+    let mut other = None;
+    for words in commands(script).iter().filter(|words| behind(words, "-mode") == Some(mode)) {
+        let given =
+            behind(words, "-home").filter(|it| !is_worked_out(it) && !it.starts_with('~'))?;
+        let given = folder.join(given);
+        if given.canonicalize().is_ok_and(|given| given == home) {
+            return None;
+        }
+        other = Some(given);
+    }
+    let other = other.filter(|_| !moves(script))?;
+    Some(format!(
+        "has its home in `{}`, and this script would start it in `{}`, with other data or none: correct its \
+         `-home`, or name the script that starts the node in agent.toml or the unit",
+        home.display(),
+        other.display()
+    ))
+}
+
+/// Compares a systemd unit that was changed since the node started.
+fn changed_unit(node: &Running, unit: &Definition, runs_with: &RunsWith) -> Option<Problem> {
+    let name = Path::new(&unit.name);
+    if unit.is_outdated {
+        let detail = format!(
+            "it was changed, and systemd has not read it since: what it would start `{}` with is unknown. Run \
+             `systemctl daemon-reload`",
+            node.alias()
+        );
+        return Some(problem(name, detail));
+    }
+    if !unit.files.iter().any(|file| changed_since(file, &node.process) == Some(true)) {
+        return None;
+    }
+    let uid = process::uid_of(node.process.pid);
+    let why = other_unit(unit, runs_with, &node.process.executable).or_else(|| {
+        let user = unit.user.as_deref()?;
+        let same = Owner::named(user).is_ok_and(|owner| Some(owner.uid) == uid);
+        (!same).then(|| format!("has `User={user}`, which is not whom it runs as"))
+    })?;
+    Some(changed(node, name, &why))
+}
+
+/// Says how a unit's own command and variables differ from those of a process.
+pub(super) fn other_unit(
+    unit: &Definition,
+    runs_with: &RunsWith,
+    executable: &str,
+) -> Option<String> {
+    let variables = unit.variables();
+    if let Some((name, _)) = variables.iter().find(|(name, value)| runs_with.lacks(name, value)) {
+        return Some(format!("now gives `{name}` another value"));
+    }
+    // Otherwise it runs a script.
+    let (program, arguments) = unit.command.split_first()?;
+    let same = |path: &str| Path::new(path).canonicalize().ok();
+    let starts_it = same(program)? == same(executable)?;
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    starts_it.then(|| other_arguments(&arguments, &runs_with.arguments)).flatten()
+}
+
+/// Says how what a script starts differs from what a process was started with.
+pub(super) fn difference(script: &str, runs_with: &RunsWith) -> Option<String> {
+    let commands = commands(script);
+    let Some(words) = commands.iter().rev().find(|words| behind(words, "-mode").is_some()) else {
+        return Some("it starts no node in a way that can be read".to_owned());
+    };
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    // Before it may stand `numactl` or `taskset`, with options of their own.
+    let is_program = |pair: &[&str]| {
+        let [word, option] = pair else { return false };
+        file_name(word) == runs_with.program && option.starts_with('-')
+    };
+    let program = words.windows(2).position(is_program).unwrap_or_default();
+    let words = words.into_iter().skip(program);
+    let words: Vec<&str> = words.skip_while(|word| !word.starts_with('-')).collect();
+    if words.iter().any(|word| is_worked_out(word)) {
+        return Some("its command depends on variables".to_owned());
+    }
+    let other = other_arguments(&words, &runs_with.arguments);
+    other.or_else(|| commands.iter().find_map(|words| other_surroundings(words, runs_with)))
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Tells whether only a shell knows what a word is.
+fn is_worked_out(word: &str) -> bool {
+    word.contains(['$', '`', '"', '\''])
+}
+
+fn other_arguments(words: &[&str], runs_with: &[String]) -> Option<String> {
+    let missing = |here: &[&str], there: &[&str]| -> Vec<String> {
+        here.iter().filter(|word| !there.contains(word)).map(|word| (*word).to_owned()).collect()
+    };
+    let runs_with: Vec<&str> = runs_with.iter().map(String::as_str).collect();
+    let (new, gone) = (missing(words, &runs_with), missing(&runs_with, words));
+    match (new.is_empty(), gone.is_empty()) {
+        (true, true) => None,
+        (false, _) => Some(format!("now has `{}`", new.join(" "))),
+        (true, false) => Some(format!("has no `{}` any more", gone.join(" "))),
+    }
+}
+
+/// Says what a command of a script sets otherwise: a variable that its processes inherit, or the limit of open
+/// files. What is not set there, a start hands on as it is.
+fn other_surroundings(words: &[String], runs_with: &RunsWith) -> Option<String> {
+    let mut words = words.iter().map(String::as_str).filter(|word| !is_worked_out(word));
+    match words.next()? {
+        "export" => {
+            let mut variables = words.filter_map(|word| word.split_once('='));
+            let (name, _) = variables.find(|(name, value)| runs_with.lacks(name, value))?;
+            Some(format!("now gives `{name}` another value"))
+        }
+        "ulimit" => {
+            words.next().filter(|option| option.starts_with('-') && option.ends_with('n'))?;
+            let most: u64 = words.next()?.parse().ok()?;
+            let less = runs_with.open_files.is_none_or(|has| most < has);
+            less.then(|| format!("now lets it open only {most} files"))
+        }
+        _ => None,
+    }
+}
+
+// ----
+// Nodes that a person started by typing their command, as the vendor's manual has it, and that no script starts.
+
+/// Makes a start command of what a node was started with, to be run in `work_dir`, where it works. None if an argument
+/// may be a secret: the command is written down and shown.
+pub(crate) fn typed_command(
+    arguments: &[String],
+    executable: &Path,
+    work_dir: &Path,
+) -> Option<Vec<String>> {
+    let is_hidden =
+        |word: &String| is_secret(word) || ["pwd", "passw"].iter().any(|it| word.contains(it));
+    let (_, arguments) = arguments.split_first()?;
+    if arguments.iter().any(is_hidden) {
+        return None;
+    }
+    // What was typed may have been found by the person's own `PATH`.
+    let program = match executable.strip_prefix(work_dir) {
+        Ok(inside) => format!("./{}", inside.display()),
+        Err(_) => executable.display().to_string(),
+    };
+    Some([&[program][..], arguments].concat())
+}
+
+// ----
+// Whether a node would get the open files that it has now.
+//
+// Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its own. Data
+// and compute nodes are started by their DolphinDB agent, which hands its own limits on: one that was started
+// by hand later may have smaller ones.
+
+pub(super) fn limits(node: &Running, all: &[Running]) -> Option<Problem> {
+    let (own, _) = open_files(node.process.pid)?;
+    let tell = |detail: String| {
+        let subject = node.alias().to_owned();
+        Some(Problem { code: Code::MayNotRestart, subject, detail })
+    };
+    let by_unit = node.unit.as_ref().and_then(|unit| unit.open_files);
+    if let Some(why) = smaller(own, by_unit) {
+        return tell(format!(
+            "its systemd unit would let it open {why} files: raise `LimitNOFILE` there and reload systemd"
+        ));
+    }
+    let by_agent = matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+    let agent = all.iter().find(|it| it.source.spec.role == NodeRole::DdbAgent);
+    let agent = agent.filter(|_| by_agent && node.unit.is_none())?;
+    let (_, most) = open_files(agent.process.pid)?;
+    let (agent, pid) = (agent.alias(), agent.process.pid);
+    let why = smaller(own, most)?;
+    tell(format!(
+        "when `{agent}` starts it again it may open {why} files, for that is the limit of process {pid}: raise \
+         it with `prlimit --pid {pid} --nofile=…`, and where `{agent}` is started from"
+    ))
+}
+
+/// Compares what a process has with the most that it could get; none stands for no limit.
+pub(super) fn smaller(has: Option<u64>, could_get: Option<u64>) -> Option<String> {
+    let most = could_get?;
+    match has {
+        Some(has) if has <= most => None,
+        Some(has) => Some(format!("only {most} instead of {has}")),
+        None => Some(format!("only {most}")),
+    }
+}
+
+// ----
+// Whether what a node loads would be there for its next start: libraries of the site's own.
+
+/// Where distributions keep the loader that starts programs.
+const LOADERS: [&str; 4] = ["/lib/", "/lib64/", "/usr/lib/", "/usr/lib64/"];
+
+/// On old systems some sites patch the executable to start with a newer C library of their own. A package
+/// brings an executable without that.
+pub(super) fn private_loader(node: &Running) -> Option<Problem> {
+    let mut file = File::open(process::path_of(node.process.pid, "exe")).ok()?;
+    lost_loader(node, &loader_of(&mut file)?)
+}
+
+/// Says what the executable of a package lacks, where a node runs with this loader.
+pub(super) fn lost_loader(node: &Running, loader: &str) -> Option<Problem> {
+    if LOADERS.iter().any(|folder| loader.starts_with(folder)) {
+        return None;
+    }
+    let detail = format!(
+        "`{}` runs with a C library of its own (`{loader}`), to which this executable was patched. The \
+         package's is not, and may not start here: update the system's, or patch the package's too and say so \
+         with `--override host-checks=REASON`",
+        node.alias(),
+    );
+    Some(problem(Path::new(&node.process.executable), detail))
+}
+
+/// Some programs unpack a library there, load it, and remove it; or it never was in a folder.
+const PASSING: [&str; 4] = ["/tmp/", "/var/tmp/", "/dev/shm/", "/memfd:"];
+
+/// Libraries and plugins that a node still has in its memory and that nobody can load any more. Those of the
+/// system are replaced by newer ones now and then, under other names.
+pub(super) fn lost_libraries(node: &Running) -> Vec<Problem> {
+    let maps = fs::read_to_string(process::path_of(node.process.pid, "maps")).unwrap_or_default();
+    let lost = gone(&maps).into_iter().filter(|file| !has_successor(file));
+    lost.map(|file| {
+        let detail = format!(
+            "`{}` has loaded it, and it is not there any more: the next start would miss it. Put it back",
+            node.alias()
+        );
+        problem(&file, detail)
+    })
+    .collect()
+}
+
+/// Reads from `/proc/PID/maps` which libraries outside the system's folders are gone.
+pub(super) fn gone(maps: &str) -> BTreeSet<PathBuf> {
+    let names =
+        maps.lines().filter_map(|line| line.split_once('/')?.1.strip_suffix(process::DELETED));
+    names
+        .map(|name| format!("/{name}"))
+        .filter(|name| name.contains(".so"))
+        .filter(|name| !LOADERS.iter().chain(&PASSING).any(|other| name.starts_with(other)))
+        .map(PathBuf::from)
+        .collect()
+}
+
+/// Tells whether the library, or another version of it, lies in its folder.
+pub(super) fn has_successor(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let name = name.split_once(".so").map_or(&*name, |(name, _)| name);
+    let beside = file.parent().and_then(|folder| fs::read_dir(folder).ok());
+    let alike = |other: &str| other.strip_prefix(name).is_some_and(|rest| rest.starts_with(".so"));
+    beside.into_iter().flatten().flatten().any(|it| alike(&it.file_name().to_string_lossy()))
+}
+
+// ----
+// Whether a node would start with other settings than it runs with.
+//
+// That is often meant so, and then the upgrade brings them into force. But until its host's turn a node may
+// have to start with them too, in the version that runs.
+
+/// Keys that are named; the rest is counted.
+const KEYS_MAX: usize = 5;
+
+/// The file in which a controller or DolphinDB agent has its own settings. The others get theirs from the
+/// controllers.
+pub fn file_of(installation: &Installation, role: NodeRole, pid: u32) -> Option<PathBuf> {
+    let name = match role {
+        NodeRole::Controller => "controller.cfg",
+        NodeRole::DdbAgent => "agent.cfg",
+        NodeRole::DataNode | NodeRole::ComputeNode => return None,
+    };
+    let arguments = process::arguments(pid).unwrap_or_default();
+    let named = behind(&arguments, "-config");
+    let folder = process::link(pid, "cwd").map(|(folder, _)| folder);
+    let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
+    let default = || installation.work_dir.join("config").join(name);
+    Some(named.map_or_else(default, |file| folder.join(file)))
+}
+
+/// Reads a file's settings; none if it cannot be read, which others say.
+pub fn read_settings(file: &Path) -> Option<Vec<(String, String)>> {
+    let text = files::read(file, FILE_MAX).ok()??;
+    Some(Properties::read("", &text).0.pairs())
+}
+
+pub(super) fn changed_settings(installation: &Installation, node: &Running) -> Option<Problem> {
+    let file = file_of(installation, node.source.spec.role, node.process.pid)?;
+    if !changed_since(&file, &node.process)? {
+        return None;
+    }
+    let runs_with = |key: &str| {
+        let found = node.source.config.iter().find(|(name, _)| name.eq_ignore_ascii_case(key));
+        found.map(|(_, value)| value.as_str())
+    };
+    let saved = read_settings(&file)?;
+    let differ = saved
+        .iter()
+        .filter(|(key, value)| runs_with(key).is_none_or(|running| !same_value(running, value)));
+    // Values may be secrets.
+    let keys = shown(differ.map(|(key, _)| key.as_str()))?;
+    Some(Problem {
+        code: Code::SettingsSaved,
+        subject: file.display().to_string(),
+        detail: format!(
+            "it was changed after `{}` started, which runs with another {keys}",
+            node.alias()
+        ),
+    })
+}
+
+/// Names keys for people; none if there are none.
+pub fn shown<'a>(keys: impl Iterator<Item = &'a str>) -> Option<String> {
+    let mut keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
+    keys.sort();
+    keys.dedup();
+    let more = keys.len().saturating_sub(KEYS_MAX);
+    keys.truncate(KEYS_MAX);
+    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+    (!keys.is_empty()).then(|| keys.join(", ") + &more)
+}
+
+/// A running node tells some values in another form than they were written in.
+pub(super) fn same_value(one: &str, other: &str) -> bool {
+    let plain = |text: &str| {
+        let text = text.trim().to_ascii_lowercase();
+        match text.as_str() {
+            "true" => "1".to_owned(),
+            "false" => "0".to_owned(),
+            _ => text.parse::<f64>().map_or(text, |number| number.to_string()),
+        }
+    };
+    plain(one) == plain(other)
+}
+
+// ----
+// Whether the log of a controller can have the line that is waited for after its start.
+
+/// Levels that leave the line out.
+const QUIET: [&str; 2] = ["WARNING", "ERROR"];
+
+/// Where a node logs: as its command line says, or where the vendor's scripts put it.
+pub(super) fn log_of(installation: &Installation, node: &Running) -> PathBuf {
+    let arguments = process::arguments(node.process.pid).unwrap_or_default();
+    let name = match node.source.spec.role {
+        NodeRole::Controller => "controller",
+        NodeRole::DdbAgent => "agent",
+        NodeRole::DataNode | NodeRole::ComputeNode => node.alias(),
+    };
+    let given = behind(&arguments, "-logFile").map(PathBuf::from);
+    let folder = process::link(node.process.pid, "cwd").map(|(folder, _)| folder);
+    let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
+    folder.join(given.unwrap_or_else(|| format!("log/{name}.log").into()))
+}
+
+/// Stands against nothing: the controller's own answers say that it has started.
+pub(super) fn log_line(installation: &Installation, node: &Running) -> Option<Problem> {
+    if node.source.spec.role != NodeRole::Controller {
+        return None;
+    }
+    let log = log_of(installation, node);
+    let arguments = process::arguments(node.process.pid).unwrap_or_default();
+    let setting = |name: &str| {
+        let found = node.source.config.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        let typed = behind(&arguments, &format!("-{name}"));
+        typed.or_else(|| found.map(|(_, value)| value.as_str())).unwrap_or_default().trim()
+    };
+    let level = setting("logLevel");
+    let why = if setting("stdoutLog") == "1" {
+        "`stdoutLog` is 1, so it writes no log file".to_owned()
+    } else if QUIET.iter().any(|quiet| level.eq_ignore_ascii_case(quiet)) {
+        format!("`logLevel` is {level}")
+    } else {
+        match fs::metadata(&log) {
+            Ok(found) if found.is_file() => return None,
+            Ok(_) => "this is no file".to_owned(),
+            Err(_) => "this log is not there, so it logs elsewhere".to_owned(),
+        }
+    };
+    let detail = format!(
+        "the line with which `{}` ends its start cannot be read there: {why}. Grayfin goes by the controller's \
+         answers, which say less about a start that fails",
+        node.alias()
+    );
+    Some(Problem { code: Code::StartAtRisk, subject: log.display().to_string(), detail })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It would be waited for at each look.
+    #[test]
+    fn a_pipe_in_the_place_of_a_script_is_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = dir.path().join("startController.sh");
+        let (kind, mode) = (rustix::fs::FileType::Fifo, rustix::fs::Mode::RUSR);
+        rustix::fs::mknodat(rustix::fs::CWD, &script, kind, mode, 0).unwrap();
+        assert_eq!(read_script(&script), None);
+    }
+
+    #[test]
+    fn a_typed_command_is_kept_as_it_was_but_for_its_program() {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let (server, executable) = (Path::new("/opt/ddb"), Path::new("/opt/ddb/node"));
+        let typed = words("node -console 0 -mode agent -config config/agent.cfg");
+        let command = |folder| typed_command(&typed, executable, folder).unwrap().join(" ");
+        assert_eq!(command(server), "./node -console 0 -mode agent -config config/agent.cfg");
+        assert!(command(Path::new("/home/ops")).starts_with("/opt/ddb/node -console 0 "));
+        for secret in ["node -mode agent -tlsPassword x", "node -mode agent -pwd x"] {
+            assert_eq!(typed_command(&words(secret), executable, server), None, "{secret}");
+        }
+    }
+}

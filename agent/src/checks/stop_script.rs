@@ -1,0 +1,758 @@
+//! Whether the site's stop script ends the nodes that it is to end, and nothing else. It is judged again when it runs; with
+//! most nodes down already a refusal would come late.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
+
+use grayfin_types::{Code, host::Problem, ids::NodeRole, rule::rule};
+
+use crate::{
+    config::{Installation, StopBy},
+    files::{self, LookAt},
+    host::Running,
+    process::{self, Owner, how::user_name, installation::with_terminals},
+    shell::{self, Command, Part, SUM, Script, Word},
+    step_context::{StepError, process_error},
+};
+
+pub(super) fn problem(installation: &Installation, nodes: &[Running]) -> Option<Problem> {
+    let StopBy::Script(script) = &installation.stop else { return None };
+    let uid = match &installation.user {
+        Some(name) => Owner::named(name).ok()?.uid,
+        // As the script will run: as a node's account, best not as root.
+        None => {
+            let uids = nodes.iter().filter_map(|node| process::uid_of(node.process.pid));
+            uids.min_by_key(|uid| *uid == 0)?
+        }
+    };
+    let controllers = nodes.iter().filter(|node| node.source.spec.role == NodeRole::Controller);
+    let controllers: Vec<u32> = controllers.map(|node| node.process.pid).collect();
+    let refused = ends_only_ours(installation, script, uid, &controllers).err()?;
+    Some(Problem { code: refused.code, subject: "stop_script".to_owned(), detail: refused.message })
+}
+
+// ----
+// How far a stop script reaches.
+//
+// The vendor's script ends every process whose line in `ps` contains some words, whatever it is: an
+// editor, another cluster, ourselves. So we work out what a script would match, from the words that it looks for, and
+// it is run only if that is what is to be stopped. A script that cannot be judged so is not used.
+
+/// A script of more bytes than this is no stop script.
+const SCRIPT_BYTES_MAX: u64 = 1 << 20;
+
+/// What an operator can do about any script.
+const REMEDY: &str = "write `stop = \"signal\"` into agent.toml, which ends exactly the processes of this installation, \
+                      and restart the host agent";
+
+/// A process that a script would end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Matched {
+    pid: u32,
+    line: String,
+}
+
+/// Refuses a stop script unless it would end these controllers, and nothing beyond the installation. The site's other
+/// nodes have gone before it runs, and the vendor has a script for controllers alone.
+pub(crate) fn ends_only_ours(
+    installation: &Installation,
+    script: &[String],
+    uid: u32,
+    controllers: &[u32],
+) -> Result<(), StepError> {
+    let matched = matched_by_script(script, &installation.work_dir, uid)?;
+    let ours = with_terminals(&installation.server_dir, &installation.executable)
+        .map_err(|e| process_error(&e, "look for processes of the installation"))?;
+    let ours: Vec<u32> = ours.iter().map(|member| member.identity.pid).collect();
+    let why = if let Some(other) = outside(&matched, &ours) {
+        format!("would also end {other}, which is not of this installation")
+    } else if let Some(pid) = missed(&matched, controllers) {
+        format!(
+            "would not end process {pid}, a controller of this installation, so what it ends is unclear"
+        )
+    } else {
+        return Ok(());
+    };
+    let text = format!("the stop script `{}` {why}: {REMEDY}", script.join(" "));
+    Err(StepError::new(Code::StopScriptTooWide, text))
+}
+
+/// Lists the processes of this host that a script would match if this user runs it.
+fn matched_by_script(
+    script: &[String],
+    work_dir: &Path,
+    uid: u32,
+) -> Result<Vec<Matched>, StepError> {
+    let refused = |why: &str| {
+        let text = format!(
+            "it cannot be told which processes the stop script `{}` would end: {why}. Make that plain, or {REMEDY}",
+            script.join(" ")
+        );
+        StepError::new(Code::StopScriptTooWide, text)
+    };
+    let file = script
+        .iter()
+        .map(|word| work_dir.join(word))
+        .find(|path| path.is_plain_file() && path.extension().is_some_and(|e| e == "sh"))
+        .ok_or_else(|| refused("its file was not found"))?;
+    let text = files::read(&file, SCRIPT_BYTES_MAX).map_err(|e| refused(&e.to_string()))?;
+    let text = text.ok_or_else(|| refused("its file has gone"))?;
+    // As the script's own environment has it.
+    let user = user_name(uid).unwrap_or_else(|| uid.to_string());
+    let choices = chosen(&shell::read(&text.text), &user).map_err(|unclear| {
+        refused(&format!("line {} of {} has {}", unclear.line, file.display(), unclear.what))
+    })?;
+    let lines = lines().map_err(|e| refused(&e.to_string()))?;
+    let is_chosen = |matched: &Matched| {
+        let by = |patterns: &Vec<Pattern>| patterns.iter().all(|it| it.matches(&matched.line));
+        choices.iter().any(by)
+    };
+    Ok(lines.into_iter().filter(is_chosen).collect())
+}
+
+/// The first match that is not one of ours, for people: without its arguments, which may hold
+/// passwords.
+fn outside(matched: &[Matched], ours: &[u32]) -> Option<String> {
+    let spared = |pid| rule("stop-script-spares-others", ours.contains(pid));
+    matched.iter().find(|one| !spared(&one.pid)).map(|one| {
+        let program = one.line.split_ascii_whitespace().nth(3).unwrap_or("?");
+        format!("process {} (`{program}`)", one.pid)
+    })
+}
+
+/// The first process that is to end and would not. Either the script does nothing, or it does something that we have not
+/// understood.
+fn missed(matched: &[Matched], meant: &[u32]) -> Option<u32> {
+    meant.iter().copied().find(|pid| matched.iter().all(|one| one.pid != *pid))
+}
+
+/// Every process but the first, as `ps` shows it.
+fn lines() -> std::io::Result<Vec<Matched>> {
+    let (mut all, mut names) = (Vec::new(), BTreeMap::new());
+    for entry in fs::read_dir("/proc")?.flatten() {
+        let name = entry.file_name();
+        let Some(pid) = name.to_str().and_then(|n| n.parse::<u32>().ok()) else { continue };
+        let Some(line) = line_of(&entry.path(), &mut names) else { continue };
+        if pid != 1 {
+            all.push(Matched { pid, line });
+        }
+    }
+    Ok(all)
+}
+
+/// What `ps -ef` would show of a process, roughly: user, pid, parent, arguments. Names of users are kept: a directory
+/// may take long to tell them.
+fn line_of(folder: &Path, names: &mut BTreeMap<u32, String>) -> Option<String> {
+    let arguments = fs::read(folder.join("cmdline")).ok()?;
+    if arguments.is_empty() {
+        return None;
+    }
+    let shown: Vec<String> = arguments
+        .split(|b| *b == 0)
+        .map(|word| String::from_utf8_lossy(word).into_owned())
+        .collect();
+    let uid = fs::metadata(folder).ok()?.uid();
+    // `ps` cuts long names off in its first column. The script's own user is what matters, so they stay whole here.
+    let own = names.entry(uid).or_insert_with(|| user_name(uid).unwrap_or_else(|| uid.to_string()));
+    let pid = folder.file_name()?.to_str()?;
+    Some(format!("{own} {pid} 0 {}", shown.join(" ")))
+}
+
+// ----
+// How a stop script chooses what it ends.
+//
+// It is understood if it ends only processes that `ps` lists and `grep` picks by words, and if nothing else in it could
+// end one. The vendor's scripts are like that. Everything else is named with its line.
+
+/// Programs that end nothing, whatever they are called with.
+const HARMLESS: [&str; 75] = [
+    ":", "[", "[[", "basename", "break", "case", "cat", "cd", "chmod", "chown", "clear",
+    "continue", "cp", "curl", "cut", "date", "declare", "dirname", "echo", "egrep", "esac", "exit",
+    "export", "expr", "false", "fgrep", "for", "grep", "head", "hostname", "id", "let", "ln",
+    "local", "logger", "ls", "mail", "mkdir", "mv", "netstat", "popd", "printf", "ps", "pushd",
+    "pwd", "read", "readlink", "readonly", "realpath", "return", "rm", "sed", "seq", "set",
+    "shift", "shopt", "sleep", "sort", "ss", "sync", "tail", "tee", "test", "touch", "tr", "true",
+    "tty", "ulimit", "umask", "uname", "uniq", "unset", "wait", "wc", "whoami",
+];
+
+/// What only sets variables, where a script reads it.
+const PROFILES: [&str; 5] = ["profile", ".profile", ".bash_profile", ".bashrc", "functions"];
+
+/// What a script does that cannot be judged.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Unclear {
+    line: usize,
+    what: String,
+}
+
+/// Returns the patterns of each pipeline whose processes a script ends. All of them must match a process.
+fn chosen(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, Unclear> {
+    if let Some(unclear) = script.unclear {
+        return Err(Unclear { line: unclear.line, what: unclear.what.to_owned() });
+    }
+    let mut choice = Choice { script, pids: BTreeMap::new(), ended: BTreeSet::new() };
+    // Who would run what is quoted is refused himself.
+    for command in script.commands.iter().filter(|command| !command.is_quoted) {
+        let at = |what| Unclear { line: command.line, what };
+        choice.take(command).map_err(at)?;
+    }
+    if choice.ended.is_empty() {
+        let what = "nothing that ends processes found by `ps` and `grep`".to_owned();
+        return Err(Unclear { line: 1, what });
+    }
+    choice.ended.iter().map(|pipeline| choice.patterns(*pipeline, user)).collect()
+}
+
+/// The pipelines with `ps` that process numbers come from; none if they may come from elsewhere.
+type Source = Option<BTreeSet<usize>>;
+
+struct Choice<'a> {
+    script: &'a Script,
+    /// Variables, and what they hold.
+    pids: BTreeMap<String, Source>,
+    ended: BTreeSet<usize>,
+}
+
+impl Choice<'_> {
+    fn take(&mut self, command: &Command) -> Result<(), String> {
+        self.variables(command);
+        let program = command.program();
+        let Some(first) = program.first().filter(|first| !first.beginning().starts_with(SUM))
+        else {
+            return Ok(());
+        };
+        let program = if first.is("sudo") { program.get(1..).unwrap_or_default() } else { program };
+        let name = name_of(program).ok_or("a program whose name only a shell knows")?;
+        let arguments = program.get(1..).unwrap_or_default();
+        match name.as_str() {
+            "kill" => self.kill(arguments, false, Some(BTreeSet::new())),
+            "xargs" => self.xargs(arguments, command.pipeline),
+            "awk" | "gawk" | "mawk" => {
+                let runs = ["system", "|", "getline"];
+                let text = |word: &Word| word.text();
+                let all: Option<String> = arguments.iter().map(text).collect();
+                let is_plain = all.is_some_and(|all| !runs.iter().any(|it| all.contains(it)));
+                is_plain.then_some(()).ok_or_else(|| "an `awk` that may run a program".to_owned())
+            }
+            "." | "source" => {
+                let file = arguments.first().and_then(|word| match word.0.last() {
+                    Some(Part::Text(text)) => text.rsplit('/').next(),
+                    _ => None,
+                });
+                let is_profile = file.is_some_and(|file| PROFILES.contains(&file));
+                is_profile.then_some(()).ok_or_else(|| "another script".to_owned())
+            }
+            name if HARMLESS.contains(&name)
+                || self.script.functions.iter().any(|it| it == name) =>
+            {
+                Ok(())
+            }
+            // It starts a node.
+            _ if arguments.iter().any(|word| word.is("-mode")) => Ok(()),
+            name => Err(format!("`{name}`, and nobody can tell what that ends")),
+        }
+    }
+
+    /// Remembers where the values of variables come from.
+    fn variables(&mut self, command: &Command) {
+        for word in &command.words {
+            let Some(name) = word.assigns() else { continue };
+            let mut value = word.clone();
+            if let Some(Part::Text(text)) = value.0.first_mut() {
+                *text = text.split_once('=').map(|(_, rest)| rest.to_owned()).unwrap_or_default();
+            }
+            let source = self.source_of(&[value]);
+            self.set(name, source);
+        }
+        let program = command.program();
+        match program {
+            [first, name, _, values @ ..] if first.is("for") => {
+                let source = self.source_of(values);
+                self.set(&name.text().unwrap_or_default(), source);
+            }
+            [first, names @ ..] if first.is("read") => {
+                for name in names.iter().filter_map(Word::text) {
+                    let source = self.printed(command.pipeline);
+                    self.set(&name, source);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn set(&mut self, name: &str, source: Source) {
+        let known = self.pids.entry(name.to_owned()).or_insert_with(|| Some(BTreeSet::new()));
+        *known = known.take().zip(source).map(|(known, more)| &known | &more);
+    }
+
+    /// Where the numbers in these words come from.
+    fn source_of(&self, words: &[Word]) -> Source {
+        let mut all = BTreeSet::new();
+        for part in words.iter().flat_map(|word| &word.0) {
+            match part {
+                Part::Text(text) if text.trim().is_empty() => {}
+                Part::Variable(name) => all.extend(self.pids.get(name)?.as_ref()?),
+                Part::Output(pipelines) => {
+                    for pipeline in pipelines {
+                        all.extend(self.printed(*pipeline)?);
+                    }
+                }
+                Part::Text(_) | Part::Unknown => return None,
+            }
+        }
+        Some(all)
+    }
+
+    /// Where the numbers come from that a pipeline prints.
+    fn printed(&self, pipeline: usize) -> Source {
+        let first = self.script.commands.iter().find(|it| it.pipeline == pipeline)?;
+        match first.name()?.as_str() {
+            "ps" => Some(BTreeSet::from([pipeline])),
+            "echo" => self.source_of(first.program().get(1..)?),
+            _ => None,
+        }
+    }
+
+    /// A `kill` with its arguments. One that `xargs` runs has `more` behind them.
+    fn kill(&mut self, arguments: &[Word], by_xargs: bool, more: Source) -> Result<(), String> {
+        let pids = match arguments {
+            [option, _, rest @ ..] if option.is("-s") || option.is("-n") => rest,
+            [signal, rest @ ..] if signal.beginning().starts_with('-') => rest,
+            all => all,
+        };
+        let pids: Vec<Word> =
+            pids.iter().filter(|word| !(by_xargs && word.is("{}"))).cloned().collect();
+        let source = self.source_of(&pids).zip(more).map(|(own, more)| &own | &more);
+        self.ended.extend(source.ok_or("a `kill` of processes that `ps` did not find")?);
+        Ok(())
+    }
+
+    fn xargs(&mut self, arguments: &[Word], pipeline: usize) -> Result<(), String> {
+        let is_option = |word: &Word| {
+            let text = word.text().unwrap_or_default();
+            let is_number = !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
+            // `-a` reads a file.
+            let is_short = text.starts_with('-') && !text.starts_with("--") && !text.contains('a');
+            is_short || is_number || ["{}", "sudo", "--no-run-if-empty"].contains(&&*text)
+        };
+        let at = arguments.iter().position(|word| !is_option(word)).unwrap_or(arguments.len());
+        let program = arguments.get(at..).unwrap_or_default();
+        match name_of(program).as_deref() {
+            Some("kill") => {
+                let source = self.printed(pipeline);
+                self.kill(program.get(1..).unwrap_or_default(), true, source)
+            }
+            None if program.is_empty() => Ok(()),
+            Some("echo") => Ok(()),
+            _ => Err("an `xargs` that runs more than `kill`".to_owned()),
+        }
+    }
+
+    /// What a pipeline looks for in the lines of `ps`.
+    fn patterns(&self, pipeline: usize, user: &str) -> Result<Vec<Pattern>, Unclear> {
+        let value = |name: &str| {
+            let is_own = ["USER", "LOGNAME"].contains(&name) && !self.pids.contains_key(name);
+            is_own.then(|| user.to_owned())
+        };
+        let (mut patterns, mut line, mut is_changed) = (Vec::new(), 1, false);
+        for command in self.script.commands.iter().filter(|it| it.pipeline == pipeline) {
+            line = command.line;
+            let unclear = |what| Unclear { line: command.line, what };
+            match command.name().as_deref() {
+                Some("grep" | "egrep" | "fgrep") if is_changed => {
+                    return Err(unclear("a `grep` in lines that were changed".to_owned()));
+                }
+                Some("grep" | "egrep" | "fgrep") => {
+                    patterns.extend(Pattern::of(command.program(), value).map_err(unclear)?);
+                }
+                Some("sed" | "tr") => is_changed = true,
+                _ => {}
+            }
+        }
+        if patterns.is_empty() {
+            return Err(Unclear { line, what: "a `ps` without a `grep` for a word".to_owned() });
+        }
+        Ok(patterns)
+    }
+}
+
+fn name_of(program: &[Word]) -> Option<String> {
+    program.first()?.text()?.rsplit('/').next().map(str::to_owned)
+}
+
+// ----
+// What a `grep` looks for, as far as it needs no regular expression.
+
+/// Some texts, of which a line must have one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Pattern {
+    /// Letter by letter; none for any letter.
+    texts: Vec<Vec<Option<char>>>,
+    ignores_case: bool,
+}
+
+/// How a pattern is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Basic,
+    Extended,
+    Fixed,
+}
+
+impl Pattern {
+    /// Reads a `grep` with its arguments. None if it only leaves lines out. `value` tells variables.
+    fn of(grep: &[Word], value: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+        let mut words = Vec::new();
+        for word in grep {
+            let text = word.with(&value);
+            words.push(text.ok_or("a `grep` for something that only a shell knows")?);
+        }
+        let mut words = words.into_iter();
+        let program = words.next().unwrap_or_default();
+        let mut form = match program.rsplit('/').next() {
+            Some("egrep") => Form::Extended,
+            Some("fgrep") => Form::Fixed,
+            _ => Form::Basic,
+        };
+        let (mut given, mut operands) = (Vec::new(), Vec::new());
+        let (mut leaves_out, mut ignores_case, mut has_options) = (false, false, true);
+        while let Some(word) = words.next() {
+            if !has_options || !word.starts_with('-') || word == "-" {
+                operands.push(word);
+                continue;
+            }
+            if word == "--" {
+                has_options = false;
+                continue;
+            }
+            if word.starts_with("--color") {
+                continue;
+            }
+            let mut letters = word.chars().skip(1);
+            while let Some(letter) = letters.next() {
+                match letter {
+                    'v' => leaves_out = true,
+                    'i' => ignores_case = true,
+                    'E' => form = Form::Extended,
+                    'F' => form = Form::Fixed,
+                    'e' => {
+                        let rest: String = letters.by_ref().collect();
+                        let next = if rest.is_empty() { words.next() } else { Some(rest) };
+                        given.extend(next);
+                    }
+                    // Whole words or lines: fewer than without.
+                    'w' | 'x' | 'a' => {}
+                    _ => return Err(format!("a `grep` with `{word}`")),
+                }
+            }
+        }
+        if leaves_out {
+            return Ok(None);
+        }
+        if given.is_empty() && !operands.is_empty() {
+            given.push(operands.remove(0));
+        }
+        if given.is_empty() || !operands.is_empty() {
+            return Err("a `grep` that looks in a file, or for nothing".to_owned());
+        }
+        let mut texts = Vec::new();
+        for one in &given {
+            let one = if ignores_case { one.to_lowercase() } else { one.clone() };
+            let read = read(&one, form);
+            texts
+                .extend(read.ok_or_else(|| format!("a `grep` for `{one}`, a regular expression"))?);
+        }
+        // `ps` also shows times and sizes: a number may be in any line.
+        let is_word = |text: &Vec<Option<char>>| text.iter().flatten().any(|c| c.is_alphabetic());
+        if !texts.iter().all(is_word) {
+            texts = vec![Vec::new()];
+        }
+        Ok(Some(Self { texts, ignores_case }))
+    }
+
+    fn matches(&self, line: &str) -> bool {
+        let line = if self.ignores_case { line.to_lowercase() } else { line.to_owned() };
+        let line: Vec<char> = line.chars().collect();
+        let is_there = |text: &Vec<Option<char>>| {
+            let same = |(own, letter): (&Option<char>, &char)| own.is_none_or(|own| own == *letter);
+            text.is_empty() || line.windows(text.len()).any(|part| text.iter().zip(part).all(same))
+        };
+        self.texts.iter().any(is_there)
+    }
+}
+
+/// The texts that a pattern stands for; none if it is more than that.
+fn read(pattern: &str, form: Form) -> Option<Vec<Vec<Option<char>>>> {
+    let mut texts = vec![Vec::new()];
+    let mut letters = pattern.chars();
+    while let Some(letter) = letters.next() {
+        let (letter, is_plain) = match letter {
+            '\\' if form != Form::Fixed => (letters.next()?, false),
+            _ => (letter, true),
+        };
+        let is_special = match (letter, form) {
+            ('\n', _) => true,
+            (_, Form::Fixed) => false,
+            ('.' | '*' | '[' | '^' | '$', _) => is_plain,
+            ('|' | '+' | '?' | '(' | ')' | '{' | '}', Form::Extended) => is_plain,
+            // In a basic expression these are special behind a backslash.
+            ('|' | '+' | '?' | '(' | ')' | '{' | '}', Form::Basic) => !is_plain,
+            ('-' | '/' | ']' | '\\' | ' ' | '_', _) => false,
+            // `\b`, `\w`
+            _ => !is_plain,
+        };
+        match letter {
+            '|' | '\n' if is_special => texts.push(Vec::new()),
+            '.' if is_special => texts.last_mut()?.push(None),
+            _ if is_special => return None,
+            letter => texts.last_mut()?.push(Some(letter)),
+        }
+    }
+    Some(texts)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Child, Command, Stdio};
+
+    use grayfin_types::plan::UpgradeMode;
+
+    use super::*;
+    use crate::{checks::comes_again, shell::read, testing::installation};
+
+    #[test]
+    fn a_stop_script_that_cannot_be_used_is_found_while_everything_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut site = installation(dir.path());
+        fs::create_dir_all(&site.work_dir).unwrap();
+        let nodes = [Running::of_test(&site)];
+        assert_eq!(problem(&site, &nodes), None, "there is none");
+        site.stop = StopBy::Script(vec!["sh".to_owned(), "stop.sh".to_owned()]);
+        fs::write(site.work_dir.join("stop.sh"), "sleep 1\nkill `cat pid`\n").unwrap();
+        let found = problem(&site, &nodes).unwrap();
+        assert_eq!(found.code, Code::StopScriptTooWide);
+        assert!(found.detail.contains("line 2 of"), "{}", found.detail);
+        assert!(comes_again(&found, UpgradeMode::Native), "with the host half down");
+        assert_eq!(problem(&site, &[]), None, "nothing runs");
+    }
+
+    #[test]
+    fn only_what_a_step_refuses_again_cannot_be_set_aside() {
+        let of = |code, subject: &str| Problem { code, subject: subject.into(), detail: "".into() };
+        let script = of(Code::RootScript, "upgrade_script");
+        assert!(comes_again(&script, UpgradeMode::Script));
+        assert!(!comes_again(&script, UpgradeMode::Native), "nobody runs it");
+        assert!(comes_again(&of(Code::RootScript, "c1"), UpgradeMode::Native));
+        assert!(!comes_again(&of(Code::MayNotRestart, "c1"), UpgradeMode::Script));
+    }
+
+    /// Something that waits, and has this word among its arguments.
+    fn waits(program: &Path, word: &str) -> Child {
+        let child = Command::new(program)
+            .args(["-c", "read x", word])
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        // The kernel lets its maker go on a moment before the arguments can be seen.
+        let seen = format!("/proc/{}/cmdline", child.id());
+        while !String::from_utf8_lossy(&fs::read(&seen).unwrap()).contains(word) {
+            std::thread::yield_now();
+        }
+        child
+    }
+
+    #[test]
+    fn a_process_beyond_the_installation_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let site = installation(dir.path());
+        fs::create_dir_all(&site.work_dir).unwrap();
+        fs::copy("/bin/sh", site.executable_path()).unwrap();
+        // Words that only these children have in their arguments.
+        let word = format!("grayfinTest{}", std::process::id());
+        let mut node = waits(&site.executable_path(), &format!("{word}Ours"));
+        let mut other = waits(Path::new("/bin/sh"), &format!("{word}Theirs"));
+        let script = ["sh".to_owned(), "stop.sh".to_owned()];
+        let judged = |text: &str| {
+            fs::write(site.work_dir.join("stop.sh"), text).unwrap();
+            let uid = rustix::process::getuid().as_raw();
+            let error = ends_only_ours(&site, &script, uid, &[node.id()]).err()?;
+            assert_eq!(error.code, Code::StopScriptTooWide);
+            assert!(error.message.contains("`stop = \"signal\"`"), "{error}");
+            Some(error.message)
+        };
+        let ours = judged(&format!("ps -ef | grep {word}Ours | xargs kill\n"));
+        let both = judged(&format!("ps -ef | grep -i {} | xargs kill\n", word.to_lowercase()));
+        let either =
+            judged(&format!("ps -ef | grep -E \"{word}Ours|{word}Theirs\" | xargs kill\n"));
+        let nothing = judged(&format!("ps -ef | grep {word}None | xargs kill\n"));
+        let unclear = judged("# by hand\nkill $(cat node.pid)\n");
+        fs::remove_file(site.work_dir.join("stop.sh")).unwrap();
+        let missing = ends_only_ours(&site, &script, 0, &[]).err();
+        let theirs = format!("process {}", other.id());
+        for child in [&mut node, &mut other] {
+            drop(child.stdin.take());
+            child.wait().unwrap();
+        }
+        assert_eq!(ours, None);
+        assert!(both.unwrap().contains(&theirs));
+        assert!(either.unwrap().contains(&theirs));
+        assert!(nothing.unwrap().contains("would not end process"));
+        let unclear = unclear.unwrap();
+        assert!(unclear.contains("line 2 of") && unclear.contains("stop.sh"), "{unclear}");
+        assert!(missing.unwrap().message.contains("not found"));
+    }
+
+    /// As `ps` shows them: two nodes of account `ddb`, somebody's editor, another cluster.
+    const LINES: [&str; 4] = [
+        "ddb 11 0 ./../dolphindb -console 0 -mode controller -home data",
+        "ddb 12 0 ./../dolphindb -console 0 -mode agent -home data",
+        "ann 13 0 vi /opt/dolphindb/x.cfg",
+        "two 14 0 /two/dolphindb -mode controller",
+    ];
+
+    /// The last digits of what a script ends.
+    fn ends(script: &str) -> Result<String, Unclear> {
+        let all = chosen(&read(script), "ddb")?;
+        let ended = |line: &&&str| all.iter().any(|by| by.iter().all(|it| it.matches(line)));
+        Ok(LINES.iter().filter(ended).map(|line| line.get(5..6).unwrap_or_default()).collect())
+    }
+
+    #[test]
+    fn the_scripts_of_the_stand_ins_package_are_understood() {
+        macro_rules! script {
+            ($name:literal) => {
+                include_str!(concat!(
+                    "../../../integration-tests/standin/server/src/package/scripts/",
+                    $name
+                ))
+            };
+        }
+        assert_eq!(ends(script!("stopAllNode.sh")).as_deref(), Ok("12"));
+        assert_eq!(ends(script!("stopController.sh")).as_deref(), Ok("1"));
+    }
+
+    #[test]
+    fn the_vendors_scripts_and_common_ones_are_understood() {
+        for (script, ended) in [
+            (
+                "#!/bin/sh\n# ps -ef | grep nothing\nps -ef | grep dolphindb | grep -v grep | grep $USER | awk '{print $2}' | xargs kill -TERM\n",
+                "12",
+            ),
+            (
+                "ps -e -o pid,args | grep \"mode controller\" | awk '{print $1}' | xargs -r kill",
+                "14",
+            ),
+            (
+                "start() {\n nohup ./../dolphindb -mode controller > x 2>&1 &\n}\nstop() {\n  ps -o ruser=n -e -o pid,cmd | \
+                 grep dolphindb | grep -v grep | grep $USER | grep controller | awk '{print $2}' | xargs kill -TERM\n}\n\
+                 case $1 in\n start) start;;\n stop) stop;;\n restart) stop; sleep 3; start;;\n esac",
+                "1",
+            ),
+            ("kill -9 $(ps -ef | grep -v grep | grep 'ddb ' | awk '{print $2}')", "12"),
+            ("kill -s TERM `ps aux | grep -i DOLPHIN | awk '{print \\$2}'`", "1234"),
+            (". /etc/profile\nfor p in $(ps -ef | grep vi); do\n  kill $p\ndone", "3"),
+            (
+                "PIDS=\"$(ps -ef | grep /two)\"\n[ -z \"$PIDS\" ] && exit 0\necho $PIDS | xargs kill",
+                "4",
+            ),
+            ("ps -ef | grep -E 'vi|two' | while read -r p; do kill $p; done", "34"),
+            (
+                "ps -ef | grep vi | xargs kill\nwhile ps -ef | grep -v grep | grep 'v[i]'; do sleep 1; done",
+                "3",
+            ),
+            ("cat <<E\nStopping: don't wait\nE\nps -ef | grep vi | xargs kill", "3"),
+            // An account without a name.
+            ("ps -ef | grep dolphindb | grep 1000 | xargs kill", "1234"),
+            ("ps -ef | grep vi | xargs kill; ps -ef | grep two | xargs kill", "34"),
+        ] {
+            assert_eq!(ends(script).as_deref(), Ok(ended), "{script}");
+        }
+    }
+
+    #[test]
+    fn what_could_end_more_is_named_with_its_line() {
+        let good = "ps -ef | grep vi | xargs kill\n";
+        for (script, word) in [
+            ("kill $(cat other.pid)", "`ps` did not find"),
+            ("kill -9 -1", "`ps` did not find"),
+            ("kill 4711", "`ps` did not find"),
+            ("P=5\nP=$(ps -ef | grep vi)\nkill $P", "`ps` did not find"),
+            ("pidof dolphindb | xargs kill", "`pidof`"),
+            ("pkill -f dolphindb", "`pkill`"),
+            ("cat x.pid | xargs kill", "`ps` did not find"),
+            ("ps -ef | xargs kill", "without a `grep`"),
+            ("ps -ef | grep 'd.*b' | xargs kill", "regular expression"),
+            ("USER=x\nps -ef | grep $USER | xargs kill", "only a shell knows"),
+            ("ps -ef | tr a-z A-Z | grep VI | xargs kill", "changed"),
+            ("ps -ef | grep vi | awk '{system(\"kill \"$2)}'", "`awk`"),
+            ("ps -ef | grep vi | xargs sh -c 'kill $0'", "`xargs`"),
+            ("sh other.sh", "`sh`"),
+            ("bash <<E\nkill 5\nE", "`bash`"),
+            ("xargs kill <<E\n5\nE", "`ps` did not find"),
+            ("./other", "`other`"),
+            ("source other.sh", "another script"),
+            ("$KILL 5", "only a shell knows"),
+            ("kill 5 'a", "does not end"),
+        ] {
+            let unclear = ends(&format!("{good}{script}\n")).unwrap_err();
+            assert!(unclear.what.contains(word), "{script}: {unclear:?}");
+            assert!(unclear.line > 1, "{script}: {unclear:?}");
+        }
+        assert!(ends("").is_err() && ends("sleep 1").is_err());
+    }
+
+    fn of(command: &str) -> Result<Option<Pattern>, String> {
+        let script = read(command);
+        Pattern::of(&script.commands[0].words, |name| (name == "USER").then(|| "ddb".to_owned()))
+    }
+
+    #[test]
+    fn it_finds_what_grep_finds() {
+        for (command, lines, others) in [
+            ("grep $USER", &["ddb 5 x"][..], &["db"][..]),
+            ("grep \"mode controller\"", &["-mode controller -x"], &["-mode datanode"]),
+            ("grep -i DolphinDB", &["./dolphindb", "DOLPHINDB"], &["dolphin"]),
+            ("grep -E 'controller|agent'", &["a controller", "an agent"], &["datanode", "r|a"]),
+            ("grep 'controller\\|agent'", &["controller", "agent"], &["datanode"]),
+            ("egrep -we a1 -e b2", &["a1", "b2"], &["a1".trim_end_matches('1')]),
+            ("grep 2.0/db", &["/2.0/db", "/2x0/db"], &["/20/db"]),
+            ("grep -F 'a.b'", &["a.b"], &["axb"]),
+            ("grep 8900", &["ddb 5 x"], &[]),
+            ("grep -E 'db|'", &["x"], &[]),
+            ("grep a+b", &["a+b"], &["aab"]),
+            ("grep -- -mode", &["-mode x"], &["mode"]),
+            ("grep --color=auto \\\\-mode", &["-mode x"], &["mode"]),
+        ] {
+            let pattern = of(command).unwrap().unwrap();
+            assert!(lines.iter().all(|line| pattern.matches(line)), "{command}");
+            assert!(!others.iter().any(|line| pattern.matches(line)), "{command}");
+        }
+        assert_eq!(of("grep -v grep"), Ok(None));
+        assert_eq!(of("grep -vE 'a|[b]*' x"), Ok(None));
+    }
+
+    #[test]
+    fn what_is_more_than_words_is_refused() {
+        for command in [
+            "grep",
+            "grep 'd.*b'",
+            "grep [d]b",
+            "grep ^ddb",
+            "grep -E 'a+'",
+            "grep 'a\\+'",
+            "grep '\\bdb'",
+            "grep -P db",
+            "grep -A1 db",
+            "grep -f words",
+            "grep mode controller",
+            "grep $APP",
+            "grep `whoami`",
+        ] {
+            assert!(of(command).is_err(), "{command}");
+        }
+    }
+}

@@ -1,0 +1,575 @@
+use std::{
+    fs::File,
+    io::Cursor,
+    process::{Command, Stdio},
+};
+
+use super::*;
+use crate::{
+    checks::{
+        files::{first_closed, moved_to},
+        start_command::{
+            RunsWith, difference, elsewhere, gone, has_successor, lost_loader, other_unit,
+            start_command,
+        },
+    },
+    files::volumes::{is_mounted, mount_id, mounts_below},
+    host::{
+        config_files::Site,
+        state_folders::{InstallationSource, select},
+    },
+    process::{launch::loader_of, rights::User, units::Definition},
+};
+
+/// A controller with its Raft folder, "run" by this very process.
+struct Place {
+    folder: tempfile::TempDir,
+    node: Running,
+    parts: Vec<Part>,
+}
+
+impl Place {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let home = folder.path().join("data");
+        fs::create_dir_all(home.join("c1/raft")).unwrap();
+        fs::write(home.join("c1/raft/log"), "entries").unwrap();
+        let config = [("dfsHAMode".to_owned(), "Raft".to_owned())].into();
+        let spec = Site::parse("h:1:c1").unwrap().spec(NodeRole::Controller);
+        let source = NodeSource { spec, home, config };
+        let parts = parts_of(folder.path(), &source);
+        let process = process::identify(std::process::id()).unwrap().unwrap();
+        Self { folder, node: Running { source, process, unit: None }, parts }
+    }
+
+    /// Gives a folder to one of its settings.
+    fn configure(&mut self, key: &str, folder: &Path) {
+        self.node.source.config.insert(key.to_owned(), folder.display().to_string());
+        self.parts = parts_of(self.folder.path(), &self.node.source);
+    }
+
+    fn raft(&self) -> PathBuf {
+        self.folder.path().join("data/c1/raft")
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        files::places(&self.node, &self.parts)
+    }
+}
+
+fn parts_of(folder: &Path, node: &NodeSource) -> Vec<Part> {
+    let installation = InstallationSource {
+        server_dir: folder.join("server"),
+        executable: "x".to_owned(),
+        work_dir: folder.join("server/work"),
+        apart: vec![],
+        unit_files: vec![],
+    };
+    select(&installation, std::slice::from_ref(node))
+}
+
+#[test]
+fn a_folder_that_was_replaced_under_its_node_is_found() {
+    let place = Place::new();
+    let raft = place.raft();
+    let _open = File::open(raft.join("log")).unwrap();
+    assert_eq!(place.problems(), [], "nothing is wrong yet");
+
+    fs::rename(&raft, raft.with_extension("moved")).unwrap();
+    fs::create_dir(&raft).unwrap();
+    let found = place.problems();
+    assert_eq!(found.len(), 2, "{found:?}");
+    assert!(found.iter().all(|it| it.subject == raft.display().to_string()), "{found:?}");
+    assert!(found[0].detail.starts_with("it is empty although `c1` runs"), "{found:?}");
+    assert!(found[1].detail.contains("raft.moved"), "{found:?}");
+
+    // An older copy in its place is no better.
+    fs::write(raft.join("log"), "older").unwrap();
+    let found = place.problems();
+    assert!(found.len() == 1 && found[0].detail.contains("raft.moved"), "{found:?}");
+}
+
+#[test]
+fn a_folder_that_a_backup_cannot_do_without_is_missed() {
+    let place = Place::new();
+    let raft = place.raft().display().to_string();
+    let missed = || files::missing(&place.parts).find(|it| it.subject == raft);
+    assert_eq!(missed(), None);
+    fs::remove_dir_all(place.raft()).unwrap();
+    let found = missed().unwrap();
+    assert!(found.detail.contains("belongs to c1"), "{found:?}");
+}
+
+#[test]
+fn another_folder_of_the_same_node_is_not_taken_for_a_moved_one() {
+    let mut place = Place::new();
+    let meta = place.folder.path().join("dfs");
+    let keys = place.folder.path().join("dfsKeys");
+    fs::create_dir(&meta).unwrap();
+    fs::create_dir(&keys).unwrap();
+    let _open = File::create(keys.join("key")).unwrap();
+    place.configure("dfsMetaDir", &meta);
+    assert_eq!(place.problems().len(), 1, "nobody knows the other one");
+    place.configure("TDEKeyDir", &keys);
+    assert_eq!(place.problems(), []);
+}
+
+#[test]
+fn only_a_folder_with_a_longer_name_beside_it_is_taken_for_the_moved_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = |name: &str| folder.path().join(name);
+    for name in ["raft", "raft.old", "other"] {
+        fs::create_dir(at(name)).unwrap();
+    }
+    assert_eq!(moved_to(&at("raft"), &at("raft.old/log")), Some(at("raft.old")));
+    for file in ["raft/log", "other/log", "raft.old", "raft.lock"] {
+        assert_eq!(moved_to(&at("raft"), &at(file)), None, "{file}");
+    }
+}
+
+#[test]
+fn a_file_is_closed_to_whom_its_mode_shuts_out() {
+    use std::os::unix::fs::PermissionsExt;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("file");
+    fs::write(&file, "").unwrap();
+    let owner = MetadataExt::uid(&fs::metadata(&file).unwrap());
+    let stranger = User { uid: owner + 4_711, groups: vec![] };
+    let may = |user: &User, mode: u32, wanted: u32| {
+        fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
+        user.may(&fs::metadata(&file).unwrap(), wanted)
+    };
+    assert!(may(&stranger, 0o646, 0o6) && !may(&stranger, 0o644, 0o6));
+    assert!(may(&User { uid: 0, groups: vec![] }, 0o000, 0o6), "root may all");
+    let group = MetadataExt::gid(&fs::metadata(&file).unwrap());
+    let member = User { groups: vec![group], ..stranger };
+    assert!(may(&member, 0o660, 0o6) && !may(&member, 0o606, 0o6), "the group's own digit counts");
+}
+
+/// Such as a copy that root has made beside the node's own files.
+#[test]
+fn what_was_closed_to_a_node_when_it_started_does_not_keep_it_from_starting() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    let place = Place::new();
+    let (raft, log) = (place.raft(), place.raft().join("log"));
+    fs::set_permissions(&raft, fs::Permissions::from_mode(0o777)).unwrap();
+    fs::set_permissions(&log, fs::Permissions::from_mode(0o644)).unwrap();
+    let found = fs::metadata(&log).unwrap();
+    let stranger = User { uid: found.uid() + 4_711, groups: vec![] };
+    let part = place.parts.iter().find(|part| part.path() == raft).unwrap();
+    let closed = |started_s: i64| first_closed(&stranger, part, Some(started_s * 1_000));
+    assert_eq!(closed(found.ctime() + 10), None);
+    assert_eq!(closed(found.ctime() - 10), Some(log));
+}
+
+#[test]
+fn a_start_script_that_only_root_can_run_is_named() {
+    use std::{
+        os::unix::process::CommandExt,
+        process::{Command, Stdio},
+    };
+    let mut place = Place::new();
+    let installation = crate::testing::installation(place.folder.path());
+    fs::create_dir_all(&installation.work_dir).unwrap();
+    let script = installation.work_dir.join("startController.sh");
+    fs::write(script, "su - ddb -c 'sh /opt/ddb/start.sh'\n").unwrap();
+    let mut node = Command::new("cat");
+    node.stdin(Stdio::piped());
+    if rustix::process::geteuid().is_root() {
+        node.uid(4321).gid(4321);
+    }
+    let mut node = node.spawn().unwrap();
+    place.node.process = process::identify(node.id()).unwrap().unwrap();
+    let found = start_command(&installation, &place.node);
+    drop(node.stdin.take());
+    node.wait().unwrap();
+    assert!(found.iter().any(|it| it.detail.contains("`start_controller`")), "{found:?}");
+}
+
+/// A process that waits for the end of its input, as somebody typed it in the work folder.
+fn typed(program: &str, arguments: &[String], folder: &Path) -> std::process::Child {
+    let mut typed = Command::new(program);
+    let typed = typed.args(arguments).current_dir(folder).stdin(Stdio::piped());
+    let typed = typed.spawn().unwrap();
+    // For a moment a new program has no arguments yet.
+    while process::arguments(typed.id()).unwrap().is_empty() {
+        std::thread::yield_now();
+    }
+    typed
+}
+
+#[test]
+fn a_node_that_no_script_starts_is_started_again_as_somebody_typed_it() {
+    let mut place = Place::new();
+    let mut installation = crate::testing::installation(place.folder.path());
+    fs::create_dir_all(&installation.work_dir).unwrap();
+    let mut look = |node: &mut std::process::Child, installation: &Installation| {
+        place.node.process = process::identify(node.id()).unwrap().unwrap();
+        let found = start_command(installation, &place.node);
+        drop(node.stdin.take());
+        node.wait().unwrap();
+        found.into_iter().map(|it| it.detail).collect::<Vec<_>>().join("\n")
+    };
+    let arguments = owned(&["-c", "read line", "-mode", "controller"]);
+    let work_dir = installation.work_dir.canonicalize().unwrap();
+    installation.work_dir.clone_from(&work_dir);
+    let told = look(&mut typed("sh", &arguments, &work_dir), &installation);
+    assert!(told.contains("startController.sh` is not there"), "{told}");
+    // What the message says is a line of `agent.toml`, and starts the same process.
+    let line = told.split('`').find(|it| it.starts_with("start_controller = ")).unwrap();
+    let command: toml::Table = line.parse().unwrap();
+    let command: Vec<String> = command["start_controller"].clone().try_into().unwrap();
+    assert_eq!(command[1..], arguments);
+    installation.start_controller.clone_from(&command);
+    let mut again = typed(&command[0], &command[1..], &work_dir);
+    assert_eq!(look(&mut again, &installation), "");
+    let other = owned(&["-c", "read line", "-mode", "agent"]);
+    let told = look(&mut typed("sh", &other, &work_dir), &installation);
+    assert!(told.contains("now has `controller`"), "{told}");
+}
+
+fn owned(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+/// A controller as a start script of the vendor's starts it.
+fn runs_with() -> RunsWith {
+    RunsWith {
+        program: "x".to_owned(),
+        arguments: owned(&["-console", "0", "-mode", "controller", "-home", "data"]),
+        environment: vec![
+            ("TZ".to_owned(), "UTC".to_owned()),
+            ("LD_LIBRARY_PATH".to_owned(), "/opt/ddb/server:/opt/site/lib".to_owned()),
+        ],
+        open_files: Some(102_400),
+    }
+}
+
+#[test]
+fn a_start_script_is_compared_with_the_process() {
+    let runs = runs_with();
+    let script =
+        |rest: &str| format!("#!/bin/sh\n# ./x -mode old\nnohup ./x -console 0 -mode {rest}\n");
+    assert_eq!(difference(&script("controller -home data > c.nohup 2>&1 &"), &runs), None);
+    assert_eq!(difference(&script("controller \\\n -home data &"), &runs), None);
+    assert_eq!(difference(&script("\"controller\" -home 'data'>x;sleep 1"), &runs), None);
+    let by_su = "su - ddb -c 'cd /opt/x; ./x -console 0 -mode controller -home data &'\n";
+    assert_eq!(difference(by_su, &runs), None);
+    for before in ["taskset -c 0-15", "cd /opt/x && numactl --interleave=all"] {
+        let script = script("controller -home data &").replace("nohup", before);
+        assert_eq!(difference(&script, &runs), None, "{before}");
+    }
+    let moved = difference(&script("controller -home data2 &"), &runs).unwrap();
+    assert_eq!(moved, "now has `data2`");
+    assert_eq!(difference(&script("controller &"), &runs).unwrap(), "has no `-home data` any more");
+    assert!(difference(&script("controller -home $HOME &"), &runs).unwrap().contains("variables"));
+    assert!(difference("exit 0\n", &runs).is_some());
+
+    let with =
+        |line: &str| difference(&(line.to_owned() + &script("controller -home data &")), &runs);
+    for fine in [
+        "export TZ=UTC\n",
+        "export LD_LIBRARY_PATH=$PWD/..:$LD_LIBRARY_PATH\n",
+        "ulimit -c unlimited\nulimit -n 200000\n",
+    ] {
+        assert_eq!(with(fine), None, "{fine}");
+    }
+    assert_eq!(with("export SECRET=hunter2\n").unwrap(), "now gives `SECRET` another value");
+    assert_eq!(with("ulimit -Sn 1024\n").unwrap(), "now lets it open only 1024 files");
+}
+
+#[test]
+fn a_script_that_would_start_a_node_in_another_folder_is_found() {
+    let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (one, other) = (one.path(), other.path());
+    let script = "#!/bin/sh\nnohup ./../x -mode controller -home data &\n";
+    assert_eq!(elsewhere(script, one, one), None);
+    assert!(elsewhere(script, one, other).unwrap().contains("`work_dir`"));
+    assert_eq!(elsewhere(&format!("cd /srv\n{script}"), one, other), None, "it goes there itself");
+    let asks = format!("here=$(cd .. && pwd)\n{script}");
+    assert!(elsewhere(&asks, one, other).is_some(), "only the question is asked there");
+    assert_eq!(elsewhere("exec /srv/start\n", one, other), None, "another script starts it");
+}
+
+#[test]
+fn a_script_that_would_start_a_node_with_another_home_is_found() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    fs::create_dir_all(folder.join("data/one")).unwrap();
+    let runs_with = runs_with().arguments;
+    let look = |script: &str| start_command::other_home(script, folder, &runs_with, folder);
+    let line = |mode: &str, home: &str| format!("nohup ./../x -mode {mode} -home {home} &\n");
+    let other = look(&line("controller", "data/one")).unwrap();
+    assert!(other.contains("data/one`, with other data or none"), "{other}");
+    let own = folder.join("data").display().to_string();
+    for fine in [
+        line("controller", "data/one/.."),
+        line("controller", "$HOME"),
+        line("controller", "~/data"),
+        // Others that the same script starts.
+        line("agent", "data/one") + &line("controller", "data/one") + &line("controller", &own),
+        format!("cd ..\n{}", line("controller", "srv")),
+        "exec /srv/start\n".to_owned(),
+    ] {
+        assert_eq!(look(&fine), None, "{fine}");
+    }
+}
+
+#[test]
+fn a_systemd_unit_is_compared_with_the_process() {
+    let own = std::env::current_exe().unwrap().display().to_string();
+    let with = |command: &[&str], variables: &[(&str, &str)]| {
+        let variables = variables.iter().map(|(name, value)| ((*name).into(), (*value).into()));
+        let unit = Definition {
+            command: owned(command),
+            environment: variables.collect(),
+            ..Definition::default()
+        };
+        other_unit(&unit, &runs_with(), &own)
+    };
+    let same = [own.as_str(), "-console", "0", "-mode", "controller", "-home", "data"];
+    assert_eq!(with(&same, &[("TZ", "UTC")]), None);
+    assert_eq!(with(&same, &[("TZ", "CET")]).unwrap(), "now gives `TZ` another value");
+    let path = |value| with(&same, &[("LD_LIBRARY_PATH", value)]);
+    assert_eq!(path("/opt/site/lib"), None, "the script has put its own folder in front");
+    assert!(path("/site/lib").is_some() && path("/opt/site").is_some());
+    assert_eq!(with(&same[..5], &[]).unwrap(), "has no `-home data` any more");
+    assert_eq!(with(&["/bin/sh", "controller.sh", "start"], &[]), None, "the script is compared");
+}
+
+#[test]
+fn a_library_of_the_sites_own_that_nobody_can_load_any_more_is_found() {
+    let maps = "7f00-7f01 r-xp 00000000 fe:00 12 /opt/ddb/plugins/zip/libPluginZip.so (deleted)\n\
+         7f01-7f02 r-xp 00000000 fe:00 12 /tmp/libjni42.so (deleted)\n\
+         7f01-7f02 r-xp 00000000 00:01 12 /memfd:libjit.so (deleted)\n\
+         7f02-7f03 r-xp 00000000 fe:00 13 /usr/lib/libssl.so.3 (deleted)\n\
+         7f04-7f05 rw-s 00000000 00:01 14 /dev/zero (deleted)\n\
+         7f06-7f07 r-xp 00000000 fe:00 15 /opt/there/libA.so\n";
+    let lost: Vec<PathBuf> = gone(maps).into_iter().collect();
+    assert_eq!(lost, [PathBuf::from("/opt/ddb/plugins/zip/libPluginZip.so")]);
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("libPluginZip.so");
+    assert!(!has_successor(&file));
+    fs::write(folder.path().join("libPluginZipper.so"), "").unwrap();
+    assert!(!has_successor(&file));
+    fs::write(folder.path().join("libPluginZip.so.2"), "").unwrap();
+    assert!(has_successor(&file));
+}
+
+#[test]
+fn the_loader_of_a_program_is_read() {
+    let own = loader_of(&mut File::open("/proc/self/exe").unwrap());
+    assert!(own.is_none_or(|loader| loader.starts_with("/lib")), "a static program has none");
+    // The smallest file that has one.
+    let mut elf = vec![0_u8; 64 + 56];
+    elf[..6].copy_from_slice(b"\x7fELF\x02\x01");
+    elf[32] = 64;
+    elf[54] = 56;
+    elf[56] = 1;
+    elf[64] = 3;
+    elf[64 + 8] = 120;
+    let path = b"/opt/glibc/ld.so\0";
+    elf[64 + 32] = 17;
+    elf.extend_from_slice(path);
+    assert_eq!(loader_of(&mut Cursor::new(&elf)).as_deref(), Some("/opt/glibc/ld.so"));
+    for length in [0, 5, 63, 70, 119] {
+        assert_eq!(loader_of(&mut Cursor::new(&elf[..length])), None, "{length} bytes");
+    }
+    assert!(loader_of(&mut File::open(Path::new("/etc/passwd")).unwrap()).is_none());
+}
+
+#[test]
+fn a_c_library_of_the_sites_own_is_missed_in_the_package() {
+    let place = Place::new();
+    let found = lost_loader(&place.node, "/opt/glibc/ld.so").unwrap();
+    assert!(found.detail.contains("`c1` runs with a C library of its own"), "{found:?}");
+    assert_eq!(lost_loader(&place.node, "/lib64/ld-linux-x86-64.so.2"), None);
+}
+
+#[test]
+fn a_port_that_another_program_took_is_found() {
+    use crate::checks::network::{Listener, all_listeners, is_in_the_way, listeners, ports};
+    // As the kernel writes it on a machine with small ends first.
+    let text = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
+           0: 0100007F:22D8 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 4711 1 0 100\n\
+           1: 0100007F:22D8 0100007F:D430 03 00000000:00000000 01:00000063 00000000     0        0 0 1 0\n\
+           2: 0000000000000000FFFF00000100007F:22D9 00000000:0000 0A 0:0 00:0 0 1000 0 4713 1 0 100\n\
+           3: 0100007F:22D8 0100007F:D431 01 00000000:00000000 00:00000000 00000000  1000        0 4712 1 0 100\n";
+    if cfg!(target_endian = "little") {
+        let local = "127.0.0.1".parse().unwrap();
+        assert_eq!(
+            listeners(text.as_bytes()),
+            [
+                Listener { address: local, port: 8920, inode: 4711 },
+                Listener { address: local, port: 8921, inode: 4713 },
+            ]
+        );
+    }
+    let spec = Site::parse("127.0.0.2:8920:c1").unwrap().spec(NodeRole::Controller);
+    let at = |address: &str| Listener { address: address.parse().unwrap(), port: 8920, inode: 1 };
+    assert!(is_in_the_way(&at("0.0.0.0"), &spec) && is_in_the_way(&at("127.0.0.2"), &spec));
+    assert!(!is_in_the_way(&at("127.0.0.3"), &spec), "a host may have several addresses");
+
+    // We "are" the node: a socket of our own is none of another program.
+    let mut place = Place::new();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let spec = &mut place.node.source.spec;
+    (spec.address, spec.port) = ("127.0.0.1".into(), listener.local_addr().unwrap().port());
+    let look = |node: &Running| ports(node, &all_listeners(std::slice::from_ref(node)));
+    assert_eq!(look(&place.node), None);
+    // And if a child of ours "is" it, the socket is a stranger's.
+    let mut child = Command::new("cat");
+    let mut child = child.stdin(Stdio::piped()).spawn().unwrap();
+    place.node.process = process::identify(child.id()).unwrap().unwrap();
+    let found = look(&place.node);
+    drop(child.stdin.take());
+    child.wait().unwrap();
+    let found = found.unwrap();
+    assert!(found.detail.contains(&format!("process {} ", std::process::id())), "{found:?}");
+}
+
+#[test]
+fn a_volume_that_nothing_mounts_at_boot_is_worth_a_word() {
+    use crate::{
+        checks::files::{forgotten, unit_of},
+        files::volumes::{mounted, mounted_at_boot},
+    };
+    let mounts = mounted(
+        "28 1 254:0 / / rw,relatime - ext4 /dev/vda rw\n\
+         40 28 8:1 / /data rw,relatime shared:1 - xfs /dev/sda1 rw\n\
+         41 28 8:2 / /data/by\\040hand rw,relatime - xfs /dev/sdb1 rw\n\
+         42 28 0:9 / /pool rw - zfs pool rw\n\
+         43 28 0:8 / /auto rw - autofs systemd-1 rw\n\
+         44 43 0:7 / /auto rw - nfs4 nas:/x rw\n",
+    );
+    let table = mounted_at_boot(
+        "# <what> <where>\n/dev/sda1 /data/ xfs defaults 0 0\nUUID=x none swap sw 0 0\n",
+    );
+    assert_eq!(table, [PathBuf::from("/data")]);
+    let place = |path: &str| forgotten(Path::new(path), &mounts, &table).map(|it| it.place.clone());
+    assert_eq!(place("/data/by hand/db"), Some("/data/by hand".into()));
+    for fine in ["/data/db", "/srv/db", "/pool/db", "/auto/db"] {
+        assert_eq!(place(fine), None, "{fine}");
+    }
+    assert_eq!(unit_of(Path::new("/data/db-1")), "data-db\\x2d1.mount");
+}
+
+#[test]
+fn a_smaller_limit_of_open_files_is_told() {
+    use crate::checks::start_command::smaller;
+    assert_eq!(smaller(Some(1024), Some(1024)), None);
+    assert_eq!(smaller(None, None), None);
+    assert_eq!(smaller(Some(102_400), Some(1024)).unwrap(), "only 1024 instead of 102400");
+    assert_eq!(smaller(None, Some(1024)).unwrap(), "only 1024");
+}
+
+#[test]
+fn settings_that_a_node_does_not_run_with_are_named_without_their_values() {
+    use crate::checks::start_command::{changed_settings, same_value, shown};
+    assert!(same_value("true", "1") && same_value("8.0", " 8") && !same_value("a", "b"));
+    let keys = ["f", "e", "d", "c", "b", "a", "a"];
+    assert_eq!(shown(keys.into_iter()).unwrap(), "`a`, `b`, `c`, `d`, `e` and 1 more");
+
+    let mut place = Place::new();
+    let installation = Installation {
+        work_dir: place.folder.path().join("work"),
+        ..(*crate::testing::work().installation).clone()
+    };
+    let file = installation.work_dir.join("config/controller.cfg");
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(&file, "dfsHAMode=raft\n").unwrap();
+    assert_eq!(
+        changed_settings(&installation, &place.node),
+        None,
+        "it was written, but to the same end"
+    );
+    fs::write(&file, "dfsHAMode=Raft\ns3SecretAccessKey=hunter2\n").unwrap();
+    let later = std::time::SystemTime::now() + std::time::Duration::from_secs(60);
+    File::options().append(true).open(&file).unwrap().set_modified(later).unwrap();
+    let found = changed_settings(&installation, &place.node).unwrap();
+    assert!(found.detail.contains("s3SecretAccessKey") && !found.detail.contains("hunter2"));
+    // Started with it.
+    place.node.source.config.insert("s3secretaccesskey".to_owned(), "hunter2".to_owned());
+    assert_eq!(changed_settings(&installation, &place.node), None);
+}
+
+#[test]
+fn what_is_mounted_in_a_folder_is_listed_without_the_folder_itself() {
+    assert!(mounts_below(Path::new("/")).contains(&PathBuf::from("proc")));
+    assert!(!mounts_below(Path::new("/proc")).contains(&PathBuf::new()));
+    assert!(is_mounted(Path::new("/proc")) && !is_mounted(Path::new("/proc/self")));
+}
+
+#[test]
+fn an_old_kernel_s_table_names_the_same_mount_as_a_new_kernel() {
+    let dir = tempfile::tempdir().unwrap();
+    for place in [dir.path(), Path::new("/"), Path::new("/proc/self")] {
+        let (flags, wanted) = (rustix::fs::AtFlags::empty(), rustix::fs::StatxFlags::MNT_ID);
+        let seen = rustix::fs::statx(rustix::fs::CWD, place, flags, wanted).unwrap();
+        if seen.stx_mask & wanted.bits() != 0 {
+            assert_eq!(mount_id(place), Some(seen.stx_mnt_id), "{}", place.display());
+        }
+    }
+}
+
+fn source(home: &Path) -> NodeSource {
+    let spec = Site::parse("h:1:n1").unwrap().spec(NodeRole::DataNode);
+    NodeSource { spec, home: home.to_owned(), config: BTreeMap::new() }
+}
+
+#[test]
+fn a_node_whose_agent_would_give_it_another_home_is_found() {
+    let folder = tempfile::tempdir().unwrap();
+    let (agent, elsewhere) = (folder.path().join("data"), folder.path().join("disk/n1"));
+    fs::create_dir_all(&elsewhere).unwrap();
+    fs::create_dir_all(&agent).unwrap();
+    let given = agent.join("n1");
+    assert_eq!(other_home(&source(&elsewhere), &agent), Some(given.clone()), "not there yet");
+    fs::create_dir(&given).unwrap();
+    assert_eq!(other_home(&source(&elsewhere), &agent), Some(given.clone()), "empty");
+    assert_eq!(other_home(&source(&given), &agent), None);
+    fs::remove_dir(&given).unwrap();
+    std::os::unix::fs::symlink(&elsewhere, &given).unwrap();
+    assert_eq!(other_home(&source(&elsewhere), &agent), None, "a link to it");
+    assert_eq!(other_home(&source(&folder.path().join("gone")), &agent), None);
+}
+
+#[test]
+fn what_the_manual_calls_the_default_stands_against_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut sh = Command::new("sh");
+    let sh = sh.args(["-c", "read line", "-home", "data"]).stdin(Stdio::piped());
+    let mut sh = sh.spawn().unwrap();
+    // For a moment a new program has no arguments yet.
+    while process::arguments(sh.id()).unwrap().is_empty() {
+        std::thread::yield_now();
+    }
+    let running = |source, pid| {
+        let process = process::identify(pid).unwrap().unwrap();
+        Running { source, process, unit: None }
+    };
+    let agent = Site::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
+    let agent = NodeSource { spec: agent, ..source(&folder.path().join("data")) };
+    let nodes = [running(agent, sh.id()), running(source(folder.path()), std::process::id())];
+    let own = nodes.each_ref().map(|node| node.source.spec.clone());
+    let (notes, against) = (other_homes(&nodes), by_hand(&own, &nodes));
+    drop(sh.stdin.take());
+    sh.wait().unwrap();
+    assert_eq!(against, []);
+    assert!(notes.len() == 1 && notes[0].detail.contains("data/n1"), "{notes:?}");
+}
+
+#[test]
+fn a_node_that_nobody_could_start_again_is_found() {
+    let home = Path::new("/");
+    let process = process::identify(std::process::id()).unwrap().unwrap();
+    let mut node = Running { source: source(home), process, unit: None };
+    let agent = Site::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
+    let own = [node.source.spec.clone(), agent];
+    assert_eq!(by_hand(&own, std::slice::from_ref(&node)), []);
+    let found = by_hand(&own[..1], std::slice::from_ref(&node));
+    assert_eq!(found.len(), 1);
+    assert!(found[0].detail.contains("no DolphinDB agent"), "{found:?}");
+    node.unit = Some(Definition::default());
+    assert_eq!(by_hand(&own[..1], &[node]), []);
+}

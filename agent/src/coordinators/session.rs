@@ -1,0 +1,502 @@
+//! One session: hello, welcome, then messages both ways until it breaks.
+
+use std::{sync::Arc, time::Duration};
+
+use grayfin_agent_core::{entries::Authority, fence};
+use grayfin_proto::{
+    MESSAGE_MAX, WIRE,
+    calling::Trouble,
+    documents,
+    v1::{self, from_host, host_agent_link_client::HostAgentLinkClient, to_host},
+};
+use grayfin_types::{
+    Code, HostId, Token,
+    lost_state::{Readmit, RecoveryAct, SignedRecoveryAct},
+    text::millis,
+};
+use tokio::{
+    sync::{mpsc, watch},
+    time::{Instant, MissedTickBehavior, interval, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use crate::{
+    coordinators::{
+        Connected, Link, Queues,
+        looks::{Ask, Looks},
+        orders,
+    },
+    host_sequence::{ReadmissionRequest, Trust},
+    ledger,
+    probe::Look,
+};
+
+/// For the connection (2 s at most), the handshake, and the coordinator's durable enrolment.
+const WELCOME_MAX: Duration = Duration::from_secs(8);
+
+/// A message that cannot be handed on for so long means that the coordinator does not read.
+const SEND_MAX: Duration = Duration::from_secs(10);
+
+/// For a coordinator to read that it is not followed.
+const HEARD_MAX: Duration = Duration::from_secs(1);
+
+/// Messages on their way; a report is about 300 bytes, facts some 20 KiB.
+const OUTGOING_MAX: usize = 64;
+
+/// Reports read from the ledger at once.
+const REPORTS_MAX: usize = 64;
+
+/// How a session ended.
+#[derive(Debug)]
+pub(super) enum Ended {
+    /// Somebody else leads, perhaps at this address.
+    NotLeader {
+        /// Where; may be empty.
+        leader: String,
+    },
+    /// It broke, or never came about.
+    Broken {
+        /// There was a welcome from a leader.
+        worked: bool,
+        /// How it broke, in words.
+        why: String,
+    },
+    /// One side refuses the other one: waiting mends nothing.
+    Refused {
+        /// What one of them says against the other.
+        why: String,
+    },
+    /// The coordinator serves as many others as it can.
+    Full {
+        /// In its words.
+        why: String,
+    },
+    /// Another host agent has taken this one's place.
+    Displaced,
+    /// The ledger takes no more.
+    Ledger(ledger::Error),
+}
+
+impl From<ledger::Error> for Ended {
+    fn from(error: ledger::Error) -> Self {
+        if error.code() == Code::DiskTooSmall {
+            // Nothing was written, and somebody may make room.
+            return Self::Broken { worked: false, why: grayfin_proto::calling::chain(&error) };
+        }
+        Self::Ledger(error)
+    }
+}
+
+/// One session.
+pub(super) struct Session<'a, L> {
+    link: &'a Arc<Link>,
+    looks: &'a Arc<Looks<L>>,
+    queues: &'a mut Queues,
+    /// Addresses that the coordinator told.
+    pub(super) coordinators: Vec<String>,
+    worked: bool,
+    stale_ledger: bool,
+    /// The readmission that came with the welcome.
+    readmission: Option<String>,
+    /// Reports up to this ledger position were sent, or are committed.
+    reported: u64,
+    /// Within which time to come back when the session is lost, as the coordinator said.
+    pub(super) come_back_within: Duration,
+}
+
+impl<'a, L: Look> Session<'a, L> {
+    pub(super) fn new(
+        link: &'a Arc<Link>,
+        looks: &'a Arc<Looks<L>>,
+        queues: &'a mut Queues,
+    ) -> Self {
+        Self {
+            link,
+            looks,
+            queues,
+            coordinators: Vec::new(),
+            worked: false,
+            stale_ledger: false,
+            readmission: None,
+            reported: 0,
+            come_back_within: Duration::ZERO,
+        }
+    }
+
+    /// Runs to its end.
+    pub(super) async fn run(&mut self, address: &str) -> Ended {
+        match self.whole(address).await {
+            Ok(never) => match never {},
+            Err(ended) => ended,
+        }
+    }
+
+    fn broken(&self, why: impl ToString) -> Ended {
+        Ended::Broken { worked: self.worked, why: why.to_string() }
+    }
+
+    /// Reads why a session ended that had begun.
+    fn ended(&self, status: &Status) -> Ended {
+        let displaced = status.code() == tonic::Code::Aborted;
+        if displaced { Ended::Displaced } else { self.broken(status.message()) }
+    }
+
+    /// Reads why a session did not begin.
+    fn failed(&self, status: &Status) -> Ended {
+        let refusals = [tonic::Code::PermissionDenied, tonic::Code::Unauthenticated];
+        let why = status.message().to_owned();
+        match Trouble::find(status) {
+            Some(trouble) if trouble.is_refusal() => Ended::Refused { why: trouble.to_string() },
+            Some(trouble) => self.broken(trouble),
+            None if refusals.contains(&status.code()) => Ended::Refused { why },
+            None if status.code() == tonic::Code::ResourceExhausted => Ended::Full { why },
+            None => self.broken(why),
+        }
+    }
+
+    async fn whole(&mut self, address: &str) -> Result<std::convert::Infallible, Ended> {
+        let revoked = self.link.revoked.names().map_err(|e| self.broken(e))?;
+        let channel = self.link.settings.tls.channel_without(address, revoked);
+        let channel = channel.map_err(|e| self.broken(e))?;
+        let (to, outgoing) = mpsc::channel(OUTGOING_MAX);
+        let mut changed = self.link.ledger.watch();
+        self.looks.session_begins();
+        send(&to, from_host::Message::Hello(self.hello())).await.map_err(|e| self.broken(e))?;
+        let mut client = HostAgentLinkClient::new(channel.clone())
+            .max_decoding_message_size(MESSAGE_MAX)
+            .max_encoding_message_size(MESSAGE_MAX);
+        let opening = async {
+            let stream = client.session(ReceiverStream::new(outgoing)).await?;
+            let mut from = stream.into_inner();
+            let mut first = from.message().await?;
+            if let Some(to_host::Message::Prove(asked)) =
+                first.as_ref().and_then(|m| m.message.as_ref())
+            {
+                let mark = self.link.ledger.mark(Some(asked.position));
+                let proof = v1::LedgerProof { position: mark.position, chain: mark.chain };
+                send(&to, from_host::Message::Proof(proof)).await.map_err(Status::unavailable)?;
+                first = from.message().await?;
+            }
+            Ok::<_, Status>((from, first))
+        };
+        let opened = timeout(WELCOME_MAX, opening).await;
+        let (mut from, first) = opened
+            .map_err(|_| self.broken("the coordinator did not answer in time"))?
+            .map_err(|status| self.failed(&status))?;
+        let Some(to_host::Message::Welcome(welcome)) = first.and_then(|m| m.message) else {
+            return Err(self.broken("the coordinator answered with an unexpected message"));
+        };
+        let interval_ms = match self.welcomed(address, &welcome) {
+            Ok(interval_ms) => interval_ms,
+            Err(Refused::Ended(ended)) => return Err(ended),
+            Err(Refused::Coordinator(refusal)) => {
+                return Err(say_why(&to, &mut from, refusal).await);
+            }
+        };
+        let session = Connected { id: self.link.number(), to: to.clone(), channel };
+        self.link.connected.send_replace(Some(session));
+        for report in self.link.answered() {
+            self.send(&to, from_host::Message::Canary(report)).await?;
+        }
+        self.follow(from, to, &mut changed, interval_ms).await
+    }
+
+    fn hello(&self) -> v1::Hello {
+        let link = self.link;
+        let clusters = link.settings.installations.iter().map(|i| &i.cluster);
+        let mark = link.ledger.mark(None);
+        let lost = link.ledger.lost().unwrap_or_default();
+        link.ledger.state(|state| v1::Hello {
+            agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+            wire: WIRE,
+            host: link.settings.host.to_string(),
+            clusters: clusters.clone().map(ToString::to_string).collect(),
+            ledger_id: link.ledger.id().to_string(),
+            ledger_position: mark.position,
+            ledger_chain: mark.chain,
+            readmitted: state.readmitted.clone().unwrap_or_default(),
+            boot_id: link.boot_id.clone(),
+            fences: clusters
+                .map(|cluster| v1::FenceState {
+                    cluster: cluster.to_string(),
+                    floor: state.floor.0,
+                    open_lock: state.open_lock().map_or(0, |token| token.0),
+                    last_order: state.last_order(cluster).0,
+                })
+                .collect(),
+            own_token: state.own.0,
+            promised_for: state.promised_for.iter().map(promised_for).collect(),
+            ledger_lost: lost,
+        })
+    }
+
+    /// Takes the welcome in; returns the look interval.
+    fn welcomed(&mut self, address: &str, welcome: &v1::Welcome) -> Result<u64, Refused> {
+        self.coordinators.clone_from(&welcome.coordinators);
+        if !welcome.leads {
+            let leader = welcome.leader_address.clone();
+            return Err(Refused::Ended(Ended::NotLeader { leader }));
+        }
+        let by = orders::authority(welcome.authority.as_ref());
+        // It comes with each welcome, and counts once. Some day the certificate of whoever signed it ends.
+        let raises = self.link.ledger.state(|state| {
+            state.authority.as_ref().is_some_and(|known| known.incarnation < by.incarnation)
+        });
+        let recovery_act = if raises { self.recovery_act(welcome) } else { None };
+        let (position, known) = self.link.ledger.decide(|state| {
+            match fence::welcome(state, &by, welcome.membership, recovery_act.as_ref()) {
+                Ok(news) => (news, Ok(state.position)),
+                Err(refusal) => (None, Err(refusal)),
+            }
+        })?;
+        let before = known.map_err(|refusal| {
+            let code = refusal.code.to_string();
+            Refused::Coordinator(v1::Refusal { code, why: refusal.why })
+        })?;
+        // The entry that was just written makes the ledger longer. That must not hide that it is an old
+        // copy.
+        self.stale_ledger = welcome.committed_position > before
+            || !welcome.stale_ledger.is_empty()
+            || self.link.ledger.lost().is_some();
+        let trust = if self.stale_ledger { Trust::StaleLedger } else { Trust::Confirmed };
+        if self.stale_ledger {
+            tracing::error!(
+                code = %Code::StaleLedger, position, committed = welcome.committed_position,
+                why = welcome.stale_ledger, "this host's ledger was lost or replaced by an older copy"
+            );
+        }
+        self.wish(welcome, &by);
+        if let Err(error) = self.link.revoked.learn(&welcome.revoked) {
+            tracing::warn!(%error, "cannot save which certificates were revoked; after a restart, the coordinators send the list again");
+        }
+        self.link.trust.send_replace(trust);
+        self.worked = true;
+        self.reported = welcome.committed_position;
+        self.come_back_within = Duration::from_millis(welcome.come_back_within_ms.into());
+        tracing::info!(
+            address,
+            coordinator = welcome.coordinator,
+            term = by.term.0,
+            "connected to the coordinator"
+        );
+        let own = millis(self.link.settings.look_interval);
+        Ok(match welcome.look_interval_ms {
+            0 => own,
+            told => u64::from(told),
+        })
+    }
+
+    /// Hands a readmission that comes with a welcome to the runner, which takes it in between two
+    /// steps; then the next hello says so.
+    fn wish(&mut self, welcome: &v1::Welcome, by: &Authority) {
+        let Some(document) = &welcome.readmit else { return };
+        match documents::read::<Readmit>("readmission", Some(document)) {
+            Ok(readmit) => {
+                self.readmission = Some(readmit.act.clone());
+                let wish =
+                    ReadmissionRequest { readmit, by: by.clone(), stale_ledger: self.stale_ledger };
+                self.link.wish.send_replace(Some(wish));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the readmission that the coordinator sent");
+            }
+        }
+    }
+
+    /// Ends the session when the readmission that came with its welcome is in the ledger.
+    fn readmitted(&self) -> Result<(), Ended> {
+        let taken = self.link.ledger.state(|state| state.readmitted.clone());
+        if self.readmission.is_some() && self.readmission == taken {
+            self.link.wish.send_replace(None);
+            return Err(self.broken("the host is readmitted: connecting again"));
+        }
+        Ok(())
+    }
+
+    /// Returns the operator's act that comes with a welcome, if its signature is good.
+    fn recovery_act(&self, welcome: &v1::Welcome) -> Option<RecoveryAct> {
+        let signed: SignedRecoveryAct =
+            documents::read("recovery_act", Some(welcome.recovery_act.as_ref()?)).ok()?;
+        match grayfin_proto::recovery_act::verify(&self.link.settings.tls.ca, &signed) {
+            Ok((recovery_act, by)) => {
+                tracing::debug!(act = recovery_act.act, by, incarnation = %recovery_act.to, "operator's act");
+                Some(recovery_act)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot verify an operator's signature under a restore or recovery");
+                None
+            }
+        }
+    }
+
+    async fn follow(
+        &mut self,
+        mut from: Streaming<v1::ToHost>,
+        to: mpsc::Sender<v1::FromHost>,
+        changed: &mut watch::Receiver<u64>,
+        interval_ms: u64,
+    ) -> Result<std::convert::Infallible, Ended> {
+        let mut looking = interval(Duration::from_millis(interval_ms.max(10)));
+        looking.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Facts that waited for a session would look fresh: their age is measured from receipt.
+        while self.queues.looks.try_recv().is_ok() {}
+        self.readmitted()?;
+        self.report(&to).await?;
+        loop {
+            tokio::select! {
+                message = from.message() => {
+                    let message = message
+                        .map_err(|status| self.ended(&status))?
+                        .ok_or_else(|| self.broken("the coordinator ended the session"))?;
+                    self.receive(&to, message).await?;
+                }
+                changed = changed.changed() => {
+                    changed.map_err(|_| self.broken("the ledger is gone"))?;
+                    self.readmitted()?;
+                    self.report(&to).await?;
+                }
+                Some(report) = self.queues.passing.recv() => {
+                    // Nobody should read of a step's progress before its beginning.
+                    self.report(&to).await?;
+                    self.send(&to, from_host::Message::Report(documents::wrap(&report))).await?;
+                }
+                Some(report) = self.queues.canary.recv() => {
+                    self.send(&to, from_host::Message::Canary(report)).await?;
+                }
+                Some(facts) = self.queues.looks.recv() => self.send(&to, facts).await?,
+                _ = looking.tick() => {
+                    for installation in &self.link.settings.installations {
+                        self.looks.ask(&installation.cluster, Ask::Host);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        to: &mpsc::Sender<v1::FromHost>,
+        message: from_host::Message,
+    ) -> Result<(), Ended> {
+        send(to, message).await.map_err(|why| self.broken(why))
+    }
+
+    /// Sends what the ledger has to report beyond what was sent.
+    async fn report(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), Ended> {
+        while !self.stale_ledger && self.reported < self.link.ledger.position() {
+            let (reports, upto) = self.link.ledger.reports_after(self.reported, REPORTS_MAX)?;
+            for report in reports {
+                self.send(to, from_host::Message::Report(documents::wrap(&report))).await?;
+            }
+            self.reported = upto;
+        }
+        Ok(())
+    }
+
+    async fn receive(
+        &mut self,
+        to: &mpsc::Sender<v1::FromHost>,
+        message: v1::ToHost,
+    ) -> Result<(), Ended> {
+        let Some(message) = message.message else {
+            tracing::warn!(
+                "ignored a message that this version does not know; the coordinator may be newer"
+            );
+            return Ok(());
+        };
+        match message {
+            to_host::Message::Welcome(_) | to_host::Message::Prove(_) => {
+                return Err(self.broken("the coordinator sent an unexpected message"));
+            }
+            to_host::Message::Observe(wanted) => self.observe(&wanted),
+            to_host::Message::Promise(asked) => {
+                let answer = orders::promise(&self.link.ledger, self.stale_ledger, asked)?;
+                self.send(to, from_host::Message::Promise(answer)).await?;
+            }
+            to_host::Message::Order(order) => {
+                let link = self.link;
+                let answer = orders::order(&link.ledger, self.stale_ledger, &link.boot_id, &order)?;
+                self.send(to, from_host::Message::Order(answer)).await?;
+            }
+            to_host::Message::Temporary(settings) if !self.stale_ledger => {
+                self.link.ask_controller(&settings);
+            }
+            to_host::Message::Temporary(_) => {}
+            to_host::Message::Committed(committed) => {
+                tracing::debug!(position = committed.position, "reports committed");
+            }
+            to_host::Message::Go(answer) => self.link.answer_go(answer),
+            // We only ever answer pings; HTTP/2 keepalive finds a dead coordinator in 3 s.
+            to_host::Message::Ping(ping) => self.send(to, from_host::Message::Ping(ping)).await?,
+        }
+        Ok(())
+    }
+
+    fn observe(&self, wanted: &v1::Observe) {
+        let cluster = wanted.cluster.parse().ok();
+        let installation = cluster.and_then(|c| self.link.settings.installation(&c));
+        let Some(installation) = installation else {
+            tracing::warn!(
+                cluster = wanted.cluster,
+                "the coordinator asked about a cluster that agent.toml does not name"
+            );
+            return;
+        };
+        self.looks.asked(wanted.asked_ms);
+        if wanted.package_version.is_empty() {
+            self.looks.ask(&installation.cluster, Ask::Host);
+        } else {
+            let version = wanted.package_version.clone();
+            self.looks.ask(&installation.cluster, Ask::Package { version });
+        }
+        if wanted.whole_cluster {
+            self.looks.ask(&installation.cluster, Ask::cluster(wanted));
+        }
+    }
+}
+
+/// Why a welcome is not taken.
+enum Refused {
+    Ended(Ended),
+    /// This host agent does not follow the coordinator that sent it.
+    Coordinator(v1::Refusal),
+}
+
+impl From<ledger::Error> for Refused {
+    fn from(error: ledger::Error) -> Self {
+        Self::Ended(error.into())
+    }
+}
+
+/// Tells a coordinator that it is not followed, so that people read it there as well.
+async fn say_why(
+    to: &mpsc::Sender<v1::FromHost>,
+    from: &mut Streaming<v1::ToHost>,
+    refusal: v1::Refusal,
+) -> Ended {
+    let why = format!("{}: refused: {}", refusal.code, refusal.why);
+    if send(to, from_host::Message::Refusal(refusal)).await.is_ok() {
+        // It ends the session when it has read that; an older one waits for more.
+        let ended = async { while let Ok(Some(_)) = from.message().await {} };
+        timeout(HEARD_MAX, ended).await.ok();
+    }
+    Ended::Refused { why }
+}
+
+fn promised_for((host, token): (&HostId, &Token)) -> v1::PromisedFor {
+    v1::PromisedFor { host: host.to_string(), token: token.0 }
+}
+
+async fn send(
+    to: &mpsc::Sender<v1::FromHost>,
+    message: from_host::Message,
+) -> Result<(), &'static str> {
+    let deadline = Instant::now() + SEND_MAX;
+    let message = v1::FromHost { message: Some(message) };
+    match tokio::time::timeout_at(deadline, to.send(message)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err("the connection is gone"),
+        Err(_) => Err("the coordinator does not read"),
+    }
+}

@@ -1,0 +1,213 @@
+//! Keeps the DolphinDB controller of this host as the coordinators want it while a host of its cluster is down
+//! (S10).
+//!
+//! One loop for each cluster does all of it, one thing after the other. It needs no session: a controller that was
+//! restarted has forgotten its settings and gets them again.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use grayfin_agent_core::{
+    Body, fence,
+    state::Temporary,
+    temporary_settings::{calls_left, changes},
+};
+use grayfin_proto::{documents, running::wall_ms, v1};
+use grayfin_types::{
+    ClusterId, Token,
+    temporary_settings::{Effect, TemporaryFacts, TemporarySettings},
+    why::Probe,
+};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::{
+    coordinators::{
+        Link,
+        looks::{Ask, Looks},
+        orders,
+    },
+    host_sequence::Trust,
+    probe::{CALL_LIVES, Look, OwnController},
+    step_context::Work,
+};
+
+/// What is wanted of the loops.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Wanted {
+    /// The newest settings that coordinators asked for in this life of the host agent.
+    asked: BTreeMap<ClusterId, TemporarySettings>,
+    /// How often a step asked for a look at once: it has just started a controller.
+    steps: u64,
+}
+
+/// What the loops say, and how many steps had asked when they looked.
+pub(super) type Said = BTreeMap<ClusterId, (u64, TemporaryFacts)>;
+
+impl Link {
+    /// Takes what a coordinator asks for; what is older than the newest that is known changes nothing.
+    pub(super) fn ask_controller(&self, wire: &v1::TemporarySettings) {
+        let by = orders::authority(wire.authority.as_ref());
+        let counts = self.ledger.state(|state| fence::authority(state, &by).is_ok());
+        let asked = documents::read("temporary settings", wire.document.as_ref());
+        let (Ok(cluster), Ok(asked), true) = (wire.cluster.parse(), asked, counts) else {
+            tracing::warn!(
+                cluster = wire.cluster,
+                "ignored temporary settings: they cannot be read, or come from an older leader"
+            );
+            return;
+        };
+        let asked: TemporarySettings = asked;
+        self.wanted.send_if_modified(|wanted| {
+            let newest = wanted.asked.entry(cluster).or_default();
+            let newer = asked.version > newest.version;
+            if newer {
+                *newest = asked;
+            }
+            newer
+        });
+    }
+
+    /// Tells whether coordinators asked for the settings of a lock.
+    pub(super) fn is_told(&self, cluster: &ClusterId, token: Token) -> bool {
+        let known = self.ledger.state(|state| state.temporary(cluster).asked.lock);
+        let asked = self.wanted.borrow().asked.get(cluster).and_then(|asked| asked.lock);
+        known.max(asked) == Some(token)
+    }
+
+    /// Waits until the controller of this host, which has just been started, has its settings again.
+    pub(super) async fn set_controller_again(&self, work: &Work) -> Result<(), String> {
+        let (mut said, mut asked) = (self.said.subscribe(), 0);
+        self.wanted.send_modify(|wanted| {
+            wanted.steps += 1;
+            asked = wanted.steps;
+        });
+        let cluster = &work.installation.cluster;
+        let later = |said: &Said| said.get(cluster).is_some_and(|(steps, _)| *steps >= asked);
+        let said = said.wait_for(later).await.map_err(|e| e.to_string())?;
+        let problem = said.get(cluster).and_then(|(_, facts)| facts.problem.clone());
+        problem.map_or(Ok(()), Err)
+    }
+}
+
+/// The loop of one cluster.
+pub(super) struct Keeper<L> {
+    link: Arc<Link>,
+    looks: Arc<Looks<L>>,
+    cluster: ClusterId,
+    /// When this process began: by then, those before it had ended.
+    began: Instant,
+    /// Which version the controller took last, and as which process.
+    taken: (u64, Option<String>),
+}
+
+impl<L: Look> Keeper<L> {
+    pub(super) fn new(link: &Arc<Link>, looks: &Arc<Looks<L>>, cluster: &ClusterId) -> Self {
+        let (link, looks, cluster) = (Arc::clone(link), Arc::clone(looks), cluster.clone());
+        Self { link, looks, cluster, began: Instant::now(), taken: (0, None) }
+    }
+
+    pub(super) async fn run(mut self) {
+        let (mut wanted, mut trust) = (self.link.wanted.subscribe(), self.link.trust());
+        let pause = self.link.settings.look_interval;
+        loop {
+            let now = wanted.borrow_and_update().clone();
+            // Before coordinators have confirmed that the ledger is the newest one, only a step may ask.
+            let trusted = match *trust.borrow_and_update() {
+                Trust::Confirmed => true,
+                Trust::Unknown => now.steps > 0,
+                Trust::StaleLedger => false,
+            };
+            let known = self.link.ledger.state(|state| state.temporary(&self.cluster).asked);
+            let newest = now.asked.get(&self.cluster).filter(|it| it.version > known.version);
+            let asked = newest.cloned().unwrap_or(known);
+            let found = self.looks.look.controller(&self.cluster).await;
+            let done = match &found {
+                Ok(found) if trusted => self.settle(&asked, found.as_ref()).await,
+                Ok(_) => Err("no coordinator has confirmed this host's ledger yet".to_owned()),
+                Err(why) => Err(why.clone()),
+            };
+            if done == Ok(true) {
+                // It says something else now.
+                continue;
+            }
+            self.say(now.steps, &asked, found.ok().flatten(), done.err());
+            let changed =
+                async { tokio::select!(it = wanted.changed() => it, it = trust.changed() => it) };
+            drop(timeout(pause, changed).await);
+        }
+    }
+
+    /// Returns whether the controller was told something. Says why it is not as it should be.
+    async fn settle(
+        &mut self,
+        asked: &TemporarySettings,
+        found: Option<&OwnController>,
+    ) -> Result<bool, String> {
+        let Some(controller) = found.filter(|_| asked.version > 0) else { return Ok(false) };
+        let (now, undo) = ((asked.version, controller.process.clone()), asked.lock.is_none());
+        if self.taken == now {
+            return Ok(false);
+        }
+        if controller.process.is_none() && !undo {
+            return Err(format!("`{}` does not run", controller.alias));
+        }
+        let (ledger, interval_s) = (&self.link.ledger, controller.interval_s.known().copied());
+        let over = self.began + CALL_LIVES;
+        if Instant::now() < over && ledger.state(|state| calls_left(state, &self.cluster, asked)) {
+            // Coordinators are told. No step takes this for its answer: 0 stands for none.
+            let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
+            self.say(0, asked, Some(controller.clone()), Some(why.to_owned()));
+            sleep_until(over).await;
+        }
+        let changed = ledger.state(|state| changes(state, &self.cluster, asked, interval_s));
+        self.write(asked, &changed)?;
+        // What a controller had set is gone with its process.
+        for effect in changed.into_iter().filter(|_| controller.process.is_some()) {
+            self.looks.look.change_controller(&self.cluster, effect, undo).await?;
+        }
+        if undo {
+            self.write(asked, &[])?;
+        }
+        tracing::info!(cluster = %self.cluster, version = asked.version, undo, "the DolphinDB controller has its settings");
+        self.taken = now;
+        Ok(true)
+    }
+
+    fn write(&self, asked: &TemporarySettings, changed: &[Effect]) -> Result<(), String> {
+        let new = Temporary { asked: asked.clone(), changed: changed.to_vec() };
+        let written = self.link.ledger.decide(|state| {
+            let news = state.temporary(&self.cluster) != new;
+            let Temporary { asked, changed } = new;
+            let cluster = self.cluster.clone();
+            (news.then_some(Body::Temporary { cluster, asked, changed }), ())
+        });
+        written.map(drop).map_err(|error| format!("cannot write the ledger: {error}"))
+    }
+
+    /// Tells the coordinators at once what is new.
+    fn say(
+        &self,
+        steps: u64,
+        asked: &TemporarySettings,
+        found: Option<OwnController>,
+        problem: Option<String>,
+    ) {
+        let before = self.link.said.borrow().get(&self.cluster).map(|(_, said)| said.clone());
+        let same = before.as_ref().filter(|it| it.version == asked.version);
+        let since_ms = same.and_then(|it| it.since_ms).unwrap_or_else(wall_ms);
+        let none = || Probe::Unknown("no controller of this host tells it".to_owned());
+        let facts = TemporaryFacts {
+            version: asked.version,
+            lock: asked.lock,
+            controller: found.as_ref().map(|it| it.alias.clone()),
+            restart_interval_s: found.map_or_else(none, |it| it.interval_s),
+            changed: self.link.ledger.state(|state| state.temporary(&self.cluster).changed),
+            since_ms: problem.is_none().then_some(since_ms),
+            problem,
+        };
+        let news = before.as_ref() != Some(&facts);
+        self.link.said.send_modify(|said| drop(said.insert(self.cluster.clone(), (steps, facts))));
+        if news {
+            self.looks.ask(&self.cluster, Ask::Host);
+        }
+    }
+}

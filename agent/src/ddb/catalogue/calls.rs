@@ -1,0 +1,773 @@
+//! Each function of DolphinDB that Grayfin calls, by what it is about.
+
+use std::time::Duration;
+
+use crate::ddb::{
+    Value,
+    catalogue::{
+        Account, Answer, CHANGES, Function, On, Partial, READS, Right, Script, Shape, column, maybe,
+    },
+};
+
+// ----
+// The canary's table: made, written, read back.
+
+/// The canary's own database.
+pub const OWN_DATABASE: &str = "dfs://grayfin_canary";
+/// Its table.
+pub const OWN_TABLE: &str = "rows";
+
+/// What these functions have in common.
+const CANARY: Function = Function {
+    on: On::Workers,
+    account: Account::Operate,
+    without: "there is no canary; a rollout without one must be asked for",
+    ..READS
+};
+
+/// Whether a table is there.
+pub static EXISTS_TABLE: Function = Function {
+    name: "existsTable",
+    arguments: "database, table",
+    trial: Some(|| vec![Value::text(OWN_DATABASE), Value::text(OWN_TABLE)]),
+    answer: Answer::One(Shape::Flag),
+    purpose: "see whether the canary's table is there",
+    ..CANARY
+};
+
+/// Makes a database.
+pub static DATABASE: Function = Function {
+    name: "database",
+    arguments: "directory, VALUE, partitions",
+    trial: None,
+    right: Right::Granted("DB_OWNER"),
+    changes: Some("makes a database for the canary"),
+    purpose: "make the canary's database",
+    ..CANARY
+};
+
+/// Makes a table; whoever made the database may.
+pub static CREATE_PARTITIONED_TABLE: Function = Function {
+    name: "createPartitionedTable",
+    arguments: "database, table, name, column",
+    changes: Some("makes a table for the canary"),
+    purpose: "make the canary's table",
+    ..DATABASE
+};
+
+/// A handle of a table, to read it or write to it.
+pub static LOAD_TABLE: Function = Function {
+    name: "loadTable",
+    arguments: "database, table",
+    trial: None,
+    needs: "the canary's table",
+    right: Right::Granted("TABLE_READ"),
+    purpose: "read the canary's rows back",
+    ..CANARY
+};
+
+/// Inserts rows and says how many were taken.
+pub static TABLE_INSERT: Function = Function {
+    name: "tableInsert",
+    arguments: "table, rows",
+    trial: None,
+    // Before 2.00.9 `TABLE_WRITE`.
+    right: Right::Granted("TABLE_INSERT"),
+    answer: Answer::One(Shape::Whole),
+    changes: Some("adds rows to the canary's table"),
+    purpose: "write the canary's rows",
+    ..CANARY
+};
+
+pub(super) const CANARY_TABLE: &[&Function] =
+    &[&EXISTS_TABLE, &DATABASE, &CREATE_PARTITIONED_TABLE, &LOAD_TABLE, &TABLE_INSERT];
+
+/// Makes the canary's own database and table, with that many partitions. Names become part of the
+/// script: the caller has checked them.
+pub fn make_canary_table(database: &str, table: &str, engine: &str, partitions: u32) -> Script {
+    let last = partitions.saturating_sub(1);
+    // OLAP is what every version has without being asked for it.
+    let (chosen, more) = match engine {
+        // Rows of an epoch lie together, in their order.
+        "TSDB" => (", engine=\"TSDB\"", ", sortColumns=`epoch`seq"),
+        "PKEY" => (", engine=\"PKEY\"", ", primaryKey=`epoch`seq`part"),
+        _ => ("", ""),
+    };
+    let source = format!(
+        "grayfin_db = database(\"{database}\", VALUE, 0..{last}{chosen})\n\
+         grayfin_t = table(1:0, `epoch`seq`attempt`part`sent, [LONG, LONG, INT, INT, TIMESTAMP])\n\
+         grayfin_db.createPartitionedTable(grayfin_t, `{table}, `part{more})"
+    );
+    Script::new(&CREATE_PARTITIONED_TABLE, &[&DATABASE], source)
+}
+
+/// Inserts rows into a table: the form of request that official clients use.
+pub fn insert_into(database: &str, table: &str) -> Partial {
+    let text = format!("tableInsert{{loadTable('{database}', '{table}')}}");
+    Partial::new(&TABLE_INSERT, &[&LOAD_TABLE], text)
+}
+
+/// Counts the rows of a canary's first partition: a small question that shows whether its table can be read.
+pub fn count_first_partition(database: &str, table: &str) -> Script {
+    let source =
+        format!("exec count(*) from loadTable(\"{database}\", \"{table}\") where part == 0");
+    Script::new(&LOAD_TABLE, &[], source)
+}
+
+/// Counts how often each row of an epoch is there: columns `seq` and `n`. Numbers are LONG by their
+/// suffix: the epoch does not fit into an INT.
+pub fn count_canary_rows(database: &str, table: &str, epoch: i64, from: u64, to: u64) -> Script {
+    let source = format!(
+        "select count(*) as n from loadTable(\"{database}\", \"{table}\") where epoch == {epoch}l and seq >= {from}l and seq < {to}l group by seq"
+    );
+    Script::new(&LOAD_TABLE, &[], source)
+}
+
+// ----
+// What the leading controller says about the cluster.
+
+/// Without one of these.
+const UNKNOWN_CLUSTER: &str = "the cluster's nodes are unknown, and no host goes down";
+
+/// Every node with its state. To be called on the leader alone, never on several controllers at the same
+/// time: versions before 3.00.3.3 can hang then.
+pub static GET_CLUSTER_PERF: Function = Function {
+    name: "getClusterPerf",
+    arguments: "includeMaster=true",
+    trial: Some(|| vec![Value::bool(true)]),
+    on: On::Leader,
+    right: Right::Guest,
+    answer: Answer::Table(&[
+        column("host", Shape::Text),
+        column("port", Shape::Whole),
+        column("mode", Shape::Whole),
+        column("state", Shape::Flag),
+        column("name", Shape::Text),
+        maybe("computeGroup", Shape::Text),
+        maybe("memoryUsed", Shape::Number),
+        maybe("maxMemSize", Shape::Number),
+    ]),
+    purpose: "tell which nodes the leading controller counts as alive",
+    without: UNKNOWN_CLUSTER,
+    ..READS
+};
+
+/// The lines of the live `cluster.nodes`. The manual does not have it; without it, the table of
+/// `getClusterPerf` is the list.
+pub static GET_CLUSTER_NODES_CFG: Function = Function {
+    name: "getClusterNodesCfg",
+    on: On::Controllers,
+    may_miss: true,
+    answer: Answer::Texts,
+    purpose: "read the live list of nodes, which can differ from the file",
+    without: "the nodes that the leading controller knows count as all",
+    ..READS
+};
+
+/// The lines of the live `cluster.cfg`.
+pub static LOAD_CLUSTER_NODES_CONFIGS: Function = Function {
+    name: "loadClusterNodesConfigs",
+    on: On::Controllers,
+    right: Right::Guest,
+    answer: Answer::Texts,
+    purpose: "find the Raft groups of data nodes, of which a majority must stay up",
+    without: "the Raft groups of data nodes are unknown, and no host goes down",
+    ..READS
+};
+
+/// Every chunk of the cluster with its replicas. The leading controller builds all of it for each call.
+pub static GET_CLUSTER_CHUNKS_STATUS: Function = Function {
+    name: "getClusterChunksStatus",
+    trial: None,
+    on: On::Leader,
+    answer: Answer::Table(&[
+        column("chunkId", Shape::Text),
+        column("file", Shape::Text),
+        column("version", Shape::Whole),
+        column("state", Shape::Text),
+        column("replicas", Shape::Text),
+        column("replicaCount", Shape::Whole),
+    ]),
+    purpose: "make sure that every chunk has another current replica before a host goes down",
+    without: "where the chunks lie is unknown, and no host goes down",
+    ..READS
+};
+
+/// Tasks that copy chunks between nodes.
+pub static GET_RECOVERY_TASK_STATUS: Function = Function {
+    name: "getRecoveryTaskStatus",
+    trial: None,
+    on: On::Controllers,
+    answer: Answer::Table(&[column("Dest", Shape::Text), column("Status", Shape::Text)]),
+    purpose: "wait until no chunk is being recovered",
+    without: "whether chunks are being recovered is unknown, and no host goes down",
+    ..READS
+};
+
+pub(super) const CLUSTER: &[&Function] = &[
+    &GET_CLUSTER_PERF,
+    &GET_CLUSTER_NODES_CFG,
+    &LOAD_CLUSTER_NODES_CONFIGS,
+    &GET_CLUSTER_CHUNKS_STATUS,
+    &GET_RECOVERY_TASK_STATUS,
+];
+
+/// Counts recovery tasks by their state and by the node that they copy to: columns `Status`, `Dest` and `n`.
+pub fn recovery_tasks() -> Script {
+    let source = "select count(*) as n from getRecoveryTaskStatus() group by Status, Dest";
+    Script::new(&GET_RECOVERY_TASK_STATUS, &[], source)
+}
+
+// ----
+// What a data or compute node holds, much of it only in memory.
+
+/// Without one of these.
+const UNKNOWN_MEMORY: &str = "what lives only in memory is unknown, and no rollout starts";
+
+/// The variables that all sessions share.
+pub static OBJS: Function = Function {
+    name: "objs",
+    arguments: "shared=true",
+    trial: Some(|| vec![Value::bool(true)]),
+    answer: Answer::Table(&[
+        column("name", Shape::Text),
+        column("type", Shape::Text),
+        column("form", Shape::Text),
+        column("shared", Shape::Flag),
+        column("extra", Shape::Text),
+    ]),
+    purpose: "list shared tables, which a restart takes away",
+    ..HELD
+};
+
+/// Stream tables, also persisted ones that are not loaded.
+pub static GET_STREAM_TABLES: Function = Function {
+    name: "getStreamTables",
+    may_miss: true,
+    arguments: "option=0",
+    trial: Some(|| vec![Value::int(0)]),
+    answer: Answer::Table(&[
+        column("name", Shape::Text),
+        maybe("persisted", Shape::Flag),
+        maybe("loaded", Shape::Flag),
+    ]),
+    purpose: "list stream tables and see whether they are loaded again",
+    ..HELD
+};
+
+/// An object by its name, as an argument of [`GET_PERSISTENCE_META`].
+pub static OBJ_BY_NAME: Function = Function {
+    name: "objByName",
+    arguments: "name, sharedVar=true",
+    purpose: "name a stream table in a question about it",
+    ..GROUPED
+};
+
+/// How a persisted stream table is kept. Its `raftGroup` is -1 for one that no Raft group keeps.
+pub static GET_PERSISTENCE_META: Function = Function {
+    name: "getPersistenceMeta",
+    arguments: "table",
+    purpose: "tell stream tables of Raft groups, which come back by themselves",
+    ..GROUPED
+};
+
+/// Subscriptions, in the table `subWorkers`.
+pub static GET_STREAMING_STAT: Function = Function {
+    name: "getStreamingStat",
+    answer: Answer::Tables(
+        "subWorkers",
+        &[maybe("topic", Shape::Text), maybe("raftGroup", Shape::Whole)],
+    ),
+    purpose: "list subscriptions to stream tables",
+    ..HELD
+};
+
+/// Stream engines, a table for each kind.
+pub static GET_STREAM_ENGINE_STAT: Function = Function {
+    name: "getStreamEngineStat",
+    answer: Answer::Tables("", &[column("name", Shape::Text)]),
+    purpose: "list stream engines",
+    ..HELD
+};
+
+/// Plugins that were loaded; versions before it have no way to tell.
+pub static GET_LOADED_PLUGINS: Function = Function {
+    name: "getLoadedPlugins",
+    may_miss: true,
+    since: Some([3, 0, 2, 0]),
+    answer: Answer::Table(&[column("plugin", Shape::Text)]),
+    purpose: "list plugins that somebody has loaded",
+    ..HELD
+};
+
+/// The newest batch jobs. A node tells all that there were since its start, and after months those are too many to
+/// be fetched: [`running_jobs`] has it choose.
+pub static GET_RECENT_JOBS: Function = Function {
+    name: "getRecentJobs",
+    arguments: "top",
+    trial: Some(|| vec![Value::int(1)]),
+    answer: Answer::Table(&[column("jobId", Shape::Text), column("endTime", Shape::Moment)]),
+    purpose: "list batch jobs that a restart would break off",
+    ..HELD
+};
+
+/// Scheduled jobs. They are on disk.
+pub static GET_SCHEDULED_JOBS: Function = Function {
+    name: "getScheduledJobs",
+    answer: Answer::Table(&[column("jobId", Shape::Text)]),
+    purpose: "see whether scheduled jobs are there again after the start",
+    ..HELD
+};
+
+/// The chunks of a data node: too many to be fetched, so they are counted there.
+pub static GET_ALL_CHUNKS: Function = Function {
+    name: "getAllChunks",
+    may_miss: true,
+    trial: None,
+    on: On::DataNodes,
+    purpose: "see whether a data node has its chunks again after the start",
+    without: "a data node that came up without its chunks is noticed later, by what the cluster lacks",
+    ..READS
+};
+
+/// Transactions that have not reached the files for good.
+pub static GET_REDO_LOG_GC_STAT: Function = Function {
+    name: "getRedoLogGCStat",
+    may_miss: true,
+    on: On::DataNodes,
+    answer: Answer::Table(&[
+        column("numOfTxnPendingFlush", Shape::Whole),
+        column("minTidPendingFlush", Shape::Whole),
+    ]),
+    purpose: "wait until a data node's caches are in its files",
+    without: "a data node's stop and its next start take longer",
+    ..READS
+};
+
+/// The Raft groups of MVCC tables that a node is a member of.
+pub static GET_HA_MVCC_RAFT_GROUPS: Function = Function {
+    name: "getHaMvccRaftGroups",
+    since: Some([3, 0, 5, 0]),
+    may_miss: true,
+    answer: Answer::Table(&[column("id", Shape::Whole)]),
+    purpose: "find the groups whose log is to be written out before a stop",
+    without: "a data node's stop and its next start take longer",
+    ..HELD
+};
+
+/// The member that leads a Raft group of stream tables. Only members know it.
+pub static GET_STREAMING_LEADER: Function =
+    Function { name: "getStreamingLeader", needs: "a Raft group of stream tables", ..LED };
+
+/// The same for a Raft group of MVCC tables.
+pub static GET_HA_MVCC_LEADER: Function = Function {
+    name: "getHaMvccLeader",
+    since: Some([3, 0, 5, 0]),
+    needs: "a Raft group of MVCC tables",
+    ..LED
+};
+
+/// What those about the leaders of Raft groups have in common.
+const LED: Function = Function {
+    arguments: "groupId",
+    trial: None,
+    answer: Answer::One(Shape::Text),
+    purpose: "wait until each member has caught up with its leader before the next host goes down",
+    without: "the next host may go down while members of Raft groups still catch up",
+    ..HELD
+};
+
+/// What those about Raft groups have in common.
+const GROUPED: Function = Function {
+    trial: None,
+    needs: "a persisted stream table",
+    without: "stream tables of Raft groups count as lost in a restart, unless a startup script makes them",
+    ..HELD
+};
+
+/// What those that list objects have in common.
+const HELD: Function = Function { on: On::Workers, without: UNKNOWN_MEMORY, ..READS };
+
+pub(super) const MEMORY: &[&Function] = &[
+    &OBJS,
+    &GET_STREAM_TABLES,
+    &OBJ_BY_NAME,
+    &GET_PERSISTENCE_META,
+    &GET_STREAMING_STAT,
+    &GET_STREAM_ENGINE_STAT,
+    &GET_LOADED_PLUGINS,
+    &GET_RECENT_JOBS,
+    &GET_SCHEDULED_JOBS,
+    &GET_ALL_CHUNKS,
+    &GET_REDO_LOG_GC_STAT,
+    &GET_HA_MVCC_RAFT_GROUPS,
+    &GET_STREAMING_LEADER,
+    &GET_HA_MVCC_LEADER,
+];
+
+/// The ids of batch jobs that have not ended.
+pub fn running_jobs() -> Script {
+    let source = "exec jobId from getRecentJobs() where isNull(endTime)";
+    Script::new(&GET_RECENT_JOBS, &[], source)
+}
+
+/// How many chunks a data node has.
+pub fn count_own_chunks() -> Script {
+    Script::new(&GET_ALL_CHUNKS, &[], "exec count(*) from getAllChunks()")
+}
+
+/// The Raft groups of persisted stream tables, in their order. Names become part of the script: the caller
+/// has checked them.
+pub fn groups_of_tables(names: &[&String]) -> Script {
+    told_of_tables(names, "raftGroup")
+}
+
+/// The last entry of its Raft group's log that each of these stream tables has.
+pub fn numbers_of_tables(names: &[&String]) -> Script {
+    told_of_tables(names, "lastLogSeqNum")
+}
+
+fn told_of_tables(names: &[&String], key: &str) -> Script {
+    let one = |name: &&String| format!("getPersistenceMeta(objByName(\"{name}\", true)).{key}");
+    let all: Vec<String> = names.iter().map(one).collect();
+    Script::new(&GET_PERSISTENCE_META, &[&OBJ_BY_NAME], format!("[{}]", all.join(", ")))
+}
+
+// ----
+// What a node says about itself.
+
+/// Without one of these.
+const UNKNOWN_NODE: &str =
+    "a node's version, readiness or leader is unknown, and no host goes down";
+/// Without one of these.
+const UNKNOWN_FOLDERS: &str = "a node's folders are taken from its configuration files";
+
+/// The version that runs.
+pub static VERSION: Function = Function {
+    name: "version",
+    right: Right::Guest,
+    answer: Answer::One(Shape::Text),
+    purpose: "tell the version that runs, before and after the upgrade",
+    without: UNKNOWN_NODE,
+    ..READS
+};
+
+/// The alias of the leading controller.
+pub static GET_ACTIVE_MASTER: Function = Function {
+    name: "getActiveMaster",
+    on: On::Controllers,
+    right: Right::Guest,
+    answer: Answer::One(Shape::Text),
+    purpose: "find the leading controller, which a majority must name alike",
+    without: UNKNOWN_NODE,
+    ..READS
+};
+
+/// Whether the leading controller has started up.
+pub static IS_CONTROLLER_INITIALIZED: Function = Function {
+    name: "isControllerInitialized",
+    may_miss: true,
+    on: On::Leader,
+    answer: Answer::One(Shape::Flag),
+    purpose: "tell whether the leading controller has started up",
+    without: UNKNOWN_NODE,
+    ..READS
+};
+
+/// Whether a data or compute node has started up.
+pub static IS_DATA_NODE_INITIALIZED: Function = Function {
+    name: "isDataNodeInitialized",
+    may_miss: true,
+    on: On::Workers,
+    answer: Answer::One(Shape::Flag),
+    purpose: "tell whether a data or compute node has started up",
+    without: UNKNOWN_NODE,
+    ..READS
+};
+
+/// Whether a node has started up. The manual does not have it, official clients call it everywhere;
+/// where it is not known, the node counts as ready.
+pub static IS_NODE_INITIALIZED: Function = Function {
+    name: "isNodeInitialized",
+    may_miss: true,
+    on: On::Members,
+    answer: Answer::One(Shape::Flag),
+    purpose: "tell whether a following controller has started up",
+    without: UNKNOWN_NODE,
+    ..READS
+};
+
+/// The whole running configuration. Guests may ask, but where `enableConfigAccessControl` is on they are told
+/// next to nothing.
+pub static GET_CONFIG: Function = Function {
+    name: "getConfig",
+    answer: Answer::Dictionary(&[]),
+    purpose: "find the folders in which a node keeps its state, for the backup",
+    without: UNKNOWN_FOLDERS,
+    ..READS
+};
+
+/// One setting. Null means that it is not set, or that the account may not see it.
+pub static GET_SETTING: Function = Function {
+    name: "getConfig",
+    arguments: "key",
+    trial: Some(|| vec![Value::text("dfsReplicationFactor")]),
+    answer: Answer::Setting,
+    purpose: "tell the leading controller's running settings",
+    ..GET_CONFIG
+};
+
+/// A node's home folder.
+pub static GET_HOME_DIR: Function = Function {
+    name: "getHomeDir",
+    on: On::Members,
+    answer: Answer::One(Shape::Text),
+    purpose: "find the folder that relative paths of the configuration start from",
+    without: UNKNOWN_FOLDERS,
+    ..READS
+};
+
+/// The licence that the node has in its memory.
+pub static LICENSE: Function = Function {
+    name: "license",
+    right: Right::Guest,
+    answer: Answer::Dictionary(&[
+        column("expiration", Shape::Moment),
+        maybe("version", Shape::Text),
+        maybe("productKey", Shape::Text),
+    ]),
+    purpose: "find out whether the licence lets the new version start",
+    without: "whether the licence allows the new version is unknown, and no rollout starts",
+    ..READS
+};
+
+/// The licence in a file, checked: what the node's next start will find.
+pub static LICENSE_OF: Function =
+    Function { arguments: "fileName", trial: None, needs: "a licence file", ..LICENSE };
+
+/// What the calling account may do. From 2.00.9 and 1.30.21 on data nodes know it too.
+pub static GET_USER_ACCESS: Function = Function {
+    name: "getUserAccess",
+    on: On::Controllers,
+    account: Account::Operate,
+    right: Right::Administrator,
+    answer: Answer::Table(&[column("userId", Shape::Text), column("isAdmin", Shape::Flag)]),
+    purpose: "make sure that data nodes can be started again before one is stopped",
+    without: "whether data nodes can be started again is unknown, and no host goes down",
+    ..READS
+};
+
+/// The days on which a market trades. It answers for the years that its file has holidays of. Asked for a later one,
+/// it takes every weekday for a trading day: so it is asked without dates. 1.30.21 has it as well.
+pub static GET_MARKET_CALENDAR: Function = Function {
+    name: "getMarketCalendar",
+    arguments: "market",
+    trial: Some(|| vec![Value::text("XNYS")]),
+    on: On::DataNodes,
+    since: Some([2, 0, 9, 0]),
+    answer: Answer::Dates,
+    purpose: "tell on which days a market trades, where maintenance windows depend on that",
+    without: "maintenance windows that depend on DolphinDB's calendar of a market stay closed",
+    ..READS
+};
+
+pub(super) const NODE: &[&Function] = &[
+    &VERSION,
+    &GET_ACTIVE_MASTER,
+    &IS_CONTROLLER_INITIALIZED,
+    &IS_DATA_NODE_INITIALIZED,
+    &IS_NODE_INITIALIZED,
+    &GET_CONFIG,
+    &GET_SETTING,
+    &GET_HOME_DIR,
+    &LICENSE,
+    &LICENSE_OF,
+    &GET_USER_ACCESS,
+    &GET_MARKET_CALENDAR,
+];
+
+// ----
+// What steps have DolphinDB do, and what is set for the whole cluster while a host is down.
+
+/// Without one of these.
+const NO_START: &str = "data nodes cannot be started again, and no host goes down";
+/// Without one of these.
+const LONG_STOP: &str = "a data node's stop and its next start take longer";
+/// Without one of these.
+const NO_QUIET: &str = "no host goes down: DolphinDB would start its nodes or copy their chunks";
+
+/// Starts data and compute nodes.
+pub static START_DATA_NODE: Function = Function {
+    name: "startDataNode",
+    arguments: "aliases",
+    on: On::Leader,
+    changes: Some("starts data and compute nodes"),
+    purpose: "start a host's data and compute nodes after its upgrade",
+    without: NO_START,
+    ..CHANGES
+};
+
+/// Writes the cache of the OLAP engine out. It needs `OLAPCacheEngineSize` and `dataSync=1`.
+pub static FLUSH_OLAP_CACHE: Function = Function { name: "flushOLAPCache", ..FLUSHES };
+
+/// Writes the cache of the TSDB engine out. It needs `TSDBCacheEngineSize`.
+pub static FLUSH_TSDB_CACHE: Function = Function { name: "flushTSDBCache", ..FLUSHES };
+
+/// Writes the cache of the engine for tables with a primary key out.
+pub static FLUSH_PKEY_CACHE: Function =
+    Function { name: "flushPKEYCache", since: Some([3, 0, 0, 0]), ..FLUSHES };
+
+/// Writes a compute node's cache from memory to its disk. Only compute nodes of a group have one.
+pub static FLUSH_COMPUTE_NODE_MEM_CACHE: Function = Function {
+    name: "flushComputeNodeMemCache",
+    on: On::ComputeNodes,
+    since: Some([3, 0, 2, 0]),
+    changes: Some("writes cached data of a compute node to its own disk"),
+    purpose: "keep a compute node from fetching everything again after its start",
+    without: "a compute node is slow after its start",
+    ..FLUSHES
+};
+
+/// Writes the log of a Raft group of MVCC tables out. The manual does not say who may, nor whether every member
+/// takes it.
+pub static CHECKPOINT_HA_MVCC: Function = Function {
+    name: "checkpointHaMvcc",
+    arguments: "groupId",
+    on: On::Workers,
+    right: Right::Administrator,
+    since: Some([3, 0, 5, 0]),
+    changes: Some("writes the log of a group of MVCC tables out, as DolphinDB does by itself"),
+    purpose: "keep the next start of a group's members short",
+    ..FLUSHES
+};
+
+/// What the three have in common.
+const FLUSHES: Function = Function {
+    on: On::DataNodes,
+    right: Right::User,
+    changes: Some("writes cached rows to the database's files, as the engine does by itself"),
+    purpose: "keep a data node's stop and its next start short",
+    without: LONG_STOP,
+    ..CHANGES
+};
+
+/// Stops new recovery tasks on one controller, until it restarts.
+pub static SUSPEND_RECOVERY: Function = Function {
+    name: "suspendRecovery",
+    changes: Some("lets no new recovery task start"),
+    purpose: "keep the cluster from copying the chunks of a host that is down for its upgrade",
+    ..QUIETS
+};
+
+/// Takes that back.
+pub static RESUME_RECOVERY: Function = Function {
+    name: "resumeRecovery",
+    changes: Some("lets recovery tasks start again"),
+    purpose: "let chunks be recovered again after a host's upgrade",
+    ..QUIETS
+};
+
+/// Sets after how many seconds a controller starts a lost node by itself; 0 is never. It forgets this
+/// when it restarts.
+pub static SET_DATANODE_RESTART_INTERVAL: Function = Function {
+    name: "setDatanodeRestartInterval",
+    arguments: "seconds",
+    changes: Some("sets after what time a lost node is started"),
+    purpose: "keep controllers from starting a data node in the middle of its upgrade",
+    ..QUIETS
+};
+
+/// After how many seconds a controller starts a lost node by itself, as it is in force there.
+pub static GET_DATANODE_RESTART_INTERVAL: Function = Function {
+    name: "getDatanodeRestartInterval",
+    may_miss: true,
+    trial: Some(Vec::new),
+    answer: Answer::One(Shape::Whole),
+    purpose: "know what to set that back to",
+    ..QUIETS
+};
+
+/// What these have in common: every controller keeps them to itself.
+const QUIETS: Function = Function { on: On::Controllers, without: NO_QUIET, ..CHANGES };
+
+pub(super) const ORDERS: &[&Function] = &[
+    &START_DATA_NODE,
+    &FLUSH_OLAP_CACHE,
+    &FLUSH_TSDB_CACHE,
+    &FLUSH_PKEY_CACHE,
+    &FLUSH_COMPUTE_NODE_MEM_CACHE,
+    &CHECKPOINT_HA_MVCC,
+    &SUSPEND_RECOVERY,
+    &RESUME_RECOVERY,
+    &SET_DATANODE_RESTART_INTERVAL,
+    &GET_DATANODE_RESTART_INTERVAL,
+];
+
+/// Notes in the session, by the node's own clock, until when [`in_time`] may begin.
+pub fn latest(function: &'static Function, from_now: Duration) -> Script {
+    let source = format!("grayfinLatest = now() + {}", from_now.as_millis());
+    Script::new(function, &[], source)
+}
+
+/// Calls a function unless the moment of [`latest`] has passed.
+pub fn in_time(function: &'static Function, arguments: &str) -> Script {
+    let late = "if(now() > grayfinLatest){ throw \"it came too late\" }";
+    Script::new(function, &[], format!("{late}\n{function}({arguments})"))
+}
+
+/// Calls a function however late. For tests alone, which break a rule on purpose.
+pub fn whenever(function: &'static Function, arguments: &str) -> Script {
+    Script::new(function, &[], format!("{function}({arguments})"))
+}
+
+// ----
+// What a cluster keeps its data in.
+
+/// Who a licence of the stand-in for tests was made out to. A cluster with it proves nothing for a real one.
+pub const STAND_IN: &str = "Grayfin's stand-in for tests";
+
+/// What these have in common. Whoever is no administrator is told of some databases only, without a word about the
+/// others.
+const USES: Function = Function {
+    on: On::Workers,
+    account: Account::Operate,
+    right: Right::Administrator,
+    without: "what the cluster uses is unknown: the canary writes to the engine OLAP alone, and an upgrade here proves nothing for other clusters",
+    ..READS
+};
+
+/// The paths of all databases.
+pub static GET_CLUSTER_DFS_DATABASES: Function = Function {
+    name: "getClusterDFSDatabases",
+    answer: Answer::Texts,
+    purpose: "find the storage engines that the cluster's data is in",
+    ..USES
+};
+
+/// What a database was made with. Where it does not name an engine, that is OLAP.
+pub static SCHEMA: Function = Function {
+    name: "schema",
+    arguments: "database",
+    trial: None,
+    needs: "a database",
+    purpose: "tell which storage engine a database has",
+    ..USES
+};
+
+/// A handle of a database that is there, as an argument of [`SCHEMA`].
+pub static OPEN_DATABASE: Function = Function {
+    name: "database",
+    arguments: "directory",
+    purpose: "name a database in a question about it",
+    ..SCHEMA
+};
+
+pub(super) const USED: &[&Function] = &[&GET_CLUSTER_DFS_DATABASES, &SCHEMA, &OPEN_DATABASE];
+
+/// The engines of databases, in their order; an empty text is OLAP. Paths become part of the script: the caller has
+/// checked them.
+pub fn engines_of(databases: &[&str]) -> Script {
+    let one = |path: &&str| format!("string(schema(database(\"{path}\"))[\"engineType\"])");
+    let all: Vec<String> = databases.iter().map(one).collect();
+    Script::new(&SCHEMA, &[&OPEN_DATABASE], format!("[{}]", all.join(", ")))
+}

@@ -1,0 +1,555 @@
+//! The wire format of DolphinDB's API: replies are read, requests are written.
+
+use std::{collections::HashMap, future::Future, io, pin::Pin, sync::Arc};
+
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
+
+use crate::ddb::{
+    Limits,
+    values::{Data, Dictionary, Kind, NULL, NULL_REAL, Table, Value, Vector, widened},
+};
+
+// ----
+// Reads replies: bounded, and never more memory than has already arrived calls for.
+
+/// Bytes that one read asks for at most: memory grows with what has arrived, not with what was
+/// announced.
+const STRIDE: usize = 64 * 1024;
+/// What a `String` costs besides its text.
+const TEXT_COST: usize = size_of::<String>();
+/// Characters of a written UUID.
+const UUID_LENGTH: usize = 36;
+/// Set in a type byte: an array vector of the type.
+const ARRAY_BIT: u8 = 64;
+/// Set in the type byte of a SYMBOL vector: the base comes along.
+const SYMBOL_BASE_BIT: u8 = 128;
+
+/// Why a reply can't be read.
+#[derive(Debug)]
+pub(super) enum Fault {
+    /// The stream broke.
+    Io(io::Error),
+    /// The bytes are not of the protocol, or beyond a limit.
+    Bad(String),
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+/// Decodes one object of a reply from bytes that are all there, as hostile ones are in tests. Says
+/// in words what is wrong with them.
+pub async fn decode(mut bytes: &[u8], little: bool, limits: &Limits) -> Result<Value, String> {
+    Decoder::new(&mut bytes, little, limits).object(0).await.map_err(|fault| match fault {
+        Fault::Io(error) => error.to_string(),
+        Fault::Bad(what) => what,
+    })
+}
+
+/// Shorthand for a fault.
+fn bad<T>(what: impl Into<String>) -> Result<T, Fault> {
+    Err(Fault::Bad(what.into()))
+}
+
+/// Reads one reply's objects.
+pub(super) struct Decoder<'a, R> {
+    reader: &'a mut R,
+    little: bool,
+    limits: &'a Limits,
+    /// Bytes of memory left for this reply.
+    budget: usize,
+    /// Symbol bases of the table that is being read.
+    bases: HashMap<i32, Arc<Vec<String>>>,
+}
+
+pub(super) type Boxed<'f, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'f>>;
+
+impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
+    /// Begins to read.
+    pub(super) fn new(reader: &'a mut R, little: bool, limits: &'a Limits) -> Self {
+        Self { reader, little, limits, budget: limits.reply_bytes, bases: HashMap::new() }
+    }
+
+    /// Takes memory from the budget.
+    fn charge(&mut self, bytes: usize) -> Result<(), Fault> {
+        match self.budget.checked_sub(bytes) {
+            Some(left) => {
+                self.budget = left;
+                Ok(())
+            }
+            None => bad(format!("it is larger than {} bytes", self.limits.reply_bytes)),
+        }
+    }
+
+    /// Reads one object with its word.
+    pub(super) fn object(&mut self, depth: usize) -> Boxed<'_, Value> {
+        Box::pin(async move {
+            if depth >= self.limits.depth {
+                return bad(format!("objects are nested more than {} deep", self.limits.depth));
+            }
+            let (code, form) = self.word().await?;
+            match form {
+                0 => Ok(Value::Scalar(self.scalar(code).await?)),
+                // A vector or a pair.
+                1 | 2 => Ok(Value::Vector(self.vector(code, depth).await?)),
+                3 => self.matrix(depth).await,
+                // A set.
+                4 => Ok(Value::Vector(self.inner_vector(depth).await?)),
+                5 => Ok(Value::Dictionary(Box::new(self.dictionary(depth).await?))),
+                6 => Ok(Value::Table(self.table(depth).await?)),
+                other => bad(format!("unknown form {other}")),
+            }
+        })
+    }
+
+    /// Reads `N` bytes and puts the lowest first, as little-endian nodes send them.
+    async fn ordered<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
+        let mut bytes = [0; N];
+        self.reader.read_exact(&mut bytes).await?;
+        if !self.little {
+            bytes.reverse();
+        }
+        Ok(bytes)
+    }
+
+    /// Reads the word in front of an object: type and form.
+    async fn word(&mut self) -> Result<(u8, u8), Fault> {
+        let [code, form]: [u8; 2] = self.ordered().await?;
+        Ok((code, form))
+    }
+
+    /// Reads a 32-bit number.
+    async fn i32(&mut self) -> Result<i32, Fault> {
+        Ok(i32::from_le_bytes(self.ordered().await?))
+    }
+
+    /// Reads a count that must not be negative.
+    async fn count(&mut self, what: &str) -> Result<usize, Fault> {
+        let count = self.i32().await?;
+        usize::try_from(count).or_else(|_| bad(format!("{count} {what}")))
+    }
+
+    /// Finds a type by its byte.
+    fn kind(code: u8) -> Result<Kind, Fault> {
+        Kind::from_code(code).map_or_else(|| bad(format!("unknown type {code}")), Ok)
+    }
+
+    /// Reads a scalar after its word.
+    async fn scalar(&mut self, code: u8) -> Result<Vector, Fault> {
+        let kind = Self::kind(code)?;
+        self.pass_scale(kind).await?;
+        let data = if kind == Kind::Function {
+            // One byte says what sort of function it is.
+            self.bytes(1).await?;
+            Data::Text(vec![self.text().await?])
+        } else if kind == Kind::Any {
+            return bad("a scalar of type ANY");
+        } else {
+            self.elements(kind, 1, 0).await?
+        };
+        Ok(Vector { kind, data })
+    }
+
+    /// Decimals carry their scale in front of their values.
+    async fn pass_scale(&mut self, kind: Kind) -> Result<(), Fault> {
+        if matches!(kind, Kind::Decimal32 | Kind::Decimal64 | Kind::Decimal128) {
+            self.i32().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads a vector with its word, as columns, labels and keys are.
+    async fn inner_vector(&mut self, depth: usize) -> Result<Vector, Fault> {
+        let (code, form) = self.word().await?;
+        if form != 1 {
+            return bad(format!("form {form} where a vector must be"));
+        }
+        self.vector(code, depth).await
+    }
+
+    /// Reads rows, columns and the elements of a vector.
+    async fn vector(&mut self, code: u8, depth: usize) -> Result<Vector, Fault> {
+        let rows = self.count("rows").await?;
+        let columns = self.count("columns").await?;
+        self.body(code, rows, columns, depth).await
+    }
+
+    /// Reads the elements of a vector whose size has been read.
+    async fn body(
+        &mut self,
+        code: u8,
+        rows: usize,
+        columns: usize,
+        depth: usize,
+    ) -> Result<Vector, Fault> {
+        if code & SYMBOL_BASE_BIT != 0 {
+            return if code == SYMBOL_BASE_BIT | Kind::Symbol.code() {
+                self.symbols(rows).await
+            } else {
+                bad(format!("unknown type {code}"))
+            };
+        }
+        if code & ARRAY_BIT != 0 {
+            let kind = Self::kind(code & !ARRAY_BIT)?;
+            self.pass_scale(kind).await?;
+            self.pass_arrays(kind, rows, columns).await?;
+            return Ok(Vector { kind, data: Data::Unread(rows) });
+        }
+        let kind = Self::kind(code)?;
+        self.pass_scale(kind).await?;
+        let Some(count) = rows.checked_mul(columns) else {
+            return bad(format!("{rows} rows of {columns} columns"));
+        };
+        let data = self.elements(kind, count, depth).await?;
+        Ok(Vector { kind, data })
+    }
+
+    /// Reads the elements of a type.
+    async fn elements(&mut self, kind: Kind, count: usize, depth: usize) -> Result<Data, Fault> {
+        Ok(match kind {
+            Kind::Void => Data::Whole(self.fixed(count, |[_]| NULL).await?),
+            Kind::Bool => {
+                let flag = |[byte]: [u8; 1]| if byte == 128 { NULL } else { (byte != 0).into() };
+                Data::Whole(self.fixed(count, flag).await?)
+            }
+            Kind::Char => {
+                let number = |bytes| widened(i8::from_le_bytes(bytes), i8::MIN);
+                Data::Whole(self.fixed(count, number).await?)
+            }
+            Kind::Short => {
+                let number = |bytes| widened(i16::from_le_bytes(bytes), i16::MIN);
+                Data::Whole(self.fixed(count, number).await?)
+            }
+            Kind::Int
+            | Kind::Date
+            | Kind::Month
+            | Kind::Time
+            | Kind::Minute
+            | Kind::Second
+            | Kind::Datetime
+            | Kind::DateHour => {
+                let number = |bytes| widened(i32::from_le_bytes(bytes), i32::MIN);
+                Data::Whole(self.fixed(count, number).await?)
+            }
+            Kind::Long | Kind::Timestamp | Kind::Nanotime | Kind::Nanotimestamp => {
+                Data::Whole(self.fixed(count, i64::from_le_bytes).await?)
+            }
+            Kind::Float => Data::Real(self.fixed(count, real).await?),
+            Kind::Double => Data::Real(self.fixed(count, f64::from_le_bytes).await?),
+            Kind::Symbol | Kind::Text => Data::Text(self.texts(count).await?),
+            Kind::Uuid => {
+                let ids = self.fixed(count, u128::from_le_bytes).await?;
+                self.charge(count.saturating_mul(TEXT_COST + UUID_LENGTH))?;
+                Data::Text(ids.into_iter().map(uuid_text).collect())
+            }
+            Kind::Any => {
+                let mut values = Vec::new();
+                for _ in 0..count {
+                    self.charge(size_of::<Value>())?;
+                    values.push(self.object(depth + 1).await?);
+                }
+                Data::Any(values)
+            }
+            Kind::Blob => {
+                for _ in 0..count {
+                    let length = self.count("bytes").await?;
+                    self.charge(size_of::<i32>())?;
+                    self.bytes(length).await?;
+                }
+                Data::Unread(count)
+            }
+            Kind::Decimal32 => self.unread(count, 4).await?,
+            Kind::Decimal64 | Kind::Duration => self.unread(count, 8).await?,
+            Kind::Decimal128 | Kind::IpAddr | Kind::Int128 | Kind::Complex | Kind::Point => {
+                self.unread(count, 16).await?
+            }
+            Kind::Function => return bad("a vector of functions"),
+        })
+    }
+
+    /// Reads past elements of so many bytes each.
+    async fn unread(&mut self, count: usize, width: usize) -> Result<Data, Fault> {
+        self.bytes(count.saturating_mul(width)).await?;
+        Ok(Data::Unread(count))
+    }
+
+    /// Reads elements of `N` bytes. `convert` gets the lowest byte first.
+    async fn fixed<const N: usize, T>(
+        &mut self,
+        count: usize,
+        convert: fn([u8; N]) -> T,
+    ) -> Result<Vec<T>, Fault> {
+        let mut values = Vec::new();
+        let mut buffer = vec![0; STRIDE.min(count.saturating_mul(N))];
+        let mut left = count;
+        while left > 0 {
+            let take = left.min(STRIDE / N);
+            self.charge(take * size_of::<T>())?;
+            let Some(bytes) = buffer.get_mut(..take * N) else { return bad("an empty buffer") };
+            self.reader.read_exact(bytes).await?;
+            let chunks = bytes.as_chunks_mut::<N>().0;
+            if !self.little {
+                chunks.iter_mut().for_each(|chunk| chunk.reverse());
+            }
+            values.reserve(take);
+            values.extend(chunks.iter().map(|chunk| convert(*chunk)));
+            left -= take;
+        }
+        Ok(values)
+    }
+
+    /// Reads bytes as they are.
+    async fn bytes(&mut self, count: usize) -> Result<Vec<u8>, Fault> {
+        self.fixed(count, |[byte]| byte).await
+    }
+
+    /// Reads a text up to its NUL.
+    async fn text(&mut self) -> Result<String, Fault> {
+        let mut bytes = Vec::new();
+        self.charge(TEXT_COST)?;
+        loop {
+            let arrived = self.reader.fill_buf().await?;
+            if arrived.is_empty() {
+                return Err(Fault::Io(io::ErrorKind::UnexpectedEof.into()));
+            }
+            let end = arrived.iter().position(|&byte| byte == 0);
+            let part = arrived.get(..end.unwrap_or(arrived.len())).unwrap_or_default();
+            let taken = part.len();
+            if self.budget < taken {
+                return bad(format!("it is larger than {} bytes", self.limits.reply_bytes));
+            }
+            self.budget -= taken;
+            bytes.extend_from_slice(part);
+            self.reader.consume(taken + usize::from(end.is_some()));
+            if end.is_some() {
+                // Names and paths may be in any encoding; a wrong byte must not cost the reply.
+                return Ok(String::from_utf8(bytes).unwrap_or_else(|error| {
+                    String::from_utf8_lossy(error.as_bytes()).into_owned()
+                }));
+            }
+        }
+    }
+
+    /// Reads texts.
+    async fn texts(&mut self, count: usize) -> Result<Vec<String>, Fault> {
+        let mut texts = Vec::new();
+        for _ in 0..count {
+            texts.push(self.text().await?);
+        }
+        Ok(texts)
+    }
+
+    /// Reads a SYMBOL vector with its base.
+    async fn symbols(&mut self, rows: usize) -> Result<Vector, Fault> {
+        let id = self.i32().await?;
+        let size = self.count("symbols").await?;
+        let known = self.bases.get(&id).filter(|_| size == 0).cloned();
+        let base = match known {
+            Some(base) => base,
+            None => {
+                let base = Arc::new(self.texts(size).await?);
+                // A base counts at most a few per table; the map can't grow without texts or words.
+                self.charge(64)?;
+                self.bases.insert(id, Arc::clone(&base));
+                base
+            }
+        };
+        let mut texts = Vec::new();
+        for at in self.fixed(rows, u32::from_le_bytes).await? {
+            let Some(text) = base.get(at as usize) else {
+                return bad(format!("symbol {at} of a base of {}", base.len()));
+            };
+            self.charge(TEXT_COST + text.len())?;
+            texts.push(text.clone());
+        }
+        Ok(Vector { kind: Kind::Symbol, data: Data::Text(texts) })
+    }
+
+    /// Reads past an array vector: blocks of row counts and values.
+    async fn pass_arrays(&mut self, kind: Kind, rows: usize, cells: usize) -> Result<(), Fault> {
+        let (mut rows, mut cells_left) = (rows, cells);
+        while rows > 0 {
+            if matches!(kind, Kind::Text | Kind::Symbol | Kind::Any | Kind::Blob | Kind::Function) {
+                return bad(format!("an array vector of type {}", kind.code()));
+            }
+            let block = usize::from(u16::from_le_bytes(self.ordered().await?));
+            if block == 0 || block > rows {
+                return bad(format!("an array block of {block} rows"));
+            }
+            // How many bytes each count has, and one byte without a meaning.
+            let mut head = [0; 2];
+            self.reader.read_exact(&mut head).await?;
+            let counts: Vec<u32> = match head[0] {
+                1 => self.fixed(block, |[byte]| u32::from(byte)).await?,
+                2 => self.fixed(block, |bytes| u32::from(u16::from_le_bytes(bytes))).await?,
+                4 => self.fixed(block, u32::from_le_bytes).await?,
+                other => return bad(format!("array counts of {other} bytes")),
+            };
+            let total = counts.iter().fold(0_usize, |sum, &n| sum.saturating_add(n as usize));
+            let Some(left) = cells_left.checked_sub(total) else {
+                return bad(format!("more than {cells} values in an array vector"));
+            };
+            (rows, cells_left) = (rows - block, left);
+            self.elements(kind, total, 0).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads a matrix after its word, and forgets what is in it.
+    async fn matrix(&mut self, depth: usize) -> Result<Value, Fault> {
+        let labels = self.bytes(1).await?.first().copied().unwrap_or(0);
+        for bit in [1, 2] {
+            if labels & bit != 0 {
+                self.inner_vector(depth).await?;
+            }
+        }
+        let (code, form) = self.word().await?;
+        if form != 3 && form != 1 {
+            return bad(format!("form {form} inside a matrix"));
+        }
+        self.vector(code, depth).await?;
+        Ok(Value::Matrix)
+    }
+
+    /// Reads a dictionary after its word.
+    async fn dictionary(&mut self, depth: usize) -> Result<Dictionary, Fault> {
+        let keys = self.inner_vector(depth).await?;
+        let values = self.inner_vector(depth).await?;
+        if keys.len() == values.len() {
+            Ok(Dictionary { keys, values })
+        } else {
+            bad(format!("{} keys and {} values", keys.len(), values.len()))
+        }
+    }
+
+    /// Reads a table after its word.
+    async fn table(&mut self, depth: usize) -> Result<Table, Fault> {
+        let rows = self.count("rows").await?;
+        let width = self.count("columns").await?;
+        if width > self.limits.columns {
+            return bad(format!("{width} columns"));
+        }
+        self.text().await?;
+        let names = self.texts(width).await?;
+        self.bases.clear();
+        let mut columns = Vec::new();
+        for name in names {
+            let column = self.inner_vector(depth).await?;
+            if column.len() != rows {
+                let length = column.len();
+                return bad(format!("column `{name}` has {length} of {rows} rows"));
+            }
+            columns.push((name, column));
+        }
+        Ok(Table { rows, columns })
+    }
+}
+
+/// Widens a FLOAT. The smallest one is its NULL.
+fn real(bytes: [u8; 4]) -> f64 {
+    let number = f32::from_le_bytes(bytes);
+    if number == -f32::MAX { NULL_REAL } else { number.into() }
+}
+
+/// The written form of a UUID; 0 is its NULL.
+fn uuid_text(id: u128) -> String {
+    if id == 0 { String::new() } else { uuid::Uuid::from_u128(id).to_string() }
+}
+
+// ----
+// Writes arguments, always little endian.
+
+/// Forms on the wire.
+const SCALAR: u8 = 0;
+const VECTOR: u8 = 1;
+const TABLE: u8 = 6;
+
+/// Nobody sends such an argument.
+const UNSUPPORTED: &str = "this type of argument is not supported";
+
+/// Appends one argument. Fails for what no caller of ours sends.
+pub(super) fn value(out: &mut Vec<u8>, value: &Value) -> Result<(), &'static str> {
+    match value {
+        Value::Nothing => {
+            out.extend([Kind::Void.code(), SCALAR, 0]);
+            Ok(())
+        }
+        Value::Scalar(vector) => {
+            out.extend([vector.kind.code(), SCALAR]);
+            elements(out, vector)
+        }
+        Value::Vector(vector) => column(out, vector),
+        Value::Table(table) => whole_table(out, table),
+        Value::Matrix | Value::Dictionary(_) => Err("this form of argument is not supported"),
+    }
+}
+
+/// Appends a vector with its word.
+fn column(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
+    out.extend([vector.kind.code(), VECTOR]);
+    out.extend(count(vector.len())?);
+    out.extend(1_i32.to_le_bytes());
+    elements(out, vector)
+}
+
+/// Appends a table.
+fn whole_table(out: &mut Vec<u8>, table: &Table) -> Result<(), &'static str> {
+    out.extend([0, TABLE]);
+    out.extend(count(table.rows)?);
+    out.extend(count(table.columns.len())?);
+    // The table has no name.
+    out.push(0);
+    for (name, _) in &table.columns {
+        text(out, name)?;
+    }
+    for (_, vector) in &table.columns {
+        if vector.len() != table.rows {
+            return Err("a column of another length than its table");
+        }
+        column(out, vector)?;
+    }
+    Ok(())
+}
+
+/// Appends the elements alone.
+fn elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
+    match &vector.data {
+        Data::Whole(numbers) => numbers.iter().try_for_each(|one| whole(out, vector.kind, *one)),
+        Data::Text(texts) if vector.kind == Kind::Text => {
+            texts.iter().try_for_each(|one| text(out, one))
+        }
+        Data::Real(_) | Data::Text(_) | Data::Any(_) | Data::Unread(_) => Err(UNSUPPORTED),
+    }
+}
+
+/// Appends a whole number as its type has it.
+fn whole(out: &mut Vec<u8>, kind: Kind, number: i64) -> Result<(), &'static str> {
+    if matches!(kind, Kind::Long | Kind::Timestamp) {
+        out.extend(number.to_le_bytes());
+    } else if kind == Kind::Int {
+        let number = i32::try_from(number).map_err(|_| "a number that is no INT")?;
+        out.extend(number.to_le_bytes());
+    } else if kind == Kind::Bool {
+        out.push(u8::from(number != 0));
+    } else {
+        return Err(UNSUPPORTED);
+    }
+    Ok(())
+}
+
+/// Appends a text and its NUL.
+fn text(out: &mut Vec<u8>, text: &str) -> Result<(), &'static str> {
+    if text.contains('\0') {
+        return Err("a text with a NUL in it");
+    }
+    out.extend(text.as_bytes());
+    out.push(0);
+    Ok(())
+}
+
+/// A count of elements.
+fn count(count: usize) -> Result<[u8; 4], &'static str> {
+    i32::try_from(count).map(i32::to_le_bytes).map_err(|_| "more than 2^31 elements")
+}

@@ -1,0 +1,362 @@
+//! Connections to nodes, kept between looks.
+//!
+//! A look costs a login only when the connection is new. A connection that idled may have died with
+//! its node; a probe on such a one is tried again on a fresh one, a command never is.
+
+use std::{
+    collections::HashMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_proto::calling::chain;
+use grayfin_types::{host::NodeSpec, ids::NodeRole};
+
+use crate::ddb::{
+    Call, Connection, Endpoint, Error, Tls, Value,
+    accounts::{Credentials, Unusable},
+    catalogue::{Account, Function, Partial, Script},
+};
+
+/// Idle connections kept per node and account: a look, and a guard at the same time. Nodes have 512
+/// in all.
+const IDLE_MAX: usize = 2;
+
+/// A connection that idled for longer is not used again. Firewalls forget one after some minutes and tell neither end:
+/// a healthy node would seem not to answer.
+const IDLE_AGE_MAX: Duration = Duration::from_mins(2);
+
+/// Why a node could not be asked.
+#[derive(Debug, thiserror::Error)]
+pub enum AskError {
+    /// The call went wrong.
+    #[error(transparent)]
+    Call(#[from] Error),
+    /// There is no login to use.
+    #[error(transparent)]
+    Login(#[from] Unusable),
+}
+
+impl AskError {
+    /// Returns the error of the call.
+    pub const fn call(&self) -> Option<&Error> {
+        match self {
+            Self::Call(error) => Some(error),
+            Self::Login(_) => None,
+        }
+    }
+
+    /// The error with its cause, in one line.
+    pub fn words(&self) -> String {
+        chain(self)
+    }
+}
+
+type Key = (Endpoint, Account);
+
+#[derive(Default)]
+struct Shelf {
+    generation: u64,
+    /// Each with the time since which it idles.
+    idle: HashMap<Key, Vec<(Instant, Connection)>>,
+}
+
+impl Shelf {
+    /// Takes the connection that was used last, unless that is long ago.
+    fn take(&mut self, key: &Key) -> Option<Connection> {
+        let idle = self.idle.get_mut(key)?;
+        idle.retain(|(since, _)| since.elapsed() < IDLE_AGE_MAX);
+        idle.pop().map(|(_, connection)| connection)
+    }
+}
+
+/// The connections of one installation.
+pub struct Pool {
+    credentials: Arc<Credentials>,
+    tls: Option<Tls>,
+    shelf: Mutex<Shelf>,
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").field("credentials", &self.credentials).finish_non_exhaustive()
+    }
+}
+
+/// Something that only reads, and can be asked twice.
+#[derive(Debug, Clone, Copy)]
+enum Question<'a> {
+    Function(&'a Function, &'a [Value]),
+    Script(&'a Script),
+}
+
+/// A connection on loan. It goes back to the shelf if it is still good.
+#[derive(Debug)]
+pub struct Lease<'a> {
+    pool: &'a Pool,
+    key: Key,
+    generation: u64,
+    connection: Option<Connection>,
+    /// It had been idle: its node may be gone.
+    used: bool,
+    /// The node may have forgotten who is logged in.
+    logged_out: bool,
+}
+
+impl Lease<'_> {
+    fn connection(&mut self) -> Result<&mut Connection, Error> {
+        let closed = || Error::Closed { endpoint: self.key.0.clone() };
+        self.connection.as_mut().ok_or_else(closed)
+    }
+
+    /// Calls a function.
+    pub async fn function(
+        &mut self,
+        function: &Function,
+        arguments: &[Value],
+        call: &Call,
+    ) -> Result<Value, Error> {
+        let answer = self.connection()?.function(function, arguments, call).await;
+        self.note_session(&answer);
+        self.note_rights(&[function.name], answer)
+    }
+
+    /// Calls a function whose first arguments are in its text.
+    pub async fn partial(
+        &mut self,
+        partial: &Partial,
+        arguments: &[Value],
+        call: &Call,
+    ) -> Result<Value, Error> {
+        let answer = self.connection()?.partial(partial, arguments, call).await;
+        self.note_session(&answer);
+        self.note_rights(partial.calls(), answer)
+    }
+
+    /// Runs a script.
+    pub async fn script(&mut self, script: &Script, call: &Call) -> Result<Value, Error> {
+        let answer = self.connection()?.script(script, call).await;
+        self.note_session(&answer);
+        self.note_rights(script.calls(), answer)
+    }
+
+    async fn put(&mut self, question: Question<'_>, call: &Call) -> Result<Value, Error> {
+        match question {
+            Question::Function(function, arguments) => {
+                self.function(function, arguments, call).await
+            }
+            Question::Script(script) => self.script(script, call).await,
+        }
+    }
+
+    /// With `strictSecurityPolicy` sessions expire. A connection that was good and is told now that it lacks a right, or
+    /// about its session, is not kept: the next one logs in anew.
+    fn note_session(&mut self, answer: &Result<Value, Error>) {
+        let is_lacking = answer.as_ref().is_err_and(Error::may_be_logged_out);
+        self.logged_out |= is_lacking && self.used && self.key.1 != Account::Guest;
+    }
+
+    /// Notes what an answer says about the account's rights. A refusal is about the function that it
+    /// names, else about the one that the call was for.
+    fn note_rights(&self, names: &[&str], answer: Result<Value, Error>) -> Result<Value, Error> {
+        let credentials = &self.pool.credentials;
+        match &answer {
+            Ok(_) => names.iter().for_each(|name| credentials.note_right(name, self.key.1, None)),
+            Err(error) => {
+                let text = error.server_text().unwrap_or_default();
+                let named =
+                    names.iter().find(|name| text.contains(**name)).or_else(|| names.first());
+                if let Some(name) = named {
+                    credentials.note_right(name, self.key.1, Some(error));
+                }
+            }
+        }
+        answer
+    }
+
+    /// Closes the connection: what the session holds on the server is freed.
+    pub fn close(mut self) {
+        self.connection = None;
+    }
+
+    /// Tells whether a failure may only mean that the connection had died while it idled.
+    const fn is_stale(&self, error: &Error) -> bool {
+        self.used && matches!(error, Error::Io { .. } | Error::Closed { .. })
+    }
+}
+
+impl Drop for Lease<'_> {
+    fn drop(&mut self) {
+        let Some(connection) = self.connection.take() else { return };
+        let mut shelf = self.pool.shelf();
+        let is_good = connection.is_usable() && !self.logged_out;
+        if !is_good || shelf.generation != self.generation {
+            return;
+        }
+        let idle = shelf.idle.entry(self.key.clone()).or_default();
+        if idle.len() < IDLE_MAX {
+            idle.push((Instant::now(), connection));
+        }
+    }
+}
+
+impl Pool {
+    /// Makes an empty shelf.
+    pub fn new(credentials: Arc<Credentials>, tls: Option<Tls>) -> Self {
+        Self { credentials, tls, shelf: Mutex::default() }
+    }
+
+    fn shelf(&self) -> MutexGuard<'_, Shelf> {
+        self.shelf.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the accounts.
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// Takes an idle connection, or makes one.
+    pub async fn take(
+        &self,
+        spec: &NodeSpec,
+        account: Account,
+        deadline: Duration,
+    ) -> Result<Lease<'_>, AskError> {
+        let key = (endpoint(spec), account);
+        let generation = self.credentials.generation();
+        let idle = {
+            let mut shelf = self.shelf();
+            if shelf.generation != generation {
+                shelf.idle.clear();
+                shelf.generation = generation;
+            }
+            shelf.take(&key)
+        };
+        match idle {
+            Some(connection) => Ok(self.lease(key, generation, connection, true)),
+            None => self.open(spec, account, deadline).await,
+        }
+    }
+
+    /// Makes a connection.
+    pub async fn open(
+        &self,
+        spec: &NodeSpec,
+        account: Account,
+        deadline: Duration,
+    ) -> Result<Lease<'_>, AskError> {
+        let key = (endpoint(spec), account);
+        let has_it = |tls: &&Tls| !tls.controllers_only || spec.role == NodeRole::Controller;
+        let tls = self.tls.as_ref().filter(has_it);
+        let (connection, generation) = if account == Account::Guest {
+            let opened = Connection::open(&key.0, None, tls, deadline).await?;
+            (opened, self.credentials.generation())
+        } else {
+            let attempt = self.credentials.attempt(account).await?;
+            let opened = Connection::open(&key.0, Some(&attempt.login), tls, deadline).await;
+            let outcome = opened.as_ref().map(|_| ());
+            self.credentials.note(account, attempt.generation, outcome);
+            (opened?, attempt.generation)
+        };
+        Ok(self.lease(key, generation, connection, false))
+    }
+
+    fn lease(&self, key: Key, generation: u64, connection: Connection, used: bool) -> Lease<'_> {
+        let connection = Some(connection);
+        Lease { pool: self, key, generation, connection, used, logged_out: false }
+    }
+
+    /// Calls a function that only reads, with the account that it is listed with.
+    pub async fn ask(
+        &self,
+        spec: &NodeSpec,
+        function: &Function,
+        arguments: &[Value],
+        call: &Call,
+    ) -> Result<Value, AskError> {
+        self.ask_as(spec, function.account_on(spec.role), function, arguments, call).await
+    }
+
+    /// The same with another account.
+    pub async fn ask_as(
+        &self,
+        spec: &NodeSpec,
+        account: Account,
+        function: &Function,
+        arguments: &[Value],
+        call: &Call,
+    ) -> Result<Value, AskError> {
+        self.put(spec, account, Question::Function(function, arguments), call).await
+    }
+
+    /// Runs a script that only reads, with the account that it is listed with.
+    pub async fn run(
+        &self,
+        spec: &NodeSpec,
+        script: &Script,
+        call: &Call,
+    ) -> Result<Value, AskError> {
+        self.put(spec, script.account, Question::Script(script), call).await
+    }
+
+    /// Puts a question. A connection that had died in the meantime is replaced once.
+    async fn put(
+        &self,
+        spec: &NodeSpec,
+        account: Account,
+        question: Question<'_>,
+        call: &Call,
+    ) -> Result<Value, AskError> {
+        let mut lease = self.take(spec, account, call.deadline).await?;
+        match lease.put(question, call).await {
+            Err(error) if lease.is_stale(&error) => {
+                drop(lease);
+                self.forget(spec);
+                let mut lease = self.open(spec, account, call.deadline).await?;
+                Ok(lease.put(question, call).await?)
+            }
+            answer => Ok(answer?),
+        }
+    }
+
+    /// Drops the idle connections of a node: it was restarted or is gone.
+    pub fn forget(&self, spec: &NodeSpec) {
+        let endpoint = endpoint(spec);
+        self.shelf().idle.retain(|(place, _), _| *place != endpoint);
+    }
+}
+
+/// Where a node listens.
+pub fn endpoint(spec: &NodeSpec) -> Endpoint {
+    Endpoint::new(spec.address.clone(), spec.port)
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_proto::certificates;
+    use tokio::{io::AsyncReadExt, net::TcpListener};
+
+    use super::*;
+    use crate::host::config_files::Site;
+
+    #[tokio::test]
+    async fn tls_can_be_on_for_controllers_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        certificates::make_ca(dir.path()).unwrap();
+        let mut tls = Tls::new(&std::fs::read(dir.path().join("ca.pem")).unwrap(), None).unwrap();
+        tls.controllers_only = true;
+        let credentials = Credentials::new(dir.path().join("credentials.toml"));
+        let pool = Pool::new(Arc::new(credentials), Some(tls));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let site = format!("127.0.0.1:{}:n1", listener.local_addr().unwrap().port());
+        // The first bytes of a TLS handshake, and of a plain request.
+        for (role, first) in [(NodeRole::Controller, 22), (NodeRole::DataNode, b'A')] {
+            let spec = Site::parse(&site).unwrap().spec(role);
+            let hears = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
+            let open = pool.open(&spec, Account::Guest, Duration::from_secs(30));
+            let (heard, opened) = tokio::join!(hears, open);
+            assert_eq!((heard, opened.is_ok()), (first, false), "{role:?}");
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Values as nodes send them, by column, as far as Grayfin reads them.
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+
+/// DolphinDB's NULL among whole numbers.
+pub(super) const NULL: i64 = i64::MIN;
+/// DolphinDB's NULL among reals.
+pub(super) const NULL_REAL: f64 = -f64::MAX;
+
+/// The elements of a vector.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Data {
+    /// BOOL, whole numbers, and times in their type's own unit. The smallest number is NULL.
+    Whole(Vec<i64>),
+    /// FLOAT and DOUBLE.
+    Real(Vec<f64>),
+    /// STRING, SYMBOL, what functions are called, and UUIDs in their written form. NULL is empty.
+    Text(Vec<String>),
+    /// ANY: each element has a type of its own.
+    Any(Vec<Value>),
+    /// So many elements of a type that no call reads, like decimals and array vectors.
+    Unread(usize),
+}
+
+/// A vector.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Vector {
+    /// The type of the elements.
+    pub kind: Kind,
+    /// The elements.
+    pub data: Data,
+}
+
+/// A dictionary.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Dictionary {
+    /// Its keys, in the order in which they came.
+    pub keys: Vector,
+    /// Values, as many.
+    pub values: Vector,
+}
+
+/// A table; every column has `rows` elements.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Table {
+    /// How many rows it has.
+    pub rows: usize,
+    /// Names and columns.
+    pub columns: Vec<(String, Vector)>,
+}
+
+/// What a node answers.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Value {
+    /// The node sent no object.
+    Nothing,
+    /// A scalar, kept as a vector of one element.
+    Scalar(Vector),
+    /// A vector, a pair or a set.
+    Vector(Vector),
+    /// A matrix. Nobody reads what is in one.
+    Matrix,
+    /// A dictionary.
+    Dictionary(Box<Dictionary>),
+    /// A table.
+    Table(Table),
+}
+
+impl Vector {
+    /// Makes a vector of strings.
+    pub fn text<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Self {
+        let texts = texts.into_iter().map(Into::into).collect();
+        Self { kind: Kind::Text, data: Data::Text(texts) }
+    }
+
+    /// Makes a vector of INT.
+    pub fn int(values: Vec<i32>) -> Self {
+        let values = values.into_iter().map(|value| widened(value, i32::MIN)).collect();
+        Self { kind: Kind::Int, data: Data::Whole(values) }
+    }
+
+    /// Makes a vector of LONG.
+    pub const fn long(values: Vec<i64>) -> Self {
+        Self { kind: Kind::Long, data: Data::Whole(values) }
+    }
+
+    /// Makes a vector of TIMESTAMP: milliseconds since 1970.
+    pub const fn timestamp(values: Vec<i64>) -> Self {
+        Self { kind: Kind::Timestamp, data: Data::Whole(values) }
+    }
+
+    /// Returns the number of elements.
+    pub const fn len(&self) -> usize {
+        match &self.data {
+            Data::Whole(numbers) => numbers.len(),
+            Data::Real(numbers) => numbers.len(),
+            Data::Text(texts) => texts.len(),
+            Data::Any(values) => values.len(),
+            Data::Unread(count) => *count,
+        }
+    }
+
+    /// Tells whether there is no element.
+    pub const fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Tells whether an element is NULL or an empty text, or is not there.
+    pub fn is_null(&self, at: usize) -> bool {
+        match &self.data {
+            Data::Whole(numbers) => numbers.get(at).is_none_or(|number| *number == NULL),
+            Data::Real(numbers) => numbers.get(at).is_none_or(|number| *number == NULL_REAL),
+            Data::Text(texts) => texts.get(at).is_none_or(String::is_empty),
+            Data::Any(values) => values.get(at).is_none_or(Value::is_null),
+            // It may have a value.
+            Data::Unread(count) => at >= *count,
+        }
+    }
+
+    /// Returns a text without copying it; none for other types.
+    pub fn str(&self, at: usize) -> Option<&str> {
+        match &self.data {
+            Data::Text(texts) => texts.get(at).map(String::as_str),
+            Data::Any(values) => values.get(at)?.scalar()?.str(0),
+            Data::Whole(_) | Data::Real(_) | Data::Unread(_) => None,
+        }
+    }
+
+    /// Returns a whole number; none for other types.
+    fn whole(&self, at: usize) -> Option<i64> {
+        match &self.data {
+            Data::Whole(numbers) => numbers.get(at).copied().filter(|number| *number != NULL),
+            Data::Any(values) => values.get(at)?.scalar()?.whole(0),
+            Data::Real(_) | Data::Text(_) | Data::Unread(_) => None,
+        }
+    }
+
+    /// Returns a real number; none for other types.
+    fn real(&self, at: usize) -> Option<f64> {
+        match &self.data {
+            Data::Real(numbers) => numbers.get(at).copied().filter(|number| *number != NULL_REAL),
+            Data::Any(values) => values.get(at)?.scalar()?.real(0),
+            Data::Whole(_) | Data::Text(_) | Data::Unread(_) => None,
+        }
+    }
+
+    /// Returns an element as text: texts, UUIDs, whole numbers. None for null and the rest.
+    pub fn word(&self, at: usize) -> Option<Cow<'_, str>> {
+        let text = self.str(at).map(Cow::Borrowed);
+        text.or_else(|| Some(Cow::Owned(self.whole(at)?.to_string())))
+    }
+
+    /// Returns an element as a whole number; BOOL counts as 0 and 1, a text if it is a number.
+    pub fn integer(&self, at: usize) -> Option<i64> {
+        self.whole(at).or_else(|| self.str(at)?.trim().parse().ok())
+    }
+
+    /// Returns an element as a number.
+    pub fn number(&self, at: usize) -> Option<f64> {
+        #[expect(clippy::cast_precision_loss, reason = "figures for people and estimates")]
+        let whole = || self.whole(at).map(|number| number as f64);
+        self.real(at).or_else(whole).or_else(|| self.str(at)?.trim().parse().ok())
+    }
+
+    /// Returns an element as yes or no; numbers count as "not 0".
+    pub fn boolean(&self, at: usize) -> Option<bool> {
+        match self.str(at) {
+            Some("1" | "true") => Some(true),
+            Some("0" | "false") => Some(false),
+            Some(_) => None,
+            None => self.whole(at).map(|number| number != 0),
+        }
+    }
+
+    /// Returns every element as text; nulls are empty.
+    pub fn words(&self) -> Vec<String> {
+        (0..self.len()).map(|at| self.word(at).unwrap_or_default().into_owned()).collect()
+    }
+
+    /// Returns the element of an ANY vector as it is.
+    pub fn value(&self, at: usize) -> Option<&Value> {
+        if let Data::Any(values) = &self.data { values.get(at) } else { None }
+    }
+}
+
+impl Table {
+    /// Finds a column by name, exactly or else whatever the case: versions differ in it.
+    pub fn column(&self, name: &str) -> Option<&Vector> {
+        self.columns
+            .iter()
+            .find(|(column, _)| column == name)
+            .or_else(|| self.columns.iter().find(|(column, _)| column.eq_ignore_ascii_case(name)))
+            .map(|(_, vector)| vector)
+    }
+}
+
+impl Dictionary {
+    /// Finds the place of a key and its value.
+    pub fn place(&self, key: &str) -> Option<usize> {
+        (0..self.keys.len()).find(|&at| self.keys.str(at) == Some(key))
+    }
+
+    /// Returns the value of a key as text.
+    pub fn word(&self, key: &str) -> Option<String> {
+        self.place(key).and_then(|at| self.values.word(at)).map(Cow::into_owned)
+    }
+
+    /// Returns the value of a key as it is, where the values are of any form.
+    pub fn value(&self, key: &str) -> Option<&Value> {
+        self.place(key).and_then(|at| self.values.value(at))
+    }
+}
+
+impl Value {
+    /// Makes a STRING.
+    pub fn text(text: impl Into<String>) -> Self {
+        Self::Scalar(Vector::text([text.into()]))
+    }
+
+    /// Makes a BOOL.
+    pub fn bool(yes: bool) -> Self {
+        Self::Scalar(Vector { kind: Kind::Bool, data: Data::Whole(vec![i64::from(yes)]) })
+    }
+
+    /// Makes an INT.
+    pub fn int(number: i32) -> Self {
+        Self::Scalar(Vector::int(vec![number]))
+    }
+
+    /// Returns the elements of a scalar or a vector.
+    pub const fn vector(&self) -> Option<&Vector> {
+        match self {
+            Self::Scalar(vector) | Self::Vector(vector) => Some(vector),
+            Self::Nothing | Self::Matrix | Self::Dictionary(_) | Self::Table(_) => None,
+        }
+    }
+
+    /// Returns the scalar.
+    pub const fn scalar(&self) -> Option<&Vector> {
+        if let Self::Scalar(vector) = self { Some(vector) } else { None }
+    }
+
+    /// Returns a scalar's text.
+    pub fn word(&self) -> Option<String> {
+        self.scalar().and_then(|vector| vector.word(0)).map(Cow::into_owned)
+    }
+
+    /// Returns a scalar's whole number.
+    pub fn integer(&self) -> Option<i64> {
+        self.scalar().and_then(|vector| vector.integer(0))
+    }
+
+    /// Returns a scalar's yes or no.
+    pub fn boolean(&self) -> Option<bool> {
+        self.scalar().and_then(|vector| vector.boolean(0))
+    }
+
+    /// Returns the table.
+    pub const fn table(&self) -> Option<&Table> {
+        if let Self::Table(table) = self { Some(table) } else { None }
+    }
+
+    /// Returns the dictionary.
+    pub const fn dictionary(&self) -> Option<&Dictionary> {
+        if let Self::Dictionary(dictionary) = self { Some(dictionary) } else { None }
+    }
+
+    /// Tells whether there is nothing in it: no object, a null scalar, or an empty text.
+    pub fn is_null(&self) -> bool {
+        matches!(self, Self::Nothing) || self.scalar().is_some_and(|vector| vector.is_null(0))
+    }
+}
+
+/// Widens a whole number. The smallest one of each type is its NULL.
+pub(super) fn widened<T: Into<i64> + PartialEq>(number: T, null: T) -> i64 {
+    if number == null { NULL } else { number.into() }
+}
+
+// ----
+// Data types, by the numbers that the wire has for them.
+
+/// A data type of DolphinDB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[repr(u8)]
+#[expect(missing_docs, reason = "the names are DolphinDB's own type names")]
+pub enum Kind {
+    Void = 0,
+    Bool = 1,
+    Char = 2,
+    Short = 3,
+    Int = 4,
+    Long = 5,
+    Date = 6,
+    Month = 7,
+    Time = 8,
+    Minute = 9,
+    Second = 10,
+    Datetime = 11,
+    Timestamp = 12,
+    Nanotime = 13,
+    Nanotimestamp = 14,
+    Float = 15,
+    Double = 16,
+    Symbol = 17,
+    Text = 18,
+    Uuid = 19,
+    Function = 20,
+    Any = 25,
+    DateHour = 28,
+    IpAddr = 30,
+    Int128 = 31,
+    Blob = 32,
+    Complex = 34,
+    Point = 35,
+    Duration = 36,
+    Decimal32 = 37,
+    Decimal64 = 38,
+    Decimal128 = 39,
+}
+
+impl Kind {
+    /// Every type that is read.
+    const ALL: [Self; 32] = [
+        Self::Void,
+        Self::Bool,
+        Self::Char,
+        Self::Short,
+        Self::Int,
+        Self::Long,
+        Self::Date,
+        Self::Month,
+        Self::Time,
+        Self::Minute,
+        Self::Second,
+        Self::Datetime,
+        Self::Timestamp,
+        Self::Nanotime,
+        Self::Nanotimestamp,
+        Self::Float,
+        Self::Double,
+        Self::Symbol,
+        Self::Text,
+        Self::Uuid,
+        Self::Function,
+        Self::Any,
+        Self::DateHour,
+        Self::IpAddr,
+        Self::Int128,
+        Self::Blob,
+        Self::Complex,
+        Self::Point,
+        Self::Duration,
+        Self::Decimal32,
+        Self::Decimal64,
+        Self::Decimal128,
+    ];
+
+    /// Finds a type by its number on the wire.
+    pub fn from_code(code: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.code() == code)
+    }
+
+    /// Returns the number on the wire.
+    pub const fn code(self) -> u8 {
+        self as u8
+    }
+}

@@ -1,0 +1,514 @@
+//! Whether a rollout can rely on what was found: the same words for a look just made and for a report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, DdbVersion, NodeAlias,
+    cluster::{ChunkFacts, ClusterFacts, ClusterNode},
+    host::{BackupClass, BackupPart, HostFacts, NodeFacts, Problem, ProcessState, VolumeFacts},
+    ids::NodeRole,
+    text::{bytes, duration},
+    why::Probe,
+};
+use serde::Serialize;
+
+use crate::{
+    ddb::catalogue::{
+        self, Account, Function, GET_CLUSTER_CHUNKS_STATUS, GET_RECOVERY_TASK_STATUS,
+    },
+    doctor::{self, Record},
+    probe::{Outcome, Tried, Why},
+};
+
+/// What to do where DolphinDB answers as nobody here expects.
+const SEND: &str =
+    "write a report with `grayfin-agent doctor --report FILE` and send it to the makers of Grayfin";
+
+/// What a row is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Part {
+    /// A question to DolphinDB.
+    Call,
+    /// This host.
+    Host,
+    /// The whole cluster.
+    Cluster,
+}
+
+/// One thing that a rollout relies on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Row {
+    /// What it is about.
+    pub part: Part,
+    /// The thing: a function, a file, a node, a fact.
+    pub about: String,
+    /// What was expected.
+    pub expected: String,
+    /// What came.
+    pub came: String,
+    /// A rollout can rely on it.
+    pub rely: bool,
+    /// What follows where it cannot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub effect: Option<String>,
+    /// What to do then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+}
+
+impl Row {
+    fn good(part: Part, about: &str, expected: impl ToString, came: impl ToString) -> Self {
+        let (expected, came) = (expected.to_string(), came.to_string());
+        Self {
+            part,
+            about: about.to_owned(),
+            expected,
+            came,
+            rely: true,
+            effect: None,
+            remedy: None,
+        }
+    }
+
+    /// Turns it into one that a rollout cannot rely on.
+    fn bad(self, effect: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { rely: false, effect: Some(effect.into()), remedy: Some(remedy.into()), ..self }
+    }
+
+    /// A fact that must be known.
+    fn fact<T>(
+        part: Part,
+        about: &str,
+        expected: &str,
+        fact: &Probe<T>,
+        words: impl FnOnce(&T) -> String,
+    ) -> Self {
+        match fact {
+            Probe::Known(value) => Self::good(part, about, expected, words(value)),
+            Probe::Unknown(why) => Self::good(part, about, expected, why)
+                .bad("Grayfin stops no host while this is unknown", remedy_for(why)),
+        }
+    }
+}
+
+/// The next step for a fact that could not be found out.
+fn remedy_for(why: &str) -> &'static str {
+    if why.contains("form that Grayfin does not know") {
+        SEND
+    } else {
+        "fix what it names, and look again"
+    }
+}
+
+/// Judges everything that was found.
+pub fn evaluate(record: &Record) -> Vec<Row> {
+    let mut rows = call_rows(record);
+    rows.extend(host_rows(record));
+    rows.extend(cluster_rows(&record.cluster));
+    rows
+}
+
+// ----
+// Rows about this host: files, processes, logs, units, folders, licence.
+
+/// One row for each thing.
+fn host_rows(record: &Record) -> Vec<Row> {
+    let host = &record.host;
+    let mut rows = vec![configured(host)];
+    rows.extend(processes(host));
+    rows.extend(host.nodes.iter().filter_map(not_ready));
+    rows.extend(host.nodes.iter().filter_map(start_marker));
+    rows.extend(started_by(host));
+    rows.push(Row::fact(
+        Part::Host,
+        "executable",
+        "its version",
+        &host.installed,
+        ToString::to_string,
+    ));
+    rows.push(licence(host));
+    rows.push(folders(host));
+    rows.push(backup(host));
+    let memory = |objects: &Vec<_>| held(objects);
+    rows.push(Row::fact(Part::Host, "memory", "what a restart takes away", &host.memory, memory));
+    let plugins = |plugins: &Vec<(String, String)>| match plugins.as_slice() {
+        [] => "none".to_owned(),
+        some => doctor::list(some.iter().map(|(name, _)| name.as_str())),
+    };
+    rows.push(Row::fact(Part::Host, "plugins", "those installed", &host.plugins, plugins));
+    rows.push(packages(host));
+    let refused = |it: &Tried| matches!(it.outcome, Outcome::Failed { why: Why::Right, .. });
+    let refused: BTreeSet<&str> =
+        record.tried.iter().filter(|it| refused(it)).map(|it| it.function.as_str()).collect();
+    // The row about a function that was refused says so already.
+    let told = |it: &Problem| it.code == Code::RightMissing && refused.contains(&*it.subject);
+    rows.extend(host.problems.iter().filter(|it| !told(it)).map(|problem| {
+        let row = Row::good(Part::Host, &problem.subject, "nothing to fix", &problem.detail);
+        let remedy = format!("fix it; `grayfin help {}` says how", problem.code);
+        row.bad(problem.code.title(), remedy)
+    }));
+    let note = |note: &Problem| Row::good(Part::Host, &note.subject, "worth knowing", &note.detail);
+    rows.extend(host.notes.iter().map(note));
+    rows
+}
+
+/// The nodes in the files of this host.
+fn configured(host: &HostFacts) -> Row {
+    let (all, own) = (host.configured.len(), host.nodes.len());
+    let came = |_: &String| format!("{all} nodes, {own} of them here");
+    Row::fact(Part::Host, "configuration", "the nodes of the cluster", &host.nodes_digest, came)
+}
+
+/// A process for each node.
+fn processes(host: &HostFacts) -> Vec<Row> {
+    let expected = "a process for each node";
+    let mut rows = Vec::new();
+    let running = |node: &&NodeFacts| matches!(node.process, ProcessState::Running(_));
+    let runs = host.nodes.iter().filter(running).count();
+    if runs > 0 {
+        rows.push(Row::good(Part::Host, "processes", expected, format!("{runs} run")));
+    }
+    for node in &host.nodes {
+        let row = |came: &str| Row::good(Part::Host, node.spec.alias.as_str(), expected, came);
+        match &node.process {
+            ProcessState::Running(_) => {}
+            ProcessState::Absent => rows.push(
+                row(["it does not run", &node.last_words].join("; ").trim_end_matches("; "))
+                    .bad("Grayfin cannot check a node that is down", "start it, and look again"),
+            ),
+            ProcessState::Unknown(why) => rows.push(row(why).bad(
+                "Grayfin does not stop a process that it cannot identify",
+                "run this as root, as the host agent does",
+            )),
+        }
+    }
+    rows
+}
+
+/// A node that runs and is not ready.
+fn not_ready(node: &NodeFacts) -> Option<Row> {
+    if !matches!(node.process, ProcessState::Running(_)) || node.ready == Probe::Known(true) {
+        return None;
+    }
+    let came = match &node.ready {
+        Probe::Known(_) => "it says that it is not ready",
+        Probe::Unknown(why) => why.as_str(),
+    };
+    let row = Row::good(Part::Host, node.spec.alias.as_str(), "a node that is ready", came);
+    Some(row.bad("no host goes down while a node is not ready", "wait for it, and look again"))
+}
+
+/// The line that a DolphinDB controller writes when it has started up.
+fn start_marker(node: &NodeFacts) -> Option<Row> {
+    let about = format!("log of {}", node.spec.alias);
+    let row = |came: &str| Row::good(Part::Host, &about, "the line of a complete start", came);
+    let effect = "no rollout goes on until the log says that this controller has started up";
+    if node.spec.role != NodeRole::Controller || !matches!(node.process, ProcessState::Running(_)) {
+        return None;
+    }
+    Some(match &node.start_marker {
+        None => row("left out at its logLevel, not needed"),
+        Some(Probe::Known(true)) => row("found"),
+        Some(Probe::Known(false)) => row("not there").bad(effect, SEND),
+        Some(Probe::Unknown(why)) => row(why).bad(effect, SEND),
+    })
+}
+
+/// How controllers and DolphinDB's agents would be started again.
+fn started_by(host: &HostFacts) -> Vec<Row> {
+    let by_themselves =
+        |node: &&NodeFacts| matches!(node.spec.role, NodeRole::Controller | NodeRole::DdbAgent);
+    let row = |node: &NodeFacts| {
+        let about = format!("start of {}", node.spec.alias);
+        let came = match node.unit.as_str() {
+            "" => "by the command in agent.toml",
+            unit => unit,
+        };
+        Row::good(Part::Host, &about, "a unit or a command", came)
+    };
+    // What stands against that has a row of its own.
+    let could_not = |node: &&NodeFacts| {
+        let alias = node.spec.alias.as_str();
+        host.problems.iter().any(|it| it.code == Code::MayNotRestart && it.subject == alias)
+    };
+    host.nodes.iter().filter(by_themselves).filter(|node| !could_not(node)).map(row).collect()
+}
+
+/// The licence that the next start reads.
+fn licence(host: &HostFacts) -> Row {
+    let (about, expected) = ("licence", "one that is valid tomorrow");
+    let licence = match &host.licence {
+        Probe::Known(licence) => licence,
+        Probe::Unknown(_) => {
+            return Row::fact(Part::Host, about, expected, &host.licence, |_| String::new());
+        }
+    };
+    let row = Row::fact(Part::Host, about, expected, &licence.days_left, |days| {
+        let cap = licence.version_cap.known().and_then(Option::as_ref);
+        let cap = cap.map(|cap| format!(", for versions up to {cap}")).unwrap_or_default();
+        format!("{days} days left{cap}")
+    });
+    if licence.days_left.known().is_some_and(|days| *days <= 0) {
+        return row.bad("a stopped node would not start again", "put a new licence in its place");
+    }
+    row
+}
+
+/// Room for what Grayfin writes, and on the database's own volumes.
+fn folders(host: &HostFacts) -> Row {
+    let free = |volume: &VolumeFacts| format!("{} {}", volume.purpose, bytes(volume.free_bytes));
+    let free: Vec<String> = host.volumes.iter().map(free).collect();
+    let row = Row::good(Part::Host, "folders", "their free room", free.join(", "));
+    if host.volumes.is_empty() {
+        return row.bad("nothing can be backed up", "look at the folders that agent.toml names");
+    }
+    row
+}
+
+/// What a backup would have. Parts that are only named for completeness are never copied.
+fn backup(host: &HostFacts) -> Row {
+    let copied = host.backup.iter().filter(|part| part.class != BackupClass::Optional);
+    let parts: Vec<&BackupPart> = copied.collect();
+    let sizes = parts.iter().filter_map(|part| part.bytes.known().copied().flatten());
+    let came = format!("{} parts, {}", parts.len(), bytes(sizes.sum()));
+    let row = Row::good(Part::Host, "backup", "folders that can be read", came);
+    let unread = parts.iter().find_map(|part| Some((part, part.bytes.why_unknown()?)));
+    match unread {
+        None => row,
+        Some((part, why)) => Row { came: format!("{}: {why}", part.path), ..row }
+            .bad("a backup would be incomplete, and no host goes down", "run this as root"),
+    }
+}
+
+/// Objects in memory, those first that nobody makes again.
+fn held(objects: &[grayfin_types::host::MemoryObject]) -> String {
+    let lost = objects.iter().filter(|object| !object.provided_for).count();
+    match (objects.len(), lost) {
+        (0, _) => "nothing".to_owned(),
+        (all, 0) => format!("{all} objects, all there again after a start"),
+        (all, lost) => format!("{all} objects; {lost} need --accept-loss or a startup script"),
+    }
+}
+
+/// Packages are needed for a rollout, not for a look.
+fn packages(host: &HostFacts) -> Row {
+    let came = match host.packages.as_slice() {
+        [] => "none yet".to_owned(),
+        some => doctor::list(some.iter().map(|package| package.file.as_str())),
+    };
+    Row::good(Part::Host, "packages", "the vendor's zips, if any", came)
+}
+
+// ----
+// Rows about the cluster as its leading controller and its nodes tell it.
+
+/// One row for each thing.
+fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
+    let fact = |about: &str, expected: &str, value: &Probe<u64>, words: &dyn Fn(u64) -> String| {
+        Row::fact(Part::Cluster, about, expected, value, |value| words(*value))
+    };
+    let number = |about: &str, value: &Probe<u32>| {
+        Row::fact(Part::Cluster, about, "a number", value, ToString::to_string)
+    };
+    let off = |value: u64, words: String| if value == 0 { "off".to_owned() } else { words };
+    let votes = cluster.leader_votes.len();
+    let mut rows = vec![Row::fact(
+        Part::Cluster,
+        "leading controller",
+        "named alike by a majority",
+        &cluster.leader,
+        |leader| format!("{leader}, asked {votes}"),
+    )];
+    rows.extend(nodes(&cluster.nodes));
+    rows.push(number("replicas of a chunk", &cluster.replication_factor));
+    rows.push(number("dfsReplicaReliabilityLevel", &cluster.reliability_level));
+    let wait = |ms: u64| off(ms, duration(ms));
+    rows.push(fact("dfsRecoveryWaitTime", "a time, or off", &cluster.recovery_wait_ms, &wait));
+    let interval = |seconds: u64| off(seconds, format!("{seconds} s"));
+    let value = &cluster.restart_interval_s;
+    rows.push(fact("datanodeRestartInterval", "a time, or off", value, &interval));
+    let tick = |value: u64| value.to_string();
+    rows.push(fact("raftElectionTick", "a number", &cluster.election_tick, &tick));
+    let open = |tasks: u64| format!("{tasks} open");
+    let about = GET_RECOVERY_TASK_STATUS.name;
+    rows.push(fact(about, "tasks by their state", &cluster.recovery_tasks, &open));
+    rows.push(Row::fact(
+        Part::Cluster,
+        GET_CLUSTER_CHUNKS_STATUS.name,
+        "where every chunk lies",
+        &cluster.chunks,
+        chunks,
+    ));
+    rows.push(Row::fact(
+        Part::Cluster,
+        "cluster.cfg as it runs",
+        "Raft groups of data nodes",
+        &cluster.raft_groups,
+        |groups| if groups.is_empty() { "none".to_owned() } else { groups.len().to_string() },
+    ));
+    rows
+}
+
+fn nodes(nodes: &Probe<Vec<ClusterNode>>) -> Vec<Row> {
+    let (about, expected) = ("nodes", "all alive, each with its version");
+    let well = |node: &ClusterNode| {
+        node.up && node.answers == Probe::Known(true) && node.version.known().is_some()
+    };
+    let mut rows = vec![Row::fact(Part::Cluster, about, expected, nodes, |all| {
+        let versions: BTreeSet<String> =
+            all.iter().filter_map(|node| node.version.known().map(ToString::to_string)).collect();
+        let alive = all.iter().filter(|node| well(node)).count();
+        format!(
+            "{alive} of {} alive, {}",
+            all.len(),
+            doctor::list(versions.iter().map(String::as_str))
+        )
+    })];
+    let ill = nodes.known().into_iter().flatten().filter(|node| !well(node));
+    rows.extend(ill.map(|node| {
+        let why = node.answers.why_unknown().or_else(|| node.version.why_unknown());
+        let came = match (node.up, why) {
+            (_, Some(why)) => why.to_owned(),
+            (false, None) => "the leading controller counts it as down".to_owned(),
+            (true, None) => "it says that it is not ready".to_owned(),
+        };
+        let row = Row::good(Part::Cluster, node.spec.alias.as_str(), "alive and ready", came);
+        row.bad("no host goes down while another node is down", "start it, and look again")
+    }));
+    rows
+}
+
+fn chunks(found: &ChunkFacts) -> String {
+    let more = if found.truncated { "more than " } else { "" };
+    let took = duration(found.scan_ms);
+    format!("{} chunks, {more}{} not settled, in {took}", found.total, found.unsettled.len())
+}
+
+// ----
+// Rows about single questions to DolphinDB.
+
+/// Nodes that are named one by one; more are counted.
+const NAMED_MAX: usize = 4;
+/// What to do about a login.
+const CREDENTIALS: &str = "correct the file that `credentials_file` names, and look again";
+
+/// What an outcome means.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Verdict {
+    /// As it should be; the words say so if it is not the plain answer.
+    Good(&'static str),
+    /// Nobody can rely on it.
+    Bad {
+        /// What came.
+        came: String,
+        /// What to do.
+        remedy: String,
+    },
+}
+
+/// One row for each function and outcome.
+fn call_rows(record: &Record) -> Vec<Row> {
+    let versions = record.versions();
+    let mut rows = Vec::new();
+    let mut logins: BTreeMap<Account, &String> = BTreeMap::new();
+    for function in catalogue::functions() {
+        let mut groups: Vec<(Verdict, Vec<&NodeAlias>)> = Vec::new();
+        for tried in record.tried.iter().filter(|tried| is_of(tried, function)) {
+            // One row says so for all functions.
+            if let Outcome::Failed { why: Why::Login, text } = &tried.outcome {
+                logins.insert(function.account, text);
+                continue;
+            }
+            let verdict =
+                evaluate_call(function, &tried.outcome, versions.get(&tried.node).copied());
+            match groups.iter_mut().find(|(known, _)| *known == verdict) {
+                Some((_, nodes)) => nodes.push(&tried.node),
+                None => groups.push((verdict, vec![&tried.node])),
+            }
+        }
+        if groups.is_empty() && !function.needs.is_empty() {
+            let came = format!("not asked: that needs {}", function.needs);
+            rows.push(Row::good(Part::Call, &about(function), function.answer, came));
+        }
+        rows.extend(groups.into_iter().map(|(verdict, nodes)| row(function, verdict, &nodes)));
+    }
+    rows.extend(logins.into_iter().map(|(account, text)| {
+        let row = Row::good(Part::Call, &format!("account {account}"), "a login that works", text);
+        row.bad("nothing can be asked with it, and no host goes down", CREDENTIALS)
+    }));
+    rows.extend(record.tried.iter().filter(|tried| !is_known(tried)).map(|tried| {
+        let row =
+            Row::good(Part::Call, &tried.function, "a function that this build calls", "another");
+        row.bad(
+            "Grayfin cannot check it",
+            "read the report with the newer `grayfin-agent` that wrote it",
+        )
+    }));
+    rows
+}
+
+fn is_of(tried: &Tried, function: &Function) -> bool {
+    tried.function == function.name && tried.arguments == function.arguments
+}
+
+fn is_known(tried: &Tried) -> bool {
+    catalogue::find(&tried.function, &tried.arguments).is_some()
+}
+
+fn row(function: &Function, verdict: Verdict, nodes: &[&NodeAlias]) -> Row {
+    let on = match nodes {
+        [one] => one.to_string(),
+        few if few.len() <= NAMED_MAX => {
+            few.iter().map(|alias| alias.as_str()).collect::<Vec<_>>().join(", ")
+        }
+        many => format!("{} nodes", many.len()),
+    };
+    let row = |came: String| Row::good(Part::Call, &about(function), function.answer, came);
+    match verdict {
+        Verdict::Good("") => row(format!("as expected from {on}")),
+        Verdict::Good(words) => row(format!("{words} ({on})")),
+        Verdict::Bad { came, remedy } => row(format!("{on}: {came}")).bad(function.without, remedy),
+    }
+}
+
+/// Names a function; where the catalogue has two of one name, with what it is asked about.
+fn about(function: &Function) -> String {
+    match function.arguments {
+        more @ ("key" | "fileName") => format!("{function}({more})"),
+        _ => function.name.to_owned(),
+    }
+}
+
+fn evaluate_call(function: &Function, outcome: &Outcome, version: Option<&DdbVersion>) -> Verdict {
+    let bad = |came: String, remedy: &str| Verdict::Bad { came, remedy: remedy.to_owned() };
+    let (why, text) = match outcome {
+        Outcome::Answered(form) => {
+            return match function.answer.check_form(form) {
+                Ok(()) => Verdict::Good(""),
+                Err(lacks) => bad(format!("{lacks}, but {form}"), SEND),
+            };
+        }
+        Outcome::Failed { why, text } => (*why, text.clone()),
+    };
+    match why {
+        Why::Absent if version.is_some_and(|version| !function.exists_in(version)) => {
+            Verdict::Good("not in this version yet")
+        }
+        Why::Absent if function.may_miss => Verdict::Good("not in this version, not needed"),
+        Why::Absent => bad("this version does not have it".to_owned(), SEND),
+        Why::StreamingOff => Verdict::Good("streaming is off"),
+        Why::Right => {
+            let account = function.account;
+            let remedy = format!(
+                "let the user of the account `{account}` call it, or name another one in `credentials_file`"
+            );
+            Verdict::Bad { came: text, remedy }
+        }
+        Why::Login => bad(text, CREDENTIALS),
+        Why::Silent => {
+            bad(text, "see whether the node runs and can be reached from this host, and look again")
+        }
+        Why::Error => bad(text, SEND),
+    }
+}

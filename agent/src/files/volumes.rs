@@ -1,0 +1,298 @@
+//! Volumes: their room, what is mounted where, and those that hang.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError, Weak, mpsc},
+    time::Duration,
+};
+
+use grayfin_types::text::bytes;
+
+use crate::{files::LookAt, threads::blocks};
+
+/// File systems that something else mounts: their own tools, or whoever made the container.
+pub(crate) const OWN_WAYS: [&str; 4] = ["zfs", "overlay", "autofs", "fuse.mergerfs"];
+
+/// Something that is mounted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Mount {
+    id: u64,
+    pub(crate) place: PathBuf,
+    pub(crate) kind: String,
+}
+
+/// Returns the mounts at the point below which a place lies, the first one at the bottom.
+pub(crate) fn above<'a>(place: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
+    let place = place.canonicalize().unwrap_or_else(|_| place.to_path_buf());
+    let longest = mounts.iter().map(|it| &it.place).filter(|it| place.starts_with(it)).max();
+    mounts.iter().filter(|it| Some(&it.place) == longest).collect()
+}
+
+/// Returns the number of the mount that a place lies on, for kernels that do not say it of a file (before 5.8).
+pub fn mount_id(place: &Path) -> Option<u64> {
+    let mounts = mounted(&fs::read_to_string("/proc/self/mountinfo").ok()?);
+    above(place, &mounts).last().map(|it| it.id)
+}
+
+/// Lists where something is mounted below a folder, as paths in it. That may be another folder of the same file system:
+/// nothing but this list tells.
+pub fn mounts_below(folder: &Path) -> Vec<PathBuf> {
+    let real = folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf());
+    let mounts = mounted(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
+    let below = mounts.iter().filter_map(|it| it.place.strip_prefix(&real).ok());
+    below.filter(|it| !it.as_os_str().is_empty()).map(Path::to_path_buf).collect()
+}
+
+/// Tells whether something is mounted at a place itself: nobody can rename that.
+pub fn is_mounted(place: &Path) -> bool {
+    let Some((above, name)) = place.parent().zip(place.file_name()) else { return true };
+    mounts_below(above).iter().any(|mount| mount.as_os_str() == name)
+}
+
+/// Reads `/proc/PID/mountinfo`.
+pub(crate) fn mounted(text: &str) -> Vec<Mount> {
+    let one = |line: &str| {
+        let (left, right) = line.split_once(" - ")?;
+        let id = left.split(' ').next()?.parse().ok()?;
+        let place = unescaped(left.split(' ').nth(4)?);
+        Some(Mount { id, place, kind: right.split(' ').next()?.to_owned() })
+    };
+    text.lines().filter_map(one).collect()
+}
+
+/// Reads where `/etc/fstab` mounts something.
+pub(crate) fn mounted_at_boot(text: &str) -> Vec<PathBuf> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+    let places = lines.filter_map(|line| line.split_ascii_whitespace().nth(1));
+    places.filter(|place| place.starts_with('/')).map(unescaped).collect()
+}
+
+/// Both files write spaces and the like as `\040`.
+fn unescaped(text: &str) -> PathBuf {
+    let mut all = text.to_owned();
+    for (code, letter) in [("\\040", " "), ("\\011", "\t"), ("\\134", "\\")] {
+        all = all.replace(code, letter);
+    }
+    let short = all.trim_end_matches('/');
+    PathBuf::from(if short.is_empty() { "/" } else { short })
+}
+
+/// File systems of other machines: one that does not answer would stop the search.
+const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "fuse", "autofs", "ceph", "glusterfs"];
+
+/// Folders where other machines' file systems are mounted.
+pub(crate) fn remote() -> Vec<PathBuf> {
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let far = |line: &str| {
+        let mut fields = line.split(' ').skip(1);
+        let (place, kind) = (fields.next()?, fields.next()?);
+        let kind = kind.split('.').next().unwrap_or(kind);
+        REMOTE.contains(&kind).then(|| PathBuf::from(place.replace("\\040", " ")))
+    };
+    mounts.lines().filter_map(far).collect()
+}
+
+// ----
+// Room on volumes, with needs on the same volume added up.
+
+/// The room on one file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    /// Identifies the file system.
+    pub device: u64,
+    /// Bytes that an ordinary user may still use.
+    pub free_bytes: u64,
+    /// Bytes in all.
+    pub total_bytes: u64,
+}
+
+impl Space {
+    /// Asks the kernel.
+    pub fn of(path: &Path) -> io::Result<Self> {
+        let device = path.look_behind()?.dev();
+        let all = rustix::fs::statvfs(path)?;
+        let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
+        Ok(Self {
+            device,
+            // `f_bavail`: what root alone may use is not ours to plan with.
+            free_bytes: all.f_bavail.saturating_mul(unit),
+            total_bytes: all.f_blocks.saturating_mul(unit),
+        })
+    }
+}
+
+/// Room that will be needed at a place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Need {
+    /// Where; it need not exist yet.
+    pub path: PathBuf,
+    /// For what, in a person's words: `backup`, `unpacked package`.
+    pub purpose: String,
+    /// How many bytes.
+    pub bytes: u64,
+}
+
+/// A volume that is too small.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shortage {
+    /// A path on it.
+    pub path: PathBuf,
+    /// What would be put there, with bytes.
+    pub needs: Vec<(String, u64)>,
+    /// Bytes that must stay free.
+    pub floor_bytes: u64,
+    /// Bytes free now.
+    pub free_bytes: u64,
+}
+
+impl Shortage {
+    /// Bytes that are missing.
+    pub fn missing_bytes(&self) -> u64 {
+        let needed = self.needs.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
+        needed.saturating_add(self.floor_bytes).saturating_sub(self.free_bytes)
+    }
+}
+
+impl std::fmt::Display for Shortage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let needs: Vec<String> = self
+            .needs
+            .iter()
+            .map(|(what, needed)| format!("{} for the {what}", bytes(*needed)))
+            .collect();
+        write!(
+            f,
+            "the volume of `{}` has {} free, but {} are needed and {} must stay free: {} are missing",
+            self.path.display(),
+            bytes(self.free_bytes),
+            needs.join(" and "),
+            bytes(self.floor_bytes),
+            bytes(self.missing_bytes())
+        )
+    }
+}
+
+/// Returns the nearest existing folder at or above a path.
+pub fn volume_root(path: &Path) -> PathBuf {
+    path.ancestors().find(|p| p.is_folder()).map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
+}
+
+/// A need, with the folder that it falls on and the room there.
+pub(super) type Placed<'a> = (PathBuf, Space, &'a Need);
+
+// ----
+// Volumes that do not answer. One on another machine may not for hours, and whoever asks it anything hangs as long.
+
+/// Does something on a thread of its own. None if that takes too long: it is not waited for any more.
+fn in_time<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    blocks();
+    let (done, result) = mpsc::channel();
+    std::thread::Builder::new().spawn(move || drop(done.send(work()))).ok()?;
+    result.recv_timeout(limit).ok()
+}
+
+/// For whoever asks the same place again and again: as long as something hangs there, nothing else is begun.
+#[derive(Debug, Default)]
+pub(crate) struct Patient(Mutex<Weak<()>>);
+
+impl Patient {
+    /// The same as [`in_time`]. None at once while something that was begun earlier still hangs.
+    pub(crate) fn in_time<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.strong_count() > 0 {
+            return None;
+        }
+        let hangs = Arc::new(());
+        *last = Arc::downgrade(&hangs);
+        in_time(limit, move || {
+            let done = work();
+            drop(hangs);
+            done
+        })
+    }
+}
+
+/// Tells whether the volume of a path answers in time, whatever it says.
+pub fn answers(path: &Path, limit: Duration) -> bool {
+    let path = path.to_owned();
+    in_time(limit, move || drop(Space::of(&volume_root(&path)))).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::Disk;
+    use crate::files::{
+        RealDisk,
+        disk::{shortages, too_small},
+    };
+
+    #[test]
+    fn a_quota_is_a_volume_of_its_own_and_takes_room_of_the_larger_one() {
+        let need = |bytes| Need { path: "/data".into(), purpose: "backup".to_owned(), bytes };
+        let (first, second) = (need(60), need(50));
+        let short = |free_bytes, quota_free| {
+            let whole = Space { device: 1, free_bytes, total_bytes: 1_000 };
+            let quota = Space { device: 1, free_bytes: quota_free, total_bytes: 100 };
+            let places =
+                [("/data".into(), whole, &first), ("/data/backups".into(), quota, &second)];
+            let short = too_small(&places, 0);
+            short.into_iter().map(|it| it.path.display().to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(short(110, 50), Vec::<String>::new());
+        assert_eq!(short(500, 49), ["/data/backups"]);
+        assert_eq!(short(109, 50), ["/data"]);
+    }
+
+    #[test]
+    fn needs_on_one_volume_are_added_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let free = RealDisk.space(dir.path()).unwrap().free_bytes;
+        let need = |name: &str, bytes| Need {
+            path: dir.path().join(name).join("not/there/yet"),
+            purpose: name.to_owned(),
+            bytes,
+        };
+        let half = free / 2;
+        assert_eq!(shortages(&RealDisk, &[need("backup", half)], 0).unwrap(), []);
+        let both = [need("backup", half), need("unpacked package", half + (1 << 32))];
+        let short = shortages(&RealDisk, &both, 7).unwrap();
+        assert_eq!(short.len(), 1);
+        assert_eq!(short[0].needs.len(), 2);
+        assert!(short[0].to_string().contains("unpacked package"), "{}", short[0]);
+    }
+
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn who_does_not_answer_is_not_waited_for() {
+        let (end, never) = mpsc::channel::<()>();
+        assert_eq!(in_time(Duration::from_millis(20), move || never.recv().is_ok()), None);
+        drop(end);
+        assert_eq!(in_time(LIMIT, || 7), Some(7));
+        let folder = tempfile::tempdir().unwrap();
+        assert!(answers(folder.path(), LIMIT) && answers(&folder.path().join("not/there"), LIMIT));
+    }
+
+    #[test]
+    fn nothing_is_begun_where_something_hangs() {
+        let patient = Patient::default();
+        let (end, never) = mpsc::channel::<()>();
+        assert_eq!(patient.in_time(Duration::from_millis(20), move || never.recv().is_ok()), None);
+        assert_eq!(patient.in_time(LIMIT, || 7), None, "not even after a minute");
+        drop(end);
+        // It ends by itself now.
+        while patient.in_time(LIMIT, || 7).is_none() {
+            std::thread::yield_now();
+        }
+    }
+}

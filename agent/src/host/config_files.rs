@@ -1,0 +1,855 @@
+//! DolphinDB's own configuration files, read without believing more than they say.
+//!
+//! `cluster.nodes`, `controller.cfg`, `agent.cfg`, `cluster.cfg`. In a cluster with Raft the files
+//! count only at the first start; the live configuration is asked from the controllers
+//! ([`crate::probe`] asks it). What the files are good for is to know where to ask, and which nodes are this
+//! host's own.
+//!
+//! A line that cannot be understood is told with file and line; what the others say counts.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    io::ErrorKind,
+    net::{ToSocketAddrs, UdpSocket},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use grayfin_proto::documents::Text;
+use grayfin_types::{
+    Code, NodeAlias,
+    host::{NodeSpec, Problem},
+    ids::NodeRole,
+    why::Probe,
+};
+
+use crate::{
+    files::{self, Hasher},
+    host::NodeProcess,
+};
+
+/// A file larger than this is not one of ours: `cluster.nodes` of 10,000 nodes has half a MiB.
+pub(crate) const FILE_MAX: u64 = 8 << 20;
+
+/// What tells two states of the four files apart.
+pub(crate) type Stamp = [Option<(u64, u64, i64, i64)>; 4];
+
+/// The times of files are some milliseconds coarse.
+const COARSE_S: i64 = 2;
+
+/// Tells whether a file that changed then, in seconds since 1970, shows every later change by another time. What is
+/// written just after it was read may have the same time as before.
+pub(crate) fn is_settled(changed_s: i64) -> bool {
+    let now_s = i64::try_from(grayfin_proto::running::system_ms() / 1_000).unwrap_or(i64::MAX);
+    changed_s.saturating_add(COARSE_S) < now_s
+}
+
+/// Where the files are: beside the scripts, unless a running process was told otherwise.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Places {
+    /// `cluster.nodes`.
+    pub nodes: PathBuf,
+    /// `controller.cfg`.
+    pub controller: PathBuf,
+    /// `agent.cfg`.
+    pub ddb_agent: PathBuf,
+    /// `cluster.cfg`.
+    pub cluster: PathBuf,
+}
+
+impl Places {
+    /// The package's own places.
+    pub fn below(work_dir: &Path) -> Self {
+        Self::within(&work_dir.join("config"))
+    }
+
+    /// All four files in one folder.
+    pub fn within(config: &Path) -> Self {
+        Self {
+            nodes: config.join("cluster.nodes"),
+            controller: config.join("controller.cfg"),
+            ddb_agent: config.join("agent.cfg"),
+            cluster: config.join("cluster.cfg"),
+        }
+    }
+
+    /// Reads what state the files are in. `chmod` and `chown` count too: with them a file may be readable.
+    pub(crate) fn stamp(&self) -> Stamp {
+        [&self.nodes, &self.controller, &self.ddb_agent, &self.cluster].map(|path| {
+            let found = std::fs::metadata(path).ok();
+            found.map(|m| (m.ino(), m.size(), m.ctime(), m.ctime_nsec()))
+        })
+    }
+
+    /// Takes the places that a process was told; the others stay.
+    pub(crate) fn follow(&mut self, process: &NodeProcess) {
+        let set = |place: &mut PathBuf, told: &Option<PathBuf>| {
+            if let Some(told) = told {
+                place.clone_from(told);
+            }
+        };
+        match process.role {
+            Some(NodeRole::Controller) => {
+                set(&mut self.controller, &process.config);
+                set(&mut self.nodes, &process.nodes_file);
+                set(&mut self.cluster, &process.cluster_config);
+            }
+            Some(NodeRole::DdbAgent) => set(&mut self.ddb_agent, &process.config),
+            Some(NodeRole::DataNode | NodeRole::ComputeNode) | None => {}
+        }
+    }
+}
+
+/// Everything that the files of one installation say.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Configured {
+    /// `cluster.nodes`; none where this host has none, as hosts without a controller may.
+    pub nodes: Probe<Option<Nodes>>,
+    /// This host's controller.
+    pub controller: Option<Site>,
+    /// This host's DolphinDB agent.
+    pub ddb_agent: Option<Site>,
+    /// Controllers that `agent.cfg` names.
+    pub known_controllers: Vec<Site>,
+    /// `controller.cfg`.
+    pub controller_cfg: Properties,
+    /// `agent.cfg`.
+    pub agent_cfg: Properties,
+    /// `cluster.cfg`.
+    pub cluster_cfg: Properties,
+    /// Bad lines and unreadable files.
+    pub problems: Vec<BadLine>,
+    /// The one of them that leaves open which nodes are this host's.
+    pub unclear: Option<BadLine>,
+    /// Files that are still the package's examples and say nothing about this cluster.
+    pub unused: Vec<PathBuf>,
+    /// A file that was copied from another host and describes a node of that one.
+    pub copied: Option<Copied>,
+    /// Whether a file was copied could be told, or did not have to be.
+    pub(crate) is_certain: bool,
+}
+
+impl Configured {
+    /// Reads the files.
+    pub fn load(places: &Places) -> Self {
+        let (nodes, in_nodes) = nodes(&places.nodes);
+        let (controller_cfg, mut in_controller) = properties(&places.controller);
+        let (agent_cfg, mut in_agent) = properties(&places.ddb_agent);
+        let (cluster_cfg, in_cluster) = properties(&places.cluster);
+        for (path, cfg, bad) in [
+            (&places.controller, &controller_cfg, &mut in_controller),
+            (&places.ddb_agent, &agent_cfg, &mut in_agent),
+        ] {
+            if cfg.is_empty() && bad.is_empty() && path.exists() {
+                bad.push(BadLine::unread(path, "it is empty: its node would not start".to_owned()));
+            }
+        }
+        let own = |path: &Path, cfg: &Properties, bad: &mut Vec<BadLine>| {
+            let found = cfg.line("localSite").map(|(line, text)| (line, Site::parse(text)));
+            taken(path, found, bad)
+        };
+        let controller = own(&places.controller, &controller_cfg, &mut in_controller);
+        let ddb_agent = own(&places.ddb_agent, &agent_cfg, &mut in_agent);
+        let (first, known_controllers) = sites(&places.ddb_agent, &agent_cfg, &mut in_agent);
+        let ddb_agent = ddb_agent.or(first);
+        // A bad line beside the site of the file's own node says nothing about which nodes are own.
+        let unclear = in_nodes
+            .first()
+            .or_else(|| in_controller.first().filter(|_| controller.is_none()))
+            .or_else(|| in_agent.first().filter(|_| ddb_agent.is_none()))
+            .cloned();
+        let problems = [in_nodes, in_controller, in_agent, in_cluster].concat();
+        let mut configured = Self {
+            nodes,
+            controller,
+            ddb_agent,
+            known_controllers,
+            controller_cfg,
+            agent_cfg,
+            cluster_cfg,
+            problems,
+            unclear,
+            unused: Vec::new(),
+            copied: None,
+            is_certain: true,
+        };
+        set_aside(&mut configured, places);
+        configured
+    }
+
+    /// Every node that the files name.
+    pub fn named(&self) -> Vec<NodeSpec> {
+        let mut all = match &self.nodes {
+            Probe::Known(Some(nodes)) => nodes.nodes.clone(),
+            Probe::Known(None) | Probe::Unknown(_) => Vec::new(),
+        };
+        self.add_controllers(&mut all);
+        if let Some(site) = &self.ddb_agent
+            && all.iter().all(|node| node.alias != site.alias)
+        {
+            all.push(site.spec(NodeRole::DdbAgent));
+        }
+        all
+    }
+
+    /// Adds the controllers that a list of nodes lacks: with a single one `cluster.nodes` names none.
+    pub fn add_controllers(&self, all: &mut Vec<NodeSpec>) {
+        if let Some(site) = &self.controller
+            && all.iter().all(|node| node.alias != site.alias)
+        {
+            all.push(site.spec(NodeRole::Controller));
+        }
+        if !all.iter().any(|node| node.role == NodeRole::Controller) {
+            all.extend(self.known_controllers.iter().map(|site| site.spec(NodeRole::Controller)));
+        }
+    }
+
+    /// Tells whether a configured node is this host's: it has the address of this host's controller
+    /// or DolphinDB agent, as the file writes it.
+    pub fn is_own(&self, all: &[NodeSpec], spec: &NodeSpec) -> bool {
+        [&self.controller, &self.ddb_agent].into_iter().flatten().any(|site| {
+            let listed = all.iter().find(|node| node.alias == site.alias);
+            spec.address == site.address || listed.is_some_and(|node| node.address == spec.address)
+        })
+    }
+}
+
+/// Says that several controllers of one cluster are this host's. Each has a server folder of its own
+/// then, and one host agent looks after one folder of a cluster.
+pub fn shared_host(own: &[NodeSpec]) -> Option<Problem> {
+    let controllers: Vec<&NodeSpec> =
+        own.iter().filter(|node| node.role == NodeRole::Controller).collect();
+    let aliases: Vec<String> = controllers.iter().map(|it| format!("`{}`", it.alias)).collect();
+    let addresses: BTreeSet<&str> = controllers.iter().map(|it| it.address.as_str()).collect();
+    let detail = if addresses.len() > 1 {
+        format!(
+            "`controller.cfg` and `agent.cfg` of this host name different machines ({}), so that it would have several \
+             DolphinDB controllers. If one of these files was copied from another host, correct its `localSite`, or \
+             remove it if its node does not run here",
+            addresses.into_iter().collect::<Vec<_>>().join(", ")
+        )
+    } else {
+        "these DolphinDB controllers of one cluster have the same address: Grayfin does not support that; give each controller a machine of its own".to_owned()
+    };
+    (aliases.len() > 1).then(|| Problem {
+        code: Code::SharedHost,
+        subject: aliases.join(", "),
+        detail,
+    })
+}
+
+/// Reads `cluster.nodes`.
+fn nodes(path: &Path) -> (Probe<Option<Nodes>>, Vec<BadLine>) {
+    match read(path) {
+        Ok(None) => (Probe::Known(None), Vec::new()),
+        Ok(Some(text)) => {
+            let (nodes, bad) = Nodes::read(&path.display().to_string(), &text);
+            (Probe::Known(Some(nodes)), bad)
+        }
+        Err(unread) => (Probe::Unknown(unread.to_string()), vec![unread]),
+    }
+}
+
+/// Reads a `.cfg` file; a missing one is empty.
+fn properties(path: &Path) -> (Properties, Vec<BadLine>) {
+    match read(path) {
+        Ok(None) => (Properties::default(), Vec::new()),
+        Ok(Some(text)) => Properties::read(&path.display().to_string(), &text),
+        Err(unread) => (Properties::default(), vec![unread]),
+    }
+}
+
+/// Takes a site, or notes what is wrong with its line.
+fn taken(
+    path: &Path,
+    found: Option<(usize, Result<Site, String>)>,
+    bad: &mut Vec<BadLine>,
+) -> Option<Site> {
+    let (line, site) = found?;
+    site.map_err(|why| bad.push(BadLine::new(&path.display().to_string(), line, why))).ok()
+}
+
+/// Reads `controllerSite` and `sites` of `agent.cfg`: the DolphinDB agent itself, if `sites` begins
+/// with it, and the controllers that it knows.
+fn sites(path: &Path, cfg: &Properties, bad: &mut Vec<BadLine>) -> (Option<Site>, Vec<Site>) {
+    let listed = cfg.line("sites").into_iter().flat_map(|(line, sites)| {
+        let items = sites.split(',').filter(|item| !item.trim().is_empty());
+        items.map(move |item| (line, item, is_controller(item)))
+    });
+    let single = cfg.line("controllerSite").map(|(line, item)| (line, item, true));
+    let (mut own, mut controllers) = (None, Vec::new());
+    for (line, item, controller) in single.into_iter().chain(listed) {
+        let Some(site) = taken(path, Some((line, Site::parse(item))), bad) else { continue };
+        if !controller {
+            own = own.or(Some(site));
+        } else if !controllers.contains(&site) {
+            controllers.push(site);
+        }
+    }
+    (own, controllers)
+}
+
+/// `host:port:alias:controller[:voter]`.
+fn is_controller(item: &str) -> bool {
+    item.split(':').nth(3).and_then(role) == Some(NodeRole::Controller)
+}
+
+/// Reads a text file; none if it is not there.
+fn read(path: &Path) -> Result<Option<Text>, BadLine> {
+    files::read(path, FILE_MAX)
+        .map_err(|error| BadLine::unread(path, format!("it cannot be read: {error}")))
+}
+
+// ----
+// `cluster.nodes`, from the file or from a controller.
+
+/// The nodes of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Nodes {
+    /// Every node that was understood, in the order of the lines.
+    pub nodes: Vec<NodeSpec>,
+    /// SHA-256 over the sorted, trimmed lines without header, blanks and comments. Unknown where a
+    /// line was not understood: the list may lack a node.
+    pub digest: Probe<String>,
+}
+
+impl Nodes {
+    /// Reads what can be understood of the file, and says which lines cannot.
+    pub fn read(file: &str, text: &Text) -> (Self, Vec<BadLine>) {
+        let blank_first = text.text.lines().next().is_none_or(|line| line.trim().is_empty());
+        let lines = text.text.lines();
+        let (mut read, mut bad) = Self::understand(file, lines, text.guessed);
+        if blank_first {
+            bad.insert(0, BadLine::blank_first(file));
+        }
+        if let Some(first) = bad.first() {
+            read.digest = Probe::Unknown(first.to_string());
+        }
+        (read, bad)
+    }
+
+    /// Parses a file of which every line must be understood.
+    pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
+        let (read, bad) = Self::read(file, &Text { text: text.to_owned(), guessed: false });
+        bad.into_iter().next().map_or(Ok(read), Err)
+    }
+
+    /// Parses lines of which every one must be understood; a header is not required.
+    pub fn from_lines<'a>(
+        file: &str,
+        lines: impl Iterator<Item = &'a str>,
+    ) -> Result<Self, BadLine> {
+        let (read, bad) = Self::understand(file, lines, false);
+        bad.into_iter().next().map_or(Ok(read), Err)
+    }
+
+    fn understand<'a>(
+        file: &str,
+        lines: impl Iterator<Item = &'a str>,
+        guessed: bool,
+    ) -> (Self, Vec<BadLine>) {
+        let (mut nodes, mut bad): (Vec<NodeSpec>, Vec<BadLine>) = (Vec::new(), Vec::new());
+        let (mut normal, mut first) = (BTreeSet::new(), true);
+        for (at, line) in lines.enumerate() {
+            let line = cell_text(line);
+            if line.is_empty() {
+                continue;
+            }
+            let fields: Vec<&str> = line.split(',').map(str::trim).collect();
+            let header = std::mem::take(&mut first)
+                && fields.first().is_some_and(|field| field.eq_ignore_ascii_case("localSite"));
+            if header {
+                continue;
+            }
+            match node(&fields, &nodes) {
+                Ok(_) if guessed && !line.is_ascii() => bad.push(BadLine::not_utf8(file, at + 1)),
+                Ok(node) => {
+                    nodes.push(node);
+                    normal.insert(fields.join(",").trim_end_matches(',').to_owned());
+                }
+                Err(why) => bad.push(BadLine::new(file, at + 1, why)),
+            }
+        }
+        if nodes.is_empty() && bad.is_empty() {
+            bad.push(BadLine::new(file, 1, "it names no node"));
+        }
+        let mut hasher = Hasher::default();
+        for line in normal {
+            hasher.update(line.as_bytes());
+            hasher.update(b"\n");
+        }
+        (Self { nodes, digest: Probe::Known(hasher.finish()) }, bad)
+    }
+}
+
+/// A line without its comment. No field can hold `//`, so that here it always begins one.
+fn cell_text(line: &str) -> &str {
+    let line = without_comment(line);
+    line.split_once("//").map_or(line, |(said, _)| said).trim_end()
+}
+
+fn node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
+    let field = |at: usize| fields.get(at).copied().unwrap_or_default();
+    let site = Site::parse(field(0))?;
+    let role = role(field(1)).ok_or_else(|| format!("{} is not a mode", quoted(field(1))))?;
+    if before.iter().any(|node| node.alias == site.alias) {
+        return Err(format!("the alias `{}` is there twice", site.alias));
+    }
+    Ok(NodeSpec { compute_group: field(2).to_owned(), ..site.spec(role) })
+}
+
+// ----
+// The example files of the vendor's package.
+//
+// They describe a cluster of one machine, `localhost`. Whoever sets up a larger one writes the files
+// that a host needs and leaves the others as they came: `controller.cfg` on a host without a
+// controller, `agent.cfg` beside a controller that is alone, `cluster.nodes` where only a DolphinDB
+// agent runs. What they name is no node of the cluster.
+
+/// The address in the package's example files. Nothing on another machine can have it.
+fn is_example(address: &str) -> bool {
+    address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
+}
+
+/// Sets aside what the examples say where other files name a cluster of several machines.
+fn set_aside(configured: &mut Configured, places: &Places) {
+    let real = |site: &Site| !is_example(&site.address);
+    let listed = match &configured.nodes {
+        Probe::Known(Some(nodes)) => {
+            let real = nodes.nodes.iter().any(|node| !is_example(&node.address));
+            // The examples have no bad line: who knows what stands in one.
+            (real || nodes.digest.known().is_some()).then_some(real)
+        }
+        Probe::Known(None) | Probe::Unknown(_) => None,
+    };
+    let by_agent = configured.ddb_agent.iter().chain(&configured.known_controllers).any(real);
+    let by_controller = configured.controller.as_ref().is_some_and(real);
+    let on_one_machine = listed != Some(true) && !by_agent && !by_controller;
+    // Its own `agent.cfg` may give the machine's address, and name the controller as the examples do.
+    let named = by_agent
+        && configured
+            .controller
+            .as_ref()
+            .is_some_and(|site| !real(site) && configured.known_controllers.contains(site));
+    if on_one_machine || named {
+        return;
+    }
+    let unused = &mut configured.unused;
+    let mut leave_out = |path: &Path| unused.push(path.to_owned());
+    if listed == Some(false) {
+        configured.nodes = Probe::Known(None);
+        leave_out(&places.nodes);
+    }
+    if configured.controller.as_ref().is_some_and(|site| !real(site)) {
+        configured.controller = None;
+        configured.controller_cfg = Properties::default();
+        leave_out(&places.controller);
+    }
+    if !by_agent && configured.ddb_agent.is_some() {
+        configured.ddb_agent = None;
+        configured.known_controllers.clear();
+        configured.agent_cfg = Properties::default();
+        leave_out(&places.ddb_agent);
+    }
+}
+
+// ----
+// `host:port:alias`, and the words for what a node is.
+
+/// `host:port:alias`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Site {
+    /// Host name or address.
+    pub address: String,
+    /// The port that the node listens on.
+    pub port: u16,
+    /// The node's name in its cluster.
+    pub alias: NodeAlias,
+}
+
+impl Site {
+    /// Parses `host:port:alias`; more parts after them are ignored. So is the node's role where a site has copied its whole
+    /// line of `cluster.nodes`: `localSite=10.0.0.1:8901:agent1,agent`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let copied = text.rsplit_once(',').filter(|(_, word)| role(word).is_some());
+        let site = copied.map_or(text, |(site, _)| site);
+        let mut parts = site.trim().split(':').map(str::trim);
+        let (Some(address), Some(port), Some(alias)) = (parts.next(), parts.next(), parts.next())
+        else {
+            return Err(format!("{} is not host:port:alias", quoted(text)));
+        };
+        if address.is_empty() {
+            return Err(format!("{} has no host", quoted(text)));
+        }
+        if !address.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')) {
+            return Err(format!("{} is not the name or address of a host", quoted(address)));
+        }
+        let port = port.parse().ok().filter(|port| *port != 0);
+        let port = port.ok_or_else(|| format!("{} has no port", quoted(text)))?;
+        let alias = NodeAlias::new(alias).map_err(|_| {
+            format!("{} is not an alias: use letters, digits, `.`, `_` and `-`", quoted(alias))
+        })?;
+        Ok(Self { address: address.to_owned(), port, alias })
+    }
+
+    /// The node that it names.
+    pub fn spec(&self, role: NodeRole) -> NodeSpec {
+        NodeSpec {
+            alias: self.alias.clone(),
+            role,
+            address: self.address.clone(),
+            port: self.port,
+            compute_group: String::new(),
+        }
+    }
+}
+
+/// Reads a role as DolphinDB writes it.
+pub fn role(word: &str) -> Option<NodeRole> {
+    match word.trim().to_ascii_lowercase().as_str() {
+        "controller" => Some(NodeRole::Controller),
+        "agent" => Some(NodeRole::DdbAgent),
+        "datanode" => Some(NodeRole::DataNode),
+        "computenode" => Some(NodeRole::ComputeNode),
+        _ => None,
+    }
+}
+
+// ----
+// Lines as people write them: comments, and what is wrong with a line.
+
+/// Of a line that is quoted in an error at most so many letters.
+const QUOTED_MAX: usize = 80;
+
+/// A bad line of a configuration, or a file of which nothing can be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{file}`{}: {why}", line.map(|line| format!(" line {line}")).unwrap_or_default())]
+pub struct BadLine {
+    /// The file, or what answered.
+    pub file: String,
+    /// Line, from 1; none for the whole file.
+    pub line: Option<usize>,
+    /// What is wrong.
+    pub why: String,
+}
+
+impl BadLine {
+    fn new(file: &str, line: usize, why: impl Into<String>) -> Self {
+        Self { file: file.to_owned(), line: Some(line), why: why.into() }
+    }
+
+    fn unread(file: &Path, why: String) -> Self {
+        Self { file: file.display().to_string(), line: None, why }
+    }
+
+    fn blank_first(file: &str) -> Self {
+        Self::new(
+            file,
+            1,
+            "the first line is blank: DolphinDB takes the file for empty; remove the line",
+        )
+    }
+
+    fn not_utf8(file: &str, line: usize) -> Self {
+        let why = "it has letters that are not UTF-8, so that they may be read as others: save the file as UTF-8";
+        Self::new(file, line, why)
+    }
+
+    /// The same for a person to mend.
+    pub fn problem(&self) -> Problem {
+        Problem {
+            code: Code::ConfigUnreadable,
+            subject: match self.line {
+                Some(line) => format!("{}:{line}", self.file),
+                None => self.file.clone(),
+            },
+            detail: self.why.clone(),
+        }
+    }
+}
+
+/// Tells whether the value of a key must not be shown: `s3SecretAccessKey`,
+/// `clusterReplicationExecutionPassword`.
+pub fn is_secret(key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    key.contains("secret") || key.contains("accesskey") || key.ends_with("password")
+}
+
+/// Quotes a part of a line, unless it may hold a secret.
+fn quoted(text: &str) -> String {
+    if text.split([' ', '=', ':']).any(is_secret) {
+        return "what stands there".to_owned();
+    }
+    match text.char_indices().nth(QUOTED_MAX) {
+        Some((end, _)) => format!("`{}…`", text.get(..end).unwrap_or_default()),
+        None => format!("`{text}`"),
+    }
+}
+
+/// Cuts off a comment and the blanks around the rest.
+///
+/// `//` or `#` begins one at the start of a line and behind a blank. Behind a number or a site it also
+/// does without a blank; elsewhere it belongs to the value: `file:///disk1`, `/disk1//data`.
+fn without_comment(line: &str) -> &str {
+    let line = line.trim();
+    let begins = |at: usize| {
+        let before = line.get(..at).unwrap_or_default();
+        let value = before.rsplit_once('=').map_or(before, |(_, value)| value).trim();
+        before.ends_with(char::is_whitespace)
+            || before.is_empty()
+            || value.parse::<f64>().is_ok()
+            || Site::parse(value).is_ok()
+    };
+    let marks = line.char_indices().filter(|(at, letter)| {
+        *letter == '#' || line.get(*at..).is_some_and(|rest| rest.starts_with("//"))
+    });
+    let comment = marks.map(|(at, _)| at).find(|at| begins(*at));
+    comment.and_then(|at| line.get(..at)).unwrap_or(line).trim_end()
+}
+
+// ----
+// `.cfg` files: `key=value` on each line.
+
+/// Keys and values of a `.cfg` file, in order.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Properties {
+    lines: Vec<(usize, String, String)>,
+}
+
+impl Properties {
+    /// Reads what can be understood, and says which lines cannot.
+    pub fn read(file: &str, text: &Text) -> (Self, Vec<BadLine>) {
+        let (mut lines, mut bad) = (Vec::new(), Vec::new());
+        if text.text.lines().next().is_some_and(|line| line.trim().is_empty()) {
+            bad.push(BadLine::blank_first(file));
+        }
+        for (at, line) in text.text.lines().enumerate() {
+            let said = without_comment(line);
+            if said.is_empty() {
+                continue;
+            }
+            match pair(said) {
+                Ok((_, value)) if text.guessed && !value.is_ascii() => {
+                    bad.push(BadLine::not_utf8(file, at + 1));
+                }
+                Ok((key, value)) => lines.push((at + 1, key.to_owned(), value.to_owned())),
+                Err(why) => bad.push(BadLine::new(file, at + 1, why)),
+            }
+        }
+        (Self { lines }, bad)
+    }
+
+    /// Parses a text of which every line must be understood.
+    pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
+        let (read, bad) = Self::read(file, &Text { text: text.to_owned(), guessed: false });
+        bad.into_iter().next().map_or(Ok(read), Err)
+    }
+
+    /// Returns the last value of a key, however its letters are capitalised, with its line.
+    pub fn line(&self, key: &str) -> Option<(usize, &str)> {
+        let found = self.lines.iter().rev().find(|(_, name, _)| name.eq_ignore_ascii_case(key));
+        found.map(|(line, _, value)| (*line, value.as_str()))
+    }
+
+    /// Returns the last value of a key.
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.line(key).map(|(_, value)| value)
+    }
+
+    /// Returns every value of a key, however its letters are capitalised and whatever stands in front of it
+    /// (`alias.key`, `%.key`).
+    pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+        self.lines
+            .iter()
+            .filter(move |(_, name, _)| {
+                let last = name.rsplit_once('.').map_or(name.as_str(), |(_, last)| last);
+                last.eq_ignore_ascii_case(key)
+            })
+            .map(|(_, _, value)| value.as_str())
+    }
+
+    /// Tells whether no key is set.
+    pub fn is_empty(&self) -> bool {
+        self.lines.is_empty()
+    }
+
+    /// Returns keys and values in order.
+    pub fn pairs(&self) -> Vec<(String, String)> {
+        self.lines.iter().map(|(_, key, value)| (key.clone(), value.clone())).collect()
+    }
+}
+
+fn pair(line: &str) -> Result<(&str, &str), String> {
+    let (key, value) =
+        line.split_once('=').ok_or_else(|| format!("{} is not `key=value`", quoted(line)))?;
+    let key = key.trim();
+    if key.is_empty() || key.contains(char::is_whitespace) {
+        return Err(format!("{} is not a key", quoted(key)));
+    }
+    Ok((key, value.trim()))
+}
+
+// ----
+// What `cluster.cfg` says for one node, for nodes that cannot be asked.
+//
+// A running node's own answers come first everywhere; in HA mode the file may be out of date. For a
+// node that is down (a repair) it is the best there is.
+
+/// Works out what holds for a node: `alias.key` before a wildcard (`%`, `?`) before the plain key, a
+/// later line before an earlier one, `<ALIAS>` replaced in values.
+pub fn effective(lines: &[(String, String)], alias: &str) -> BTreeMap<String, String> {
+    let mut best: BTreeMap<String, (u8, String)> = BTreeMap::new();
+    for (left, value) in lines {
+        let (rank, key) = match left.rsplit_once('.') {
+            Some((whose, key)) if whose == alias => (2, key),
+            Some((whose, key)) if whose.contains(['%', '?']) && matches(whose, alias) => (1, key),
+            Some(_) => continue,
+            None => (0, left.as_str()),
+        };
+        let entry = best.entry(key.to_owned()).or_default();
+        if rank >= entry.0 {
+            *entry = (rank, expand(value, alias));
+        }
+    }
+    best.into_iter().map(|(key, (_, value))| (key, value)).collect()
+}
+
+/// Replaces the macro for the node's alias.
+pub fn expand(value: &str, alias: &str) -> String {
+    value.replace("<ALIAS>", alias)
+}
+
+/// `%` stands for any characters, `?` for one.
+fn matches(pattern: &str, text: &str) -> bool {
+    let (pattern, text): (Vec<char>, Vec<char>) =
+        (pattern.chars().collect(), text.chars().collect());
+    // The classic two-finger walk: on a mismatch the last `%` takes one character more.
+    let (mut p, mut t) = (0, 0);
+    let mut retry: Option<(usize, usize)> = None;
+    while t < text.len() {
+        match pattern.get(p) {
+            Some('%') => {
+                retry = Some((p, t));
+                p += 1;
+            }
+            Some(c) if *c == '?' || text.get(t) == Some(c) => {
+                p += 1;
+                t += 1;
+            }
+            Some(_) | None => match retry {
+                Some((star, from)) => {
+                    retry = Some((star, from + 1));
+                    p = star + 1;
+                    t = from + 1;
+                }
+                None => return false,
+            },
+        }
+    }
+    pattern.get(p..).unwrap_or_default().iter().all(|c| *c == '%')
+}
+
+// ----
+// Files that came from another host.
+//
+// A new host is often made of a copy of an old one: its whole folder is copied, and only the file of the node that will
+// run there is written anew. The others still name the old host, whose nodes are not here.
+
+/// The controlling nodes of which a process was seen here, with where each listens if it says so.
+pub(crate) type Seen = BTreeMap<NodeRole, Option<Site>>;
+
+/// A file that describes a node of another host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Copied {
+    /// `controller.cfg` or `agent.cfg`.
+    pub file: PathBuf,
+    /// Whose address it has.
+    pub address: String,
+}
+
+impl fmt::Display for Copied {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let file = self.file.display();
+        write!(out, "`{file}` was copied from another host: its node is at {}", self.address)
+    }
+}
+
+/// Tells whether an address is one of this machine's; none if that cannot be said now.
+pub(crate) fn is_here(address: &str) -> Option<bool> {
+    // Only an address of this machine can be bound. Nothing is sent.
+    let bound = |place| match UdpSocket::bind(place) {
+        Ok(_) => Some(true),
+        Err(error) if error.kind() == ErrorKind::AddrNotAvailable => Some(false),
+        Err(_) => None,
+    };
+    let found: Vec<Option<bool>> = (address, 0).to_socket_addrs().ok()?.map(bound).collect();
+    if found.contains(&Some(true)) {
+        return Some(true);
+    }
+    (!found.is_empty() && !found.contains(&None)).then_some(false)
+}
+
+impl Configured {
+    /// Believes the processes that were seen, and sets aside a file whose node was not, if its address is another
+    /// machine's and the other file is of this one. Where that is not certain it counts: nodes of this host that are
+    /// down just now are still this host's.
+    pub(crate) fn believe(
+        &mut self,
+        places: &Places,
+        seen: &Seen,
+        is_here: &dyn Fn(&str) -> Option<bool>,
+    ) {
+        for (role, own) in [
+            (NodeRole::Controller, &mut self.controller),
+            (NodeRole::DdbAgent, &mut self.ddb_agent),
+        ] {
+            if let Some(Some(site)) = seen.get(&role) {
+                *own = Some(site.clone());
+            }
+        }
+        let (Some(controller), Some(agent)) = (&self.controller, &self.ddb_agent) else { return };
+        let (controller, agent) = (self.address_of(controller), self.address_of(agent));
+        if controller == agent {
+            return;
+        }
+        let asked = Cell::new(true);
+        let is_here = |address: &str| {
+            let told = is_here(address);
+            asked.set(asked.get() && told.is_some());
+            told
+        };
+        let is_anothers = |role, own: &str, other_role, other: &str| {
+            !seen.contains_key(&role)
+                && is_here(own) == Some(false)
+                && (seen.contains_key(&other_role) || is_here(other) == Some(true))
+        };
+        if is_anothers(NodeRole::Controller, &controller, NodeRole::DdbAgent, &agent) {
+            self.controller = None;
+            self.controller_cfg = Properties::default();
+            self.copied = Some(Copied { file: places.controller.clone(), address: controller });
+        } else if is_anothers(NodeRole::DdbAgent, &agent, NodeRole::Controller, &controller) {
+            // The controllers that it names are those of the cluster all the same.
+            self.ddb_agent = None;
+            self.agent_cfg = Properties::default();
+            self.copied = Some(Copied { file: places.ddb_agent.clone(), address: agent });
+        }
+        self.is_certain = asked.get();
+    }
+
+    /// The address of a node in `cluster.nodes`, which the cluster uses; else the one that its own file gives.
+    fn address_of(&self, site: &Site) -> String {
+        let listed = match &self.nodes {
+            Probe::Known(Some(nodes)) => nodes.nodes.iter().find(|it| it.alias == site.alias),
+            Probe::Known(None) | Probe::Unknown(_) => None,
+        };
+        listed.map_or_else(|| site.address.clone(), |node| node.address.clone())
+    }
+}
+
+#[cfg(test)]
+mod testing;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,625 @@
+//! The logs of nodes: what a node said last, and the line by which a controller has started.
+
+use std::{
+    collections::HashMap,
+    fmt,
+    fs::File,
+    io::{Read, Seek, SeekFrom},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+    time::SystemTime,
+};
+
+use grayfin_proto::documents;
+use grayfin_types::{NodeAlias, host::ProcessIdentity, why::Probe};
+use jiff::{civil::DateTime, tz::TimeZone};
+
+use crate::{files::open_file, host::started_ms, process};
+
+// ----
+// A node's own words: what its log says last, masked of secrets.
+//
+// Nobody who reads that a node did not start should have to look for the reason on another machine. Logs
+// quote scripts and settings, though, and messages go to operators, events and other logs.
+
+/// What is read of a log: an error that ends a node is followed by a few lines, or a stack of calls.
+const TAIL_BYTES: u64 = 64 << 10;
+/// What is quoted of a line.
+const SHOWN_MAX: usize = 300;
+/// If nobody knows when the node was started, this much before its last line counts as its end.
+const NEAR_END_MS: i64 = 60_000;
+/// Between the clocks of a file system and of a log.
+const FILE_SLACK_MS: i64 = 1_000;
+/// How DolphinDB marks errors.
+const ERRORS: [&str; 2] = ["<ERROR>", "<FATAL>"];
+/// The last line of a node that was stopped properly. It marks some lines above as errors all the same.
+const IN_ORDER: &str = "MainServer shutdown";
+/// Behind these words stands a secret, or may.
+const SECRETS: [&str; 8] =
+    ["password", "passwd", "pwd", "secret", "accesskey", "passphrase", "credential", "privatekey"];
+/// What comes behind such a word where it is only spoken of: why an account cannot start a node.
+const SPOKEN_OF: [&str; 6] =
+    ["has expired", "expired", "is expired", "immediately", "must be changed", "is locked"];
+/// The same for what these functions are given.
+const CALLS: [&str; 4] = ["login(", "createuser(", "connect(", "xdb("];
+
+/// A line that a node wrote.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Said {
+    /// The log file that has the line.
+    pub file: PathBuf,
+    /// The line, masked.
+    pub line: String,
+}
+
+impl fmt::Display for Said {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}` says: {}", self.file.display(), self.line)
+    }
+}
+
+/// Returns the last error that a node wrote since a moment in milliseconds since 1970. If there is none,
+/// the last lines before it fell silent count. For a node that was stopped properly it is the line that
+/// says so.
+pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<Said> {
+    let text = tail(log)?;
+    let lines = lines(&text);
+    let since_ms = since_ms.map(|at| as_written(log, at));
+    let since_ms = since_ms.or_else(|| Some(time_of(&lines)? - NEAR_END_MS));
+    let ended = lines.last().filter(|line| line.contains(IN_ORDER));
+    let (at, line) = match ended {
+        Some(line) => (time_of(&lines), *line),
+        None => error_in(&lines)?,
+    };
+    is_since(at, since_ms).then(|| said(log, line))
+}
+
+/// Tells whether a node wrote an error after a moment, and surely not before.
+pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
+    // The file system's clock may be a few milliseconds behind.
+    let surely = as_written(log, moment_ms).saturating_add(FILE_SLACK_MS + 10);
+    let text = tail(log).unwrap_or_default();
+    let found = error_in(&lines(&text));
+    found.is_some_and(|(at, _)| at.is_some() && is_since(at, Some(surely)))
+}
+
+/// Returns the last line that a node wrote since a moment: what it is doing.
+pub fn last_line(log: &Path, since_ms: Option<i64>) -> Option<Said> {
+    let text = tail(log)?;
+    let lines = lines(&text);
+    let line = lines.last()?;
+    let since_ms = since_ms.map(|at| as_written(log, at));
+    is_since(time_of(&lines), since_ms).then(|| said(log, line))
+}
+
+/// When a file was written to last, in milliseconds since 1970.
+pub fn written_ms(file: &Path) -> Option<i64> {
+    let written = std::fs::metadata(file).ok()?.modified().ok()?;
+    i64::try_from(written.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
+}
+
+/// Returns a moment as the node would write it into its log: it may have a time zone of its own.
+pub fn as_written(log: &Path, moment_ms: i64) -> i64 {
+    let last = tail(log).and_then(|text| time_of(&lines(&text)));
+    let behind = written_ms(log).zip(last).map(|(at, last)| behind_ms(at, last));
+    moment_ms.saturating_sub(behind.unwrap_or_default())
+}
+
+/// The last error, with its time.
+fn error_in<'a>(lines: &[&'a str]) -> Option<(Option<i64>, &'a str)> {
+    let at = lines.iter().rposition(|line| ERRORS.iter().any(|mark| line.contains(mark)))?;
+    Some((time_of(lines.get(..=at)?), lines.get(at).copied()?))
+}
+
+/// The time of the last one of these lines: a stack of calls has that of the line above it.
+fn time_of(lines: &[&str]) -> Option<i64> {
+    lines.iter().rev().find_map(|line| time_ms(line))
+}
+
+/// Lines without a time are judged by the file as a whole.
+fn is_since(at: Option<i64>, since_ms: Option<i64>) -> bool {
+    let (Some(at), Some(since)) = (at, since_ms) else { return true };
+    at.saturating_add(FILE_SLACK_MS) >= since
+}
+
+/// Reads the end of a log, from the beginning of a line on.
+fn tail(log: &Path) -> Option<String> {
+    let mut file = open_file(log).ok()?;
+    let metadata = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
+    let from = metadata.len().saturating_sub(TAIL_BYTES);
+    file.seek(SeekFrom::Start(from)).ok()?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
+    let text = documents::decode(&bytes).text;
+    if from == 0 {
+        return Some(text);
+    }
+    text.split_once('\n').map(|(_, rest)| rest.to_owned())
+}
+
+/// The lines that say something.
+fn lines(text: &str) -> Vec<&str> {
+    text.lines().filter(|line| !line.trim().is_empty()).collect()
+}
+
+fn said(log: &Path, line: &str) -> Said {
+    let plain: String = line.chars().filter(|letter| !letter.is_control()).collect();
+    let masked = masked(plain.trim());
+    let mut line: String = masked.chars().take(SHOWN_MAX).collect();
+    if line.len() < masked.len() {
+        line.push('…');
+    }
+    Said { file: log.to_path_buf(), line }
+}
+
+/// Cuts a line off where a secret may begin. What follows may be useful, but nobody can tell where a secret
+/// ends.
+pub fn masked(line: &str) -> String {
+    // The same length in bytes as the line.
+    let lower = line.to_ascii_lowercase();
+    let words = SECRETS.iter().chain(&CALLS);
+    let is_told = |end: &usize| {
+        let rest = lower.get(*end..).unwrap_or_default().trim_start();
+        !SPOKEN_OF.iter().any(|words| rest.starts_with(words))
+    };
+    let words = words
+        .filter_map(|word| lower.match_indices(word).map(|(at, _)| at + word.len()).find(is_told));
+    // `https://user:password@host`
+    let address = lower.find("://").filter(|at| {
+        let rest = lower.get(at + 3..).unwrap_or_default();
+        rest.split([' ', '/']).next().is_some_and(|host| host.contains('@'))
+    });
+    match words.chain(address.map(|at| at + 3)).min().and_then(|at| line.get(..at)) {
+        Some(shown) if shown.len() < line.len() => format!("{shown} (the rest is hidden)"),
+        Some(_) | None => line.to_owned(),
+    }
+}
+
+// ----
+// The start marker in a controller's log: followed by inode and offset, so that each byte is read
+// once.
+//
+// A marker counts only if it was written by the process that runs now. The time stamp of its line
+// tells, compared with the process's start; where there is none, that the line was appended while
+// the process was already being followed. A host agent that begins later looks for the start in what
+// was written before (`past`).
+//
+// The process's start is told by the clock of now, its lines by the clock of then. If the clock was put forward
+// in between, as after a boot, they seem older than the process. So what was appended since a look at the same
+// process is its own, whatever its time.
+
+/// At most so much of a log is read in one look, for looks must stay cheap; the next one goes on.
+const LOOK_BYTES: u64 = 64 << 20;
+/// Slack between the kernel's tick count and the log's wall clock.
+const TICK_SLACK_MS: i64 = 1000;
+/// Whoever has run for so long is not starting any more, also if the log of its start was removed or has the times
+/// of a wrong clock. Nothing is read for it: its logs may have many gigabytes.
+const LONG_UP_MS: i64 = 24 * 60 * 60 * 1000;
+
+/// Whoever has run for so long and has written nothing to a log does not write there.
+const SILENT_MS: i64 = 5_000;
+
+/// What a node writes before it runs `startup.dos` and `postStart.dos`, and after either.
+const SCRIPT_BEGINS: [&str; 2] =
+    ["Executing the startup script", "Executing the post start script"];
+const SCRIPT_ENDS: &str = "execution completed";
+
+/// Where a log file's end was: which file and how many bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    /// Device and inode of the file.
+    pub file: (u64, u64),
+    /// Its length.
+    pub bytes: u64,
+}
+
+impl Position {
+    /// Reads where the end of a log is now; none if it does not exist.
+    pub fn of(log: &Path) -> std::io::Result<Option<Self>> {
+        match std::fs::metadata(log) {
+            Ok(m) => Ok(Some(Self { file: (m.dev(), m.ino()), bytes: m.size() })),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// How far one log has been read, for one process.
+#[derive(Debug, Clone)]
+struct Follow {
+    pid: u32,
+    start_ticks: u64,
+    position: Position,
+    found: bool,
+    /// The log was followed from before this process started, or its lines reach back that far.
+    complete: bool,
+    /// Something behind the position was not read yet.
+    behind: bool,
+    /// The last, unfinished line.
+    rest: Vec<u8>,
+}
+
+impl Follow {
+    fn is_of(&self, process: &ProcessIdentity) -> bool {
+        (self.pid, self.start_ticks) == (process.pid, process.start_ticks)
+    }
+}
+
+/// Follows the logs of this host's controllers.
+#[derive(Debug, Default)]
+pub struct Markers {
+    logs: Mutex<HashMap<NodeAlias, (PathBuf, Follow)>>,
+}
+
+impl Markers {
+    /// Looks for the marker of a process. Blocks for the time of reading what was appended since the last look;
+    /// once it is found, nothing is read any more.
+    pub fn look(&self, alias: &NodeAlias, process: &ProcessIdentity, log: &Path) -> Probe<bool> {
+        if self.is_found(alias, process) {
+            return Probe::Known(true);
+        }
+        let Some(started_ms) = started_ms(process) else {
+            return Probe::Unknown("the start time of its process cannot be told".to_owned());
+        };
+        let now_ms = i64::try_from(grayfin_proto::running::wall_ms()).unwrap_or(i64::MAX);
+        self.look_at(now_ms, alias, process, started_ms, log)
+    }
+
+    fn is_found(&self, alias: &NodeAlias, process: &ProcessIdentity) -> bool {
+        let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        logs.get(alias).is_some_and(|(_, follow)| follow.found && follow.is_of(process))
+    }
+
+    /// `started_ms` is when the process started, in milliseconds since 1970.
+    fn look_at(
+        &self,
+        now_ms: i64,
+        alias: &NodeAlias,
+        process: &ProcessIdentity,
+        started_ms: i64,
+        log: &Path,
+    ) -> Probe<bool> {
+        if now_ms.saturating_sub(started_ms) >= LONG_UP_MS {
+            return Probe::Known(true);
+        }
+        let started_ms = as_written(log, started_ms);
+        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = logs.remove(alias).filter(|(path, _)| path == log).map(|(_, follow)| follow);
+        match advance(before, process, started_ms, log) {
+            Ok(follow) => {
+                let answer = if follow.found {
+                    Probe::Known(true)
+                } else if follow.behind {
+                    Probe::Unknown(format!("`{}` is still being read", log.display()))
+                } else if follow.complete {
+                    Probe::Known(false)
+                } else {
+                    Probe::Unknown(format!(
+                        "`{}` does not reach back to the start of the process",
+                        log.display()
+                    ))
+                };
+                logs.insert(alias.clone(), (log.to_owned(), follow));
+                answer
+            }
+            Err(error) => Probe::Unknown(format!("`{}` cannot be read: {error}", log.display())),
+        }
+    }
+}
+
+/// Tells whether a marker was written to a log after a position: for the step that starts a node.
+/// A file that was rotated or shortened since is read from its beginning.
+pub fn marker_since(log: &Path, since: Option<Position>) -> std::io::Result<bool> {
+    let mut found = false;
+    let rest = read_since(log, since, &mut |line| {
+        found = is_marker(line);
+        found
+    })?;
+    Ok(found || is_marker(&rest))
+}
+
+/// Tells whether a node that answers writes elsewhere than to its log: to its standard output, or to `/dev/null`. Each
+/// node writes when it starts.
+pub fn is_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
+    if std::fs::metadata(log).is_ok_and(|found| !found.is_file()) {
+        return true;
+    }
+    let Some(started) = started_ms(process) else { return false };
+    let now = i64::try_from(grayfin_proto::running::wall_ms()).unwrap_or(i64::MAX);
+    // It may have begun a moment ago, or the log be renamed just now.
+    if now.saturating_sub(started) <= SILENT_MS {
+        return false;
+    }
+    match written_ms(log) {
+        None => !log.exists(),
+        Some(at) if at + TICK_SLACK_MS < started => true,
+        // The process before it may have written until the very end.
+        Some(at) => at <= started + TICK_SLACK_MS && !has_open(process.pid, log),
+    }
+}
+
+/// Tells whether a process has a file open; also if nobody may know.
+fn has_open(pid: u32, file: &Path) -> bool {
+    let Ok(wanted) = Position::of(file) else { return true };
+    let Ok(open) = std::fs::read_dir(process::path_of(pid, "fd")) else { return true };
+    let is_it = |path: &Path| Position::of(path).ok().flatten().map(|it| it.file);
+    let wanted = wanted.map(|it| it.file);
+    wanted.is_some() && open.flatten().any(|one| is_it(&one.path()) == wanted)
+}
+
+/// Tells whether anything was written to a log after a position. One that was rotated and is empty says nothing.
+pub fn has_grown(log: &Path, since: Option<Position>) -> std::io::Result<bool> {
+    let Some(now) = Position::of(log)? else { return Ok(false) };
+    Ok(match since {
+        Some(then) if then.file == now.file => now.bytes != then.bytes,
+        Some(_) | None => now.bytes > 0,
+    })
+}
+
+/// Tells whether a node still runs a startup script, by what it wrote after a position. Of one that failed there is an
+/// error; if that does not speak of a script, the next stage of the start says that it is over.
+pub fn runs_script(log: &Path, since: Option<Position>) -> std::io::Result<bool> {
+    let mut runs = false;
+    let has_failed = |line: &str| line.contains("<ERROR>") && line.contains(" script");
+    read_since(log, since, &mut |line| {
+        if SCRIPT_BEGINS.iter().any(|words| line.contains(words)) {
+            runs = true;
+        } else if line.contains(SCRIPT_ENDS) || has_failed(line) || is_marker(line) {
+            runs = false;
+        }
+        false
+    })?;
+    Ok(runs)
+}
+
+/// Reads each whole line after a position, until told that it was enough; returns the unfinished one.
+fn read_since(
+    log: &Path,
+    since: Option<Position>,
+    each: &mut dyn FnMut(&str) -> bool,
+) -> std::io::Result<String> {
+    let Some(now) = Position::of(log)? else { return Ok(String::new()) };
+    let from = since.filter(|p| p.file == now.file && p.bytes <= now.bytes).map_or(0, |p| p.bytes);
+    let mut rest = Vec::new();
+    read(&mut open_file(log)?, from, now.bytes, &mut rest, each)?;
+    Ok(String::from_utf8_lossy(&rest).into_owned())
+}
+
+/// Reads what is new.
+fn advance(
+    before: Option<Follow>,
+    process: &ProcessIdentity,
+    started_ms: i64,
+    log: &Path,
+) -> std::io::Result<Follow> {
+    let now = Position::of(log)?.ok_or(std::io::ErrorKind::NotFound)?;
+    let same_file =
+        |follow: &Follow| follow.position.file == now.file && follow.position.bytes <= now.bytes;
+    let same_process = |follow: &Follow| follow.is_of(process);
+    let followed = before.as_ref().is_some_and(|follow| same_process(follow) || same_file(follow));
+    let its_own = before.as_ref().is_some_and(|follow| same_process(follow) && !follow.behind);
+    let mut file = open_file(log)?;
+    let mut follow = match before {
+        Some(follow) if same_process(&follow) && same_file(&follow) => follow,
+        // Rotated under the same process: the new file begins with its lines, and the end of the old
+        // one may not have been read yet.
+        Some(follow) if same_process(&follow) => Follow {
+            position: Position { file: now.file, bytes: 0 },
+            rest: Vec::new(),
+            found: follow.found || search(log, started_ms, LOOK_BYTES)?.found,
+            ..follow
+        },
+        // Another process, and the log was followed before it started: all that is new may be its.
+        Some(follow) if same_file(&follow) => {
+            start(process, Position { file: now.file, bytes: follow.position.bytes }, true)
+        }
+        Some(_) | None => {
+            let archived = search(log, started_ms, LOOK_BYTES)?;
+            let (from, reaches_back) = begin(&mut file, now.bytes, started_ms)?;
+            let position = Position { file: now.file, bytes: from };
+            let complete = archived.reach_back || reaches_back;
+            Follow { found: archived.found, ..start(process, position, complete) }
+        }
+    };
+    if follow.found {
+        follow.position = now;
+        return Ok(follow);
+    }
+    let from = follow.position.bytes;
+    let to = now.bytes.min(from.saturating_add(LOOK_BYTES));
+    let mut rest = std::mem::take(&mut follow.rest);
+    read(&mut file, from, to, &mut rest, &mut |line| {
+        follow.found = if its_own { is_marker(line) } else { counts(line, started_ms, followed) };
+        follow.found
+    })?;
+    follow.rest = rest;
+    follow.behind = to < now.bytes;
+    follow.position = Position { file: now.file, bytes: to };
+    Ok(follow)
+}
+
+/// Tells whether a line is the marker of a process that started then. One without a time is, if it was
+/// appended while the process was followed.
+fn counts(line: &str, started_ms: i64, followed: bool) -> bool {
+    is_marker(line) && time_ms(line).map_or(followed, |at| at + TICK_SLACK_MS >= started_ms)
+}
+
+fn start(process: &ProcessIdentity, position: Position, complete: bool) -> Follow {
+    Follow {
+        pid: process.pid,
+        start_ticks: process.start_ticks,
+        position,
+        found: false,
+        complete,
+        behind: false,
+        rest: Vec::new(),
+    }
+}
+
+// ----
+// A log's lines: their time, and reading a part of a file line by line.
+
+/// Both wordings of "start complete": since 2.00.11, and before.
+const MARKERS: [&str; 2] =
+    ["Job scheduler initialization completed", "Job schedule initialized successfully"];
+/// Read at once.
+const BLOCK: usize = 64 * 1024;
+/// A longer line is cut: its beginning holds time stamp and marker.
+const LINE_MAX: usize = 4096;
+/// `2023-10-13`.
+const DATE: usize = 10;
+/// Time zones differ by so much, or a multiple of it.
+const QUARTER_MS: i64 = 15 * 60 * 1000;
+/// No two are further apart.
+const ZONES_MS: i64 = 26 * 60 * 60 * 1000;
+/// From the time in a line until the line is in its file.
+const WRITTEN_MS: i64 = 10_000;
+
+fn is_marker(line: &str) -> bool {
+    MARKERS.iter().any(|marker| line.contains(marker))
+}
+
+/// Reads the local time that a line begins with, in milliseconds since 1970: `2023-10-13 09:52:30.007743`,
+/// from newer servers with nanoseconds and a thread behind them (`….108123000,cef1`).
+fn time_ms(line: &str) -> Option<i64> {
+    let date = line.get(..DATE)?.replace('.', "-");
+    let clock = line.get(DATE..)?.trim_start_matches([' ', 'T']);
+    let end = clock.find(|c: char| !c.is_ascii_digit() && !matches!(c, ':' | '.'));
+    let clock = clock.get(..end.unwrap_or(clock.len()))?;
+    let moment: DateTime = format!("{date}T{clock}").parse().ok()?;
+    Some(moment.to_zoned(TimeZone::system()).ok()?.timestamp().as_millisecond())
+}
+
+/// By how much the times in a log are behind ours, if its node has a time zone of its own. `written_ms` is when the
+/// file was written last, `last_ms` what its last line says. Any other difference says nothing about zones.
+fn behind_ms(written_ms: i64, last_ms: i64) -> i64 {
+    // The file system's clock may be a few milliseconds behind.
+    let apart = written_ms.saturating_sub(last_ms).saturating_add(TICK_SLACK_MS);
+    let zones = apart.div_euclid(QUARTER_MS).saturating_mul(QUARTER_MS);
+    if apart - zones <= WRITTEN_MS && (-ZONES_MS..=ZONES_MS).contains(&zones) { zones } else { 0 }
+}
+
+/// Reads bytes `from` to `to` and hands on each whole line; `rest` carries the unfinished one. Ends
+/// early when told that it was enough.
+fn read(
+    file: &mut File,
+    from: u64,
+    to: u64,
+    rest: &mut Vec<u8>,
+    each: &mut dyn FnMut(&str) -> bool,
+) -> std::io::Result<()> {
+    file.seek(SeekFrom::Start(from))?;
+    let mut reader = file.take(to.saturating_sub(from));
+    let mut block = vec![0; BLOCK.min(usize::try_from(to.saturating_sub(from)).unwrap_or(BLOCK))];
+    loop {
+        let count = reader.read(&mut block)?;
+        let Some(bytes) = block.get(..count).filter(|bytes| !bytes.is_empty()) else {
+            return Ok(());
+        };
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let room = LINE_MAX.saturating_sub(rest.len());
+            rest.extend(part.iter().take(room));
+            if part.ends_with(b"\n") {
+                let enough = each(&String::from_utf8_lossy(rest));
+                rest.clear();
+                if enough {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+// ----
+// Where in its logs a process began, for a host agent that begins later.
+//
+// A controller may have been up for months, and its marker lies a gigabyte back or in an archive: a
+// full log is renamed to `<date><number><name>` (`20181109000controller.log`).
+
+/// Finds a place in a log before which no line is of a process that started then, and says whether the
+/// log reaches back to that start. Lines come in the order of their times: it looks at a few blocks.
+fn begin(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, bool)> {
+    let block = u64::try_from(BLOCK).unwrap_or(u64::MAX);
+    let mut first_time = |from: u64| {
+        let mut found = None;
+        let (mut whole, mut rest) = (from == 0, Vec::new());
+        read(log, from, bytes.min(from.saturating_add(block)), &mut rest, &mut |line| {
+            // A line that is cut at its beginning has no time of its own.
+            if std::mem::replace(&mut whole, true) {
+                found = time_ms(line);
+            }
+            found.is_some()
+        })?;
+        Ok::<_, std::io::Error>(found)
+    };
+    let reaches_back = first_time(0)?.is_some_and(|at| at <= started_ms + TICK_SLACK_MS);
+    let (mut low, mut high) = (0, bytes);
+    while high - low > block {
+        let middle = low + (high - low) / 2;
+        if first_time(middle)?.is_some_and(|at| at + TICK_SLACK_MS < started_ms) {
+            low = middle;
+        } else {
+            high = middle;
+        }
+    }
+    Ok((low, reaches_back))
+}
+
+/// What the archives of a log say of a process.
+#[derive(Debug, Default)]
+struct Archived {
+    /// The marker is there.
+    found: bool,
+    /// They reach back to its start.
+    reach_back: bool,
+}
+
+/// Looks through the archives that were written since a process started, the oldest first.
+fn search(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<Archived> {
+    let mut seen = Archived::default();
+    for path in archives(log, started_ms)? {
+        let mut file = open_file(&path)?;
+        let bytes = file.metadata()?.len();
+        let (from, reaches_back) = begin(&mut file, bytes, started_ms)?;
+        seen.reach_back |= reaches_back;
+        let to = bytes.min(from.saturating_add(bytes_max));
+        read(&mut file, from, to, &mut Vec::new(), &mut |line| {
+            seen.found = counts(line, started_ms, false);
+            seen.found
+        })?;
+        if seen.found {
+            break;
+        }
+        // The marker may be in what was not read.
+        seen.reach_back &= to == bytes;
+    }
+    Ok(seen)
+}
+
+fn archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
+    let (Some(folder), Some(name)) = (log.parent(), log.file_name().and_then(|n| n.to_str()))
+    else {
+        return Ok(Vec::new());
+    };
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder)?.flatten() {
+        let other = entry.file_name().to_string_lossy().into_owned();
+        let numbered = other
+            .strip_suffix(name)
+            .is_some_and(|front| !front.is_empty() && front.bytes().all(|b| b.is_ascii_digit()));
+        let written = entry.metadata().and_then(|m| m.modified()).ok();
+        let written = written.and_then(|at| jiff::Timestamp::try_from(at).ok());
+        // The start is told as the node would write it, perhaps in another time zone.
+        let since = written.is_some_and(|at| at.as_millisecond() + ZONES_MS >= started_ms);
+        if numbered && since {
+            found.push(entry.path());
+        }
+    }
+    // Date and number: names are in the order of time.
+    found.sort();
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,835 @@
+//! Where a node keeps its state: pure, by the manual's settings and defaults.
+//!
+//! The usual tutorial copies `dfsMeta` of another host's controller and mixes the labels up. In HA mode
+//! a controller's truth is `<home>/<alias>/raft`; a data node's is `<chunkMetaDir>/CHUNK_METADATA`.
+//!
+//! Where versions differ, the places of all of them are here: what does not exist is left out when the
+//! backup is taken. Folders that no setting and no default accounts for are found as well.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Read},
+    path::{Component, Path, PathBuf},
+};
+
+use grayfin_types::{
+    host::{
+        BackupClass::{self, Must, Optional, Should},
+        BackupPart, NodeSpec,
+    },
+    ids::NodeRole,
+    why::Probe,
+};
+use serde::{Deserialize, Serialize};
+use walkdir::{DirEntry, WalkDir};
+
+use crate::{
+    files::{LookAt, decode_path, encode_path, open_file, volumes::remote},
+    host::config_files::expand,
+    process::installation::OWN_PREFIX,
+};
+
+/// Weighs parts, for the plan: what there is and how big it is now. What is never copied may be of any size,
+/// and is not looked through.
+pub fn weigh(parts: &[Part]) -> Vec<BackupPart> {
+    parts
+        .iter()
+        .map(|part| {
+            let path = part.path();
+            let bytes = match path.look() {
+                Ok(_) if part.class == Optional => Probe::Unknown("it is not backed up".to_owned()),
+                Err(e) if e.kind() == io::ErrorKind::NotFound => Probe::Known(None),
+                Err(e) => Probe::Unknown(e.to_string()),
+                Ok(_) => match bytes_in(&path, &*part.left_out()) {
+                    Ok(bytes) => Probe::Known(Some(bytes)),
+                    Err(why) => Probe::Unknown(why),
+                },
+            };
+            BackupPart {
+                node: part.node.clone(),
+                class: part.class,
+                what: part.what.clone(),
+                path: path.to_string_lossy().into_owned(),
+                bytes,
+            }
+        })
+        .collect()
+}
+
+/// Adds up the files of a part. Nodes work in it meanwhile: a file that goes is not there.
+pub(crate) fn bytes_in(root: &Path, left_out: &dyn Fn(&Path) -> bool) -> Result<u64, String> {
+    let kept = |entry: &DirEntry| {
+        let path = entry.path();
+        let relative = path.strip_prefix(root).unwrap_or(path);
+        relative.as_os_str().is_empty() || !left_out(relative)
+    };
+    let mut bytes = 0_u64;
+    for entry in WalkDir::new(root).follow_root_links(false).into_iter().filter_entry(kept) {
+        match entry.and_then(|entry| entry.metadata()) {
+            Ok(found) if found.is_file() => bytes = bytes.saturating_add(found.len()),
+            Ok(_) => {}
+            Err(error) => match error.io_error() {
+                Some(why) if why.kind() == io::ErrorKind::NotFound => {}
+                Some(why) => {
+                    let path = error.path().unwrap_or(root).display();
+                    return Err(format!("`{path}` cannot be read: {why}"));
+                }
+                None => return Err(error.to_string()),
+            },
+        }
+    }
+    Ok(bytes)
+}
+
+/// Where a volume keeps the rows themselves.
+pub(crate) const CHUNKS: &str = "CHUNKS";
+
+/// Folders that hold software, or what a person put there, and no state of the node.
+const NO_STATE: [&str; 7] =
+    ["home", "workDir", "pluginDir", "moduleDir", "webRoot", "jiebaDictDir", "marketHolidayDir"];
+
+/// A folder of state: name of the part, class, setting, default places below the node's home, and what it
+/// is.
+type Kept = (&'static str, BackupClass, &'static str, &'static [&'static str], &'static str);
+
+/// What data and compute nodes keep besides chunks.
+const WORKING_NODES: [Kept; 10] = [
+    (
+        "streamingHALog",
+        Should,
+        "streamingHALogDir",
+        &["log/streamingHALog"],
+        "Raft log of stream tables",
+    ),
+    // Before 3.00.5.
+    ("streamingHA", Should, "streamingHADir", &["log/streamLog"], "Raft log of stream tables"),
+    ("mvccHA", Should, "mvccTableHADir", &["log/mvccHA"], "Raft log of MVCC tables"),
+    // The manual names both places.
+    ("recoverLog", Should, "recoverLogDir", &["recoverLog", "log/recoverLog"], "recovery log"),
+    ("persistence", Should, "persistenceDir", &[], "persisted stream tables"),
+    (
+        "persistenceOffset",
+        Should,
+        "persistenceOffsetDir",
+        &["streamlog"],
+        "offsets of subscriptions",
+    ),
+    (
+        "staticTables",
+        Should,
+        "IOTDBStaticTableDir",
+        &["IOTDBStaticTable"],
+        "static tables of the IOTDB engine",
+    ),
+    (
+        "replication",
+        Should,
+        "clusterReplicationWorkDir",
+        &["clusterReplication"],
+        "what replication to another cluster has yet to send",
+    ),
+    ("batchJobs", Optional, "batchJobDir", &["batchJobs"], "output of batch jobs"),
+    (
+        "cache",
+        Optional,
+        "computeNodeCacheDir",
+        &["Disaggregation"],
+        "cache of a compute node, which fills again",
+    ),
+];
+
+/// Folders of data nodes alone.
+const DATA_NODES: [Kept; 4] = [
+    ("pkeyMeta", Must, "PKEYMetaLogDir", &["log/PKEYMeta"], "metadata of primary-key tables"),
+    ("redo", Should, "redoLogDir", &["log/redoLog"], "redo log"),
+    ("tsdbRedo", Should, "TSDBRedoLogDir", &["log/TSDBRedo"], "redo log of the TSDB engine"),
+    ("pkeyRedo", Should, "PKEYRedoLogDir", &["log/PKEYRedo"], "redo log of primary-key tables"),
+];
+
+/// Folders of nodes that are rewritten at each start, or hold nothing but text for people.
+const PASSING: [(&str, &str); 3] = [
+    ("tempResultsSpillDir", "tempResults"),
+    ("traceLogDir", "traces"),
+    ("resourceSamplingLogDir", "resource"),
+];
+
+/// Adds the parts of a node.
+fn add(node: &NodeSource, parts: &mut Vec<Part>) {
+    match node.spec.role {
+        NodeRole::Controller => controller(node, parts),
+        NodeRole::DdbAgent => ddb_agent(node, parts),
+        NodeRole::DataNode => data_node(node, parts),
+        NodeRole::ComputeNode => working_node(node, parts),
+    }
+}
+
+fn controller(node: &NodeSource, parts: &mut Vec<Part>) {
+    let alias = node.spec.alias.as_str();
+    let own = node.home.join(alias);
+    let ha = node.config.get("dfsHAMode").is_some_and(|mode| mode.eq_ignore_ascii_case("raft"));
+    let mut add = |id: &str, required, what: &str, path: &Path| {
+        parts.push(Part::new(alias, id, Must, required, what, path));
+    };
+    add("raft", ha, "controller Raft log and snapshots", &own.join("raft"));
+    add("sysmgmt", false, "users, rights and jobs", &own.join("sysmgmt"));
+    add("keys", false, "keys of users and scheduled jobs", &own.join("keys"));
+    add("home-sysmgmt", false, "users, rights and jobs", &node.home.join("sysmgmt"));
+    add("home-keys", false, "keys of users and scheduled jobs", &node.home.join("keys"));
+    let default = if ha { own.join("dfsMeta") } else { node.home.clone() };
+    let meta = dir(node, "dfsMetaDir").unwrap_or(default);
+    if ha && meta != own.join("dfsMeta") {
+        add("dfsMeta-default", false, "DFS metadata", &own.join("dfsMeta"));
+    }
+    let mut part = Part::new(alias, "dfsMeta", Must, !ha, "DFS metadata", &meta);
+    if meta == node.home {
+        // Without HA they lie beside the homes of all nodes.
+        part.scope = Scope::FilesOnly;
+    }
+    parts.push(part);
+    settings(node, parts);
+}
+
+fn ddb_agent(node: &NodeSource, parts: &mut Vec<Part>) {
+    let alias = node.spec.alias.as_str();
+    let mut add = |id: &str, what: &str, path: PathBuf| {
+        parts.push(Part::new(alias, id, Should, false, what, &path));
+    };
+    add("sysmgmt", "jobs", node.home.join(alias).join("sysmgmt"));
+    add("keys", "keys", node.home.join(alias).join("keys"));
+    settings(node, parts);
+}
+
+fn data_node(node: &NodeSource, parts: &mut Vec<Part>) {
+    let alias = node.spec.alias.as_str();
+    let volumes = volumes(node);
+    let first = volumes.first().cloned().unwrap_or_else(|| node.home.join("storage"));
+    let chunk_meta = dir(node, "chunkMetaDir").unwrap_or(first);
+    let mut add = |id: &str, class, required, what: &str, path: PathBuf| {
+        parts.push(Part::new(alias, id, class, required, what, &path));
+    };
+    add("chunkMeta", Must, true, "chunk metadata", chunk_meta.join("CHUNK_METADATA"));
+    add("chunkLog", Must, false, "transaction log of chunks", chunk_meta.join("LOG"));
+    add("database", Should, false, "database descriptions", chunk_meta.join("DATABASE"));
+    add("tranType", Should, false, "transaction types", chunk_meta.join("IOTRAN_TYPE"));
+    for (at, volume) in volumes.iter().enumerate().filter(|(_, v)| **v != chunk_meta) {
+        let (meta, log) = (volume.join("CHUNK_METADATA"), volume.join("LOG"));
+        add(&format!("volume{at}-chunkMeta"), Must, false, "chunk metadata", meta);
+        add(&format!("volume{at}-chunkLog"), Must, false, "transaction log of chunks", log);
+    }
+    let tsdb = dir(node, "TSDBRedoLogDir").unwrap_or_else(|| node.home.join("log/TSDBRedo"));
+    let tsdb_meta = tsdb.parent().unwrap_or(&node.home).join("TSDBMeta");
+    add("tsdbMeta", Must, false, "metadata of TSDB level files", tsdb_meta);
+    kept(node, &DATA_NODES, parts);
+    oltp(node, parts);
+    working_node(node, parts);
+}
+
+/// The OLTP engine keeps its tables in memory: these files are all that is left of them after a stop.
+fn oltp(node: &NodeSource, parts: &mut Vec<Part>) {
+    let alias = node.spec.alias.as_str();
+    let folder = node.home.join("IMOLTP");
+    parts.push(Part::new(alias, "oltp", Must, false, "tables of the OLTP engine", &folder));
+    for (id, key, what) in [
+        ("oltpRedo", "IMOLTPRedoFilePath", "redo log of OLTP tables"),
+        ("oltpCheckpoint", "IMOLTPCheckpointFilePath", "checkpoint of OLTP tables"),
+    ] {
+        if let Some(value) = setting(node, key) {
+            // Unlike folders, these are relative to the engine's own folder.
+            parts.push(Part::new(alias, id, Must, false, what, &folder.join(value)));
+        }
+    }
+}
+
+/// Jobs, streams and in-memory tables, of data and compute nodes.
+fn working_node(node: &NodeSource, parts: &mut Vec<Part>) {
+    let alias = node.spec.alias.as_str();
+    let mut add = |id: &str, class, what: &str, name: &str| {
+        parts.push(Part::new(alias, id, class, false, what, &node.home.join(name)));
+    };
+    add("sysmgmt", Must, "scheduled jobs", "sysmgmt");
+    add("keys", Must, "keys of scheduled jobs", "keys");
+    // They go before those beside the executable, and no upgrade touches them.
+    add("modules", Optional, "modules of this node", "modules");
+    add("plugins", Optional, "plugins of this node", "plugins");
+    kept(node, &WORKING_NODES, parts);
+    settings(node, parts);
+}
+
+fn kept(node: &NodeSource, all: &[Kept], parts: &mut Vec<Part>) {
+    let alias = node.spec.alias.as_str();
+    for (id, class, key, defaults, what) in all {
+        let mut places = dirs(node, key);
+        if places.is_empty() {
+            places.extend(defaults.iter().map(|default| node.home.join(default)));
+        }
+        // A site may have named the node's home itself, or one above: that is not state as a whole.
+        let shared: Vec<PathBuf> =
+            places.iter().filter(|place| node.home.starts_with(place)).cloned().collect();
+        let name = defaults.first().and_then(|default| Path::new(default).file_name());
+        places.extend(shared.iter().filter_map(|place| Some(place.join(name?))));
+        for (at, place) in places.iter().enumerate() {
+            let id = if at == 0 { (*id).to_owned() } else { format!("{id}{}", at + 1) };
+            let mut part = Part::new(alias, &id, *class, false, what, place);
+            if shared.contains(place) {
+                part.scope = Scope::FilesOnly;
+            }
+            parts.push(part);
+        }
+    }
+}
+
+/// Keys and scripts that the configuration names.
+fn settings(node: &NodeSource, parts: &mut Vec<Part>) {
+    let alias = node.spec.alias.as_str();
+    if let Some(path) = dir(node, "TDEKeyDir").or_else(|| dir(node, "TDEKeyPath")) {
+        parts.push(Part::new(alias, "tdeKeys", Must, false, "keys of encrypted tables", &path));
+    }
+    for (key, default) in
+        [("startup", "startup.dos"), ("postStart", "postStart.dos"), ("init", "dolphindb.dos")]
+    {
+        // Relative ones may also lie in the work folder or beside the executable, which are parts of the
+        // installation.
+        let script = dir(node, key).unwrap_or_else(|| node.home.join(default));
+        parts.push(Part::new(alias, key, Should, false, "script run at start", &script));
+    }
+}
+
+/// Folders that the configuration names for data and state, with their settings.
+fn configured_folders(node: &NodeSource) -> impl Iterator<Item = (&str, PathBuf)> {
+    let keys = node.config.keys().map(String::as_str);
+    let folders = keys.filter(|key| {
+        !NO_STATE.contains(key) && (key.ends_with("Dir") || key.ends_with("FilePath"))
+    });
+    folders.flat_map(|key| dirs(node, key).into_iter().map(move |folder| (key, folder)))
+}
+
+/// Folders of a node that need not be kept.
+fn passing(node: &NodeSource) -> impl Iterator<Item = PathBuf> {
+    let place =
+        |(key, default): &(&str, &str)| dir(node, key).unwrap_or_else(|| node.home.join(default));
+    PASSING.iter().map(place).chain(cold_volumes(node))
+}
+
+/// Where a data node's chunks lie; at least one.
+pub(crate) fn volumes(node: &NodeSource) -> Vec<PathBuf> {
+    let all = dirs(node, "volumes");
+    if all.is_empty() { vec![node.home.join("storage")] } else { all }
+}
+
+/// Folders on this host where old user data go.
+fn cold_volumes(node: &NodeSource) -> Vec<PathBuf> {
+    let value = setting(node, "coldVolumes").unwrap_or_default();
+    let folders = value.split(',').filter_map(|volume| volume.trim().strip_prefix("file:"));
+    folders.map(|folder| Path::new("/").join(folder.trim_start_matches('/'))).collect()
+}
+
+/// The value of a setting for this node.
+fn setting(node: &NodeSource, key: &str) -> Option<String> {
+    let value = node.config.get(key).map(|v| v.trim()).filter(|v| !v.is_empty())?;
+    Some(expand(value, node.spec.alias.as_str()))
+}
+
+/// The folder that a key names; relative ones are relative to the node's home.
+fn dir(node: &NodeSource, key: &str) -> Option<PathBuf> {
+    Some(node.home.join(setting(node, key)?))
+}
+
+/// The folders that a key names, with commas in between.
+fn dirs(node: &NodeSource, key: &str) -> Vec<PathBuf> {
+    let value = setting(node, key).unwrap_or_default();
+    let all = value.split(',').map(str::trim).filter(|folder| !folder.is_empty());
+    all.map(|folder| node.home.join(folder)).collect()
+}
+
+// ----
+// What belongs into a backup: pure, from each node's own running configuration. `nodes` says
+// where a node keeps its state; here it is put together with the software.
+
+/// How files are called that take a node's output, by the vendor's start scripts and by `nohup` itself.
+const OUTPUT: [&str; 2] = [".nohup", "nohup.out"];
+
+/// The ending of logs.
+const LOG: &str = ".log";
+
+/// The part that is elsewhere while nothing may be started.
+const EXECUTABLE: &str = "executable";
+
+/// A node and where it keeps its state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeSource {
+    /// The node.
+    pub spec: NodeSpec,
+    /// What `getHomeDir()` says: `…/data` for a controller or DolphinDB agent, `…/data/<alias>` for
+    /// the others.
+    pub home: PathBuf,
+    /// Configuration as the running node gave it, or `cluster.cfg` for one that is down.
+    pub config: BTreeMap<String, String>,
+}
+
+/// The installation itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstallationSource {
+    /// The folder with the executable.
+    pub server_dir: PathBuf,
+    /// The executable's name.
+    pub executable: String,
+    /// `clusterDemo`.
+    pub work_dir: PathBuf,
+    /// Folders inside the installation that are not software: packages, backups.
+    pub apart: Vec<PathBuf>,
+    /// Unit files.
+    pub unit_files: Vec<PathBuf>,
+}
+
+/// How much of a path belongs to a part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Scope {
+    /// All of it.
+    Whole,
+    /// The files directly in it, but for nodes' output: a start script writes there even while the
+    /// interlock keeps it from starting anything, as after a power loss. Dumps of nodes that died stay out, too.
+    FilesOnly,
+    /// All of it but these paths, relative and encoded.
+    Without(Vec<String>),
+}
+
+/// Tells of each path below a part whether it is left out.
+pub type LeftOut = Box<dyn Fn(&Path) -> bool + Send + Sync>;
+
+/// One part of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// Its name in the backup, unique: `HActl43-raft`.
+    pub id: String,
+    /// The node it belongs to, empty for the installation itself.
+    pub node: String,
+    /// How much it matters.
+    pub class: BackupClass,
+    /// It must exist: a node that has run cannot be without it.
+    pub required: bool,
+    /// What it is, for people.
+    pub what: String,
+    /// Where it belongs, encoded.
+    path: String,
+    /// What belongs to it.
+    pub scope: Scope,
+}
+
+impl Part {
+    pub(crate) fn new(
+        node: &str,
+        id: &str,
+        class: BackupClass,
+        required: bool,
+        what: &str,
+        path: &Path,
+    ) -> Self {
+        let id = if node.is_empty() { id.to_owned() } else { format!("{node}-{id}") };
+        Self {
+            id,
+            node: node.to_owned(),
+            class,
+            required,
+            what: what.to_owned(),
+            path: encode_path(path),
+            scope: Scope::Whole,
+        }
+    }
+
+    /// Tells whether its id names a folder in the one that holds it, and nothing beyond: it comes from
+    /// a manifest, and parts are restored to it.
+    pub fn has_plain_id(&self) -> bool {
+        let mut components = Path::new(&self.id).components();
+        let first = components.next();
+        matches!(first, Some(Component::Normal(name)) if name == self.id.as_str())
+    }
+
+    /// Where it belongs.
+    pub fn path(&self) -> PathBuf {
+        decode_path(&self.path).unwrap_or_default()
+    }
+
+    /// Returns what tells whether a path below it is left out.
+    pub fn left_out(&self) -> LeftOut {
+        let (path, is_software) = (self.path(), !self.is_metadata());
+        // In a folder of a node's state, what is named like a log may be one that the node needs.
+        let is_for_people = move |relative: &Path| {
+            let is_output = OUTPUT.iter().any(|ending| is_named(relative, ending));
+            is_output || (is_software && is_named(relative, LOG))
+        };
+        match &self.scope {
+            Scope::Whole => Box::new(|_| false),
+            // Only the caller sees the disk; names below a folder are skipped with it.
+            Scope::FilesOnly => Box::new(move |relative| {
+                let file = path.join(relative);
+                is_for_people(relative) || is_dump(&file) || file.is_folder()
+            }),
+            Scope::Without(left_out) => {
+                let left_out: Vec<PathBuf> =
+                    left_out.iter().filter_map(|path| decode_path(path)).collect();
+                Box::new(move |relative| {
+                    let name = relative.as_os_str().as_encoded_bytes();
+                    // Some sites start nodes beside the executable.
+                    let is_beside_it = is_software && relative.components().count() == 1;
+                    name.starts_with(OWN_PREFIX.as_bytes())
+                        || left_out.iter().any(|path| path == relative)
+                        || (is_software && is_for_people(relative))
+                        || (is_beside_it && is_dump(&path.join(relative)))
+                })
+            }
+        }
+    }
+
+    /// Leaves user data out of a folder of state that they lie in: a site may give one folder for all.
+    fn leave_out_data(&mut self, volumes: &[PathBuf]) {
+        let path = self.path();
+        let below = |volume: &PathBuf| {
+            let volume = volume.strip_prefix(&path).ok()?;
+            let is_all = volume.as_os_str().is_empty();
+            Some(encode_path(if is_all { Path::new(CHUNKS) } else { volume }))
+        };
+        let data: Vec<String> = volumes.iter().filter_map(below).collect();
+        if self.scope == Scope::Whole && !data.is_empty() {
+            self.scope = Scope::Without(data);
+        }
+    }
+
+    /// Leaves out folders that lie in it, whichever way they were named by.
+    fn leave_out(&mut self, folders: &[PathBuf]) {
+        let Ok(own) = self.path().real() else { return };
+        if let Scope::Without(left_out) = &mut self.scope {
+            let inside = folders.iter().filter_map(|folder| folder.strip_prefix(&own).ok());
+            left_out.extend(inside.filter(|it| !it.as_os_str().is_empty()).map(encode_path));
+            left_out.sort();
+            left_out.dedup();
+        }
+    }
+
+    /// Tells whether a folder belongs to it.
+    fn covers(&self, folder: &Path) -> bool {
+        let path = self.path();
+        let Ok(relative) = folder.strip_prefix(&path) else { return false };
+        match &self.scope {
+            Scope::Whole => true,
+            Scope::FilesOnly => false,
+            Scope::Without(left_out) => {
+                let mut left_out = left_out.iter().filter_map(|it| decode_path(it));
+                !left_out.any(|it| relative.starts_with(it))
+            }
+        }
+    }
+
+    /// Tells whether another part lies in it as a whole, and matters no more. Each comes with its path.
+    fn holds(&self, own: &Path, other: &Self, its: &Path) -> bool {
+        self.scope == Scope::Whole
+            && self.class <= other.class
+            && self.node == other.node
+            && its.starts_with(own)
+            && own != its
+    }
+
+    /// The same part at its real place, if a link leads there: links are copied as links, and what counts
+    /// is what it leads to.
+    fn resolved(mut self) -> Self {
+        let path = self.path();
+        if self.id != EXECUTABLE
+            && path.look().is_ok_and(|found| found.is_symlink())
+            && let Ok(real) = path.real()
+        {
+            self.path = encode_path(&real);
+        }
+        self
+    }
+
+    /// The node or the installation, in words.
+    pub fn owner(&self) -> String {
+        if self.node.is_empty() { "the installation".to_owned() } else { self.node.clone() }
+    }
+
+    /// Tells whether Grayfin does not know what it is: it may be anybody's, and of any size.
+    pub fn is_stray(&self) -> bool {
+        let id = self.id.strip_prefix(&self.node).unwrap_or(&self.id);
+        id.trim_start_matches('-').starts_with(STRAY)
+    }
+
+    /// Tells whether it is a node's state, which the new version may change, and not software.
+    pub fn is_metadata(&self) -> bool {
+        !self.node.is_empty()
+    }
+}
+
+/// Tells whether a file's name ends like this, or did before it was rotated: `n1.log`, `n1.log.1`, `n1.log-20250101.gz`.
+fn is_named(file: &Path, ending: &str) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let is_number = |c: char| c.is_ascii_digit() || ['.', '-', '_'].contains(&c);
+    name.rsplit_once(ending)
+        .is_some_and(|(_, rest)| rest.trim_end_matches(".gz").chars().all(is_number))
+}
+
+/// Tells whether a file is the dump of a process that died: as large as its memory was, and in the folder in which it
+/// worked. Sites choose the name, but it has `core` in it.
+fn is_dump(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().as_encoded_bytes();
+    let mut head = [0_u8; 18];
+    name.windows(4).any(|part| part == b"core")
+        && open_file(file).is_ok_and(|mut file| file.read_exact(&mut head).is_ok())
+        // The last number says what kind of file it is, in the order of the machine.
+        && matches!(head, [0x7f, b'E', b'L', b'F', .., 4, 0] | [0x7f, b'E', b'L', b'F', .., 0, 4])
+}
+
+/// Says what belongs into a backup of this host. Parts that do not exist are left out when it is
+/// taken, unless they are required.
+pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Part> {
+    let mut parts = Vec::new();
+    for node in nodes {
+        add(node, &mut parts);
+        if node.spec.role == NodeRole::Controller {
+            // A controller may write large metadata where it works, whatever its home is.
+            let (alias, folder) = (node.spec.alias.as_str(), dfs_meta(installation));
+            let what = "checkpoint of DFS metadata";
+            parts.push(Part::new(alias, "dfsMeta-checkpoint", Must, false, what, &folder));
+        }
+    }
+    let volumes: Vec<PathBuf> = nodes.iter().flat_map(volumes).collect();
+    for part in &mut parts {
+        part.leave_out_data(&volumes);
+    }
+    software(installation, nodes, &mut parts);
+    // Nodes may share a folder (keys of controller and agent, several volumes on one path).
+    let mut unique: Vec<Part> = Vec::new();
+    for part in parts {
+        match unique.iter_mut().find(|p| p.path == part.path && p.scope == part.scope) {
+            Some(known) => {
+                known.class = known.class.min(part.class);
+                known.required |= part.required;
+            }
+            None => unique.push(part),
+        }
+    }
+    let paths: Vec<PathBuf> = unique.iter().map(Part::path).collect();
+    let all = || unique.iter().zip(&paths);
+    let inner = |part: &Part, path: &Path| {
+        !part.required && all().any(|(outer, own)| outer.holds(own, part, path))
+    };
+    all().filter(|(part, path)| !inner(part, path)).map(|(part, _)| part.clone()).collect()
+}
+
+/// The same as on this host's disks: links to folders are followed, and folders are added that may
+/// hold state and belong to no part. Those are never copied. Blocks for a few dozen look-ups of names.
+pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Part> {
+    let mut parts: Vec<Part> =
+        select(installation, nodes).into_iter().map(Part::resolved).collect();
+    // A node may name its folders by another way than the one to the software.
+    let own = nodes.iter().flat_map(|node| {
+        let configured = configured_folders(node).map(|(_, folder)| folder);
+        volumes(node).into_iter().chain([node.home.clone()]).chain(configured)
+    });
+    let own: Vec<PathBuf> = own.filter_map(|folder| folder.real().ok()).collect();
+    for part in parts.iter_mut().filter(|part| !part.is_metadata()) {
+        part.leave_out(&own);
+    }
+    parts.extend(find_strays(installation, nodes, &parts));
+    parts
+}
+
+/// Where a controller may keep metadata in the folder in which it works.
+fn dfs_meta(installation: &InstallationSource) -> PathBuf {
+    installation.work_dir.join("dfsMeta")
+}
+
+fn software(installation: &InstallationSource, nodes: &[NodeSource], parts: &mut Vec<Part>) {
+    let server = &installation.server_dir;
+    let config = installation.work_dir.join("config");
+    parts.push(Part::new("", "config", Must, true, "configuration files", &config));
+    let mut work = Part::new(
+        "",
+        "scripts",
+        Should,
+        false,
+        "scripts of the work folder",
+        &installation.work_dir,
+    );
+    work.scope = Scope::FilesOnly;
+    parts.push(work);
+    for (at, file) in installation.unit_files.iter().enumerate() {
+        parts.push(Part::new("", &format!("unit{at}"), Should, false, "systemd unit", file));
+    }
+    let executable = server.join(&installation.executable);
+    parts.push(Part::new("", EXECUTABLE, Must, true, "the executable", &executable));
+    let mut left_out = vec![installation.work_dir.clone(), dfs_meta(installation), executable];
+    left_out.extend(installation.apart.iter().cloned());
+    for node in nodes {
+        left_out.push(node.home.clone());
+        left_out.extend(volumes(node));
+        left_out.extend(cold_volumes(node));
+        left_out.extend(configured_folders(node).map(|(_, folder)| folder));
+    }
+    let mut left_out: Vec<String> = left_out
+        .iter()
+        .filter_map(|path| path.strip_prefix(server).ok())
+        .filter(|relative| !relative.as_os_str().is_empty())
+        .map(encode_path)
+        .collect();
+    left_out.sort();
+    left_out.dedup();
+    let mut part = Part::new("", "software", Must, true, "software, licence, plugins", server);
+    part.scope = Scope::Without(left_out);
+    parts.push(part);
+}
+
+// ----
+// Folders where a node may keep state that no part accounts for.
+//
+// The manual does not name every folder, and the next version may have another one. What is found here is
+// not copied, for it may be anything, and of any size; the plan names it, so that a person can decide.
+
+/// What their ids begin with.
+const STRAY: &str = "stray";
+/// More of one host are not told: somebody keeps other things there.
+const TOLD_MAX: usize = 20;
+/// Below a node's home: `log/NAME` is the deepest default.
+const LEVELS_MAX: usize = 4;
+
+/// What is looked through, and what is accounted for there.
+struct Search<'a> {
+    parts: &'a [Part],
+    /// Where they are.
+    paths: Vec<PathBuf>,
+    /// Looked through by themselves.
+    roots: Vec<PathBuf>,
+    /// Data, caches and what is rewritten at each start.
+    known: Vec<PathBuf>,
+    /// Other machines' file systems on which no node works. One may be silent for days, and nobody looks there.
+    far: Vec<PathBuf>,
+    found: Vec<Part>,
+    /// Found beyond [`TOLD_MAX`].
+    more: usize,
+}
+
+/// Looks into the homes and volumes of nodes, into the folder in which they work, and at each folder that their configuration names. Blocks for
+/// a few dozen look-ups.
+fn find_strays(
+    installation: &InstallationSource,
+    nodes: &[NodeSource],
+    parts: &[Part],
+) -> Vec<Part> {
+    let mut known = installation.apart.clone();
+    let mut roots: Vec<(&str, PathBuf)> = Vec::new();
+    for node in nodes {
+        let alias = node.spec.alias.as_str();
+        known.extend(passing(node));
+        if node.spec.role == NodeRole::DataNode {
+            let volumes = volumes(node);
+            known.extend(volumes.iter().map(|volume| volume.join(CHUNKS)));
+            roots.extend(volumes.into_iter().map(|volume| (alias, volume)));
+        }
+        roots.push((alias, node.home.clone()));
+    }
+    roots.push(("", installation.work_dir.join("log")));
+    // Somebody may have started a node in a folder where other things lie.
+    if installation.work_dir.starts_with(&installation.server_dir) {
+        roots.push(("", installation.work_dir.clone()));
+    }
+    let places: Vec<PathBuf> = roots.iter().map(|(_, root)| root.clone()).collect();
+    let paths = parts.iter().map(Part::path).collect();
+    let mut far = remote();
+    far.retain(|mount| !places.iter().any(|root| root.starts_with(mount)));
+    let mut search = Search { parts, paths, roots: places, known, far, found: Vec::new(), more: 0 };
+    for (alias, root) in &roots {
+        search.look_through(alias, root, 0);
+    }
+    for node in nodes {
+        for (key, folder) in configured_folders(node) {
+            search.look_at(node.spec.alias.as_str(), &folder, &format!("folder of `{key}`"));
+        }
+    }
+    if let Some(last) = search.found.last_mut().filter(|_| search.more > 0) {
+        last.what.push_str(&format!("; {} more such folders", search.more));
+    }
+    search.found
+}
+
+impl Search<'_> {
+    fn look_through(&mut self, alias: &str, folder: &Path, level: usize) {
+        for path in folders(folder, &self.far) {
+            if self.leads_on(&path) && level < LEVELS_MAX {
+                if !self.roots.contains(&path) {
+                    self.look_through(alias, &path, level + 1);
+                }
+            } else {
+                self.look_at(alias, &path, "folder");
+            }
+        }
+    }
+
+    /// Something below it is accounted for.
+    fn leads_on(&self, path: &Path) -> bool {
+        let below = |it: &Path| it.starts_with(path) && it != path;
+        self.paths.iter().chain(&self.known).any(|known| below(known))
+            || self.roots.iter().any(|root| root.starts_with(path))
+    }
+
+    /// Notes a folder unless it is accounted for, or empty.
+    fn look_at(&mut self, alias: &str, path: &Path, what: &str) {
+        let ours = path
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes()));
+        // A part is where a link leads.
+        let real = path.real().unwrap_or_else(|_| path.to_owned());
+        let accounted = ours
+            || self.parts.iter().any(|part| part.covers(path) || part.covers(&real))
+            || self.known.iter().any(|known| path.starts_with(known))
+            || self.leads_on(path)
+            || self.found.iter().any(|stray| path.starts_with(stray.path()));
+        let is_empty = || path.names().map_or(true, |mut entries| entries.next().is_none());
+        if accounted || is_empty() {
+            return;
+        }
+        if self.found.len() >= TOLD_MAX {
+            self.more += 1;
+            return;
+        }
+        let what = format!("{what} that Grayfin does not know; copy it yourself if it matters");
+        let id = format!("{STRAY}{}", self.found.len() + 1);
+        self.found.push(Part::new(alias, &id, Optional, false, &what, path));
+    }
+}
+
+/// Lists the folders in one, but for those that are, or lead to, file systems that are `far`.
+fn folders(folder: &Path, far: &[PathBuf]) -> Vec<PathBuf> {
+    let is_far = |path: &Path| far.iter().any(|mount| path.starts_with(mount));
+    let leads_away = |entry: &fs::DirEntry| {
+        let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+        is_link && entry.path().points_to().is_ok_and(|target| is_far(&folder.join(target)))
+    };
+    let entries = folder.names().into_iter().flatten().flatten();
+    let near = entries.filter(|entry| !is_far(&entry.path()) && !leads_away(entry));
+    let mut found: Vec<PathBuf> =
+        near.map(|entry| entry.path()).filter(|path| path.is_folder()).collect();
+    found.sort();
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn nobody_looks_at_a_silent_server_behind_a_link_or_a_mount() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, nas) = (dir.path().join("home"), dir.path().join("nas"));
+        for folder in [&home.join("own"), &home.join("mounted"), &nas.join("backups")] {
+            fs::create_dir_all(folder).unwrap();
+        }
+        symlink(nas.join("backups"), home.join("link")).unwrap();
+        symlink("own", home.join("other")).unwrap();
+        let own = [home.join("own"), home.join("other")];
+        let far = [nas, home.join("mounted")];
+        let found = folders(&home, &far);
+        assert!(found.len() == 2 && own.iter().all(|it| found.contains(it)), "{found:?}");
+    }
+}

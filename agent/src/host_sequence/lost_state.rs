@@ -1,0 +1,172 @@
+//! After a ledger was lost or is older than coordinators know it (S8): readmission, and whether it is trusted.
+
+use std::time::Duration;
+
+use grayfin_agent_core::{
+    State,
+    entries::Authority,
+    fence::{self, Readmission},
+};
+use grayfin_types::{Code, lost_state::Readmit};
+use tokio::sync::watch;
+
+use crate::{
+    host_sequence::{Fatal, Runner},
+    ledger,
+    steps::Executor,
+    threads::may_block_in,
+};
+
+// ----
+// Taking an operator's readmission in, between two steps (S8).
+
+/// Before one that did not succeed is tried again.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// A readmission that came with a coordinator's welcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadmissionRequest {
+    /// What is to be taken in.
+    pub readmit: Readmit,
+    /// Who says so.
+    pub by: Authority,
+    /// The coordinators call this ledger an old one.
+    pub stale_ledger: bool,
+}
+
+impl<E: Executor> Runner<E> {
+    /// Waits for a readmission that can be taken in now.
+    pub(super) async fn wished(&self) {
+        let mut wish = self.parts.wish.clone();
+        let can_be = |wish: &Option<ReadmissionRequest>| {
+            wish.as_ref().is_some_and(|wish| matches!(self.evaluate(wish), Readmission::Record(_)))
+        };
+        if wish.wait_for(can_be).await.is_err() {
+            // The link is gone for good: so is this process, in a moment.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    fn evaluate(&self, wish: &ReadmissionRequest) -> Readmission {
+        self.parts.ledger.state(|state| self.evaluate_in(state, wish))
+    }
+
+    fn evaluate_in(&self, state: &State, wish: &ReadmissionRequest) -> Readmission {
+        fence::readmission(state, &wish.by, &wish.readmit, wish.stale_ledger, &self.parts.boot_id)
+    }
+
+    /// Takes a readmission in, if there is one: no step runs now and none begins, and what helpers of
+    /// earlier steps have left is ended first.
+    pub(super) async fn readmit(&self) -> Result<(), Fatal> {
+        let Some(wish) = self.parts.wish.borrow().clone() else { return Ok(()) };
+        if !matches!(self.evaluate(&wish), Readmission::Record(_)) {
+            return Ok(());
+        }
+        let mut turns = Vec::new();
+        for turn in self.turns.values() {
+            turns.push(turn.lock().await);
+        }
+        for installation in &self.parts.settings.installations {
+            let state_dir = &self.parts.settings.state_dir;
+            let settled = may_block_in(self.parts.executor.settle(state_dir, installation));
+            if let Err(error) = settled.await {
+                tracing::error!(%error, "the host is not readmitted: something that was begun here still runs");
+                tokio::time::sleep(AGAIN).await;
+                return Ok(());
+            }
+        }
+        let taken = self.parts.ledger.decide(|state| match self.evaluate_in(state, &wish) {
+            Readmission::Record(body) => (Some(*body), true),
+            Readmission::Already | Readmission::Refuse(_) => (None, false),
+        });
+        match taken {
+            Ok((position, true)) => {
+                tracing::warn!(act = wish.readmit.act, floor = %wish.readmit.floor, position, "readmitted");
+                Ok(())
+            }
+            Ok((_, false)) => Ok(()),
+            Err(ledger::Error::Illegal(why)) => {
+                tracing::error!(%why, "the readmission does not fit the ledger");
+                tokio::time::sleep(AGAIN).await;
+                Ok(())
+            }
+            Err(other) => Err(other.into()),
+        }
+    }
+}
+
+// ----
+// What the coordinators say about this ledger, and waiting for it (S8).
+
+/// How long work that was open when the host agent started waits for a coordinator to say whether this
+/// ledger is the newest one. It is long enough to find a coordinator that runs (a connect of 2 s, a
+/// redirect, another connect), and short beside the minutes that a host needs to start. Without an answer
+/// the host is brought up.
+const RESUME_WAIT: Duration = Duration::from_secs(6);
+
+/// What the coordinators say about this ledger (S8).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trust {
+    /// Nobody was reached yet in this life.
+    Unknown,
+    /// No newer position of it was ever seen.
+    Confirmed,
+    /// It was newer once: only looks, until an operator readmits the host.
+    StaleLedger,
+}
+
+/// Gives the coordinators a moment to say that this ledger is an old copy.
+pub(crate) async fn settled(trust: &watch::Receiver<Trust>) {
+    let mut trust = trust.clone();
+    let known = trust.wait_for(|trust| *trust != Trust::Unknown);
+    if tokio::time::timeout(RESUME_WAIT, known).await.is_err() {
+        tracing::warn!("no coordinator answers: the host agent finishes alone what it has begun");
+    }
+}
+
+/// Waits as long as the ledger is known to be an old copy.
+pub(crate) async fn trusted(trust: &watch::Receiver<Trust>) {
+    let mut trust = trust.clone();
+    if *trust.borrow() != Trust::StaleLedger {
+        return;
+    }
+    tracing::error!(
+        code = %Code::StaleLedger,
+        "this host's ledger was lost or replaced by an older copy: the host agent changes nothing until you readmit the host with `grayfin host readmit CLUSTER/HOST`"
+    );
+    if trust.wait_for(|trust| *trust != Trust::StaleLedger).await.is_err() {
+        // The link is gone for good: so is this process, in a moment.
+        std::future::pending::<()>().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_is_waited_for_for_long_and_an_answer_not_at_all() {
+        let (sender, receiver) = watch::channel(Trust::Unknown);
+        let begun = Instant::now();
+        settled(&receiver).await;
+        assert_eq!(begun.elapsed().as_secs(), RESUME_WAIT.as_secs());
+        sender.send_replace(Trust::Confirmed);
+        let begun = Instant::now();
+        settled(&receiver).await;
+        trusted(&receiver).await;
+        assert!(begun.elapsed().is_zero());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_copy_waits_until_it_is_readmitted() {
+        let (sender, receiver) = watch::channel(Trust::StaleLedger);
+        let waiting = trusted(&receiver);
+        tokio::pin!(waiting);
+        let day = Duration::from_secs(86_400);
+        assert!(tokio::time::timeout(day, &mut waiting).await.is_err());
+        sender.send_replace(Trust::Confirmed);
+        waiting.await;
+    }
+}

@@ -1,0 +1,860 @@
+//! Carries out what the core decides: writes the intent, calls the step, writes how it ended.
+//!
+//! One loop for the host sequence (there is at most one lock on a machine) and one per installation
+//! for staging. The loops keep nothing that counts: killed at any place, the next life reads the
+//! ledger and goes on. Stopping the host agent stops neither a DolphinDB node nor releases anything.
+
+pub(crate) mod lost_state;
+mod staging;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::PathBuf,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
+
+use grayfin_agent_core::{
+    Body, HostLock, State,
+    entries::Event,
+    fence,
+    host_sequence::{self, Action, Checked, Failure, Outcome, Seen, Success},
+};
+use grayfin_proto::running;
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
+    host_sequence::{Happened, Report, SequenceState, Step},
+    plan::{self, Plan},
+    rule::broken,
+    text::millis,
+};
+use serde_json::Value;
+use tokio::{
+    sync::{Mutex, mpsc, watch},
+    task::{JoinError, JoinSet},
+    time::Instant,
+};
+
+use crate::{
+    config::{Installation, Settings},
+    ledger::{self, Ledger},
+    step_context::{
+        Context, Coordination, Records, Reporting, Seen as Words, StepError, Stop, Why, Work,
+    },
+    steps::{Executor, Precheck},
+    threads::may_block_in,
+};
+
+pub use lost_state::{ReadmissionRequest, Trust};
+
+/// Why the host agent cannot go on and must be started again.
+#[derive(Debug, thiserror::Error)]
+pub enum Fatal {
+    /// The ledger takes no more.
+    #[error("cannot write the ledger")]
+    Ledger(#[from] ledger::Error),
+    /// A folder of our own cannot be made.
+    #[error("make the work folder `{folder}`")]
+    Folder {
+        /// The folder that was to be made.
+        folder: PathBuf,
+        /// What the operating system says.
+        #[source]
+        source: io::Error,
+    },
+    /// Work that blocks a thread does not end although it was told to.
+    #[error("step `{step}` does not end: the host agent exits, and its service starts it again")]
+    Stuck {
+        /// Which step.
+        step: Step,
+    },
+    /// The configuration does not have the installation that a lock is open for.
+    #[error(
+        "lock {token} is open for cluster `{cluster}`, which the configuration file does not have: put its `[[installation]]` back"
+    )]
+    Unconfigured {
+        /// The lock.
+        token: Token,
+        /// The cluster.
+        cluster: ClusterId,
+    },
+    /// A part of it that nothing else does the work of has ended in a panic.
+    #[error("a part of the host agent crashed")]
+    Panic(#[source] JoinError),
+}
+
+/// What all loops share.
+#[derive(Debug)]
+pub struct Parts<E> {
+    /// Carries out steps.
+    pub executor: Arc<E>,
+    /// What this host agent has promised, begun and done.
+    pub ledger: Arc<Ledger>,
+    /// This host's configuration.
+    pub settings: Arc<Settings>,
+    /// Which life of the machine it is; see [`crate::process::life`].
+    pub boot_id: String,
+    /// Takes passing reports.
+    pub passing: mpsc::Sender<Report>,
+    /// What the coordinators say about the ledger.
+    pub trust: watch::Receiver<Trust>,
+    /// A readmission that is to be taken in.
+    pub wish: watch::Receiver<Option<ReadmissionRequest>>,
+}
+
+/// The loops.
+pub struct Runner<E> {
+    parts: Arc<Parts<E>>,
+    coordination: Arc<dyn Coordination>,
+    /// Staging and the sequence of one installation take turns.
+    turns: BTreeMap<ClusterId, Arc<Mutex<()>>>,
+}
+
+impl<E> std::fmt::Debug for Runner<E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Runner").finish_non_exhaustive()
+    }
+}
+
+/// How a turn of the loop ended.
+enum Turn {
+    Went(Option<Outcome>),
+    Rests,
+}
+
+impl<E> Parts<E> {
+    /// Makes what the steps of a lock are given, or those of a staging, which has token 0. None if the plan has no part
+    /// for this host.
+    fn context(
+        &self,
+        coordination: &Arc<dyn Coordination>,
+        installation: &Arc<Installation>,
+        rollout: &RolloutId,
+        token: Token,
+        plan: &Arc<Plan>,
+    ) -> Result<Option<Context>, Fatal> {
+        let settings = &self.settings;
+        let Some(host_plan) = plan.host(&settings.host).cloned() else { return Ok(None) };
+        let staged = (token == Token(0)).then(|| installation.cluster.clone());
+        let folder = match &staged {
+            Some(cluster) => format!("stage-{cluster}"),
+            None => staging::of_lock(token),
+        };
+        let work = Work {
+            host: settings.host.clone(),
+            installation: Arc::clone(installation),
+            rollout: rollout.clone(),
+            token,
+            plan: Arc::clone(plan),
+            host_plan,
+            state_dir: settings.state_dir.clone(),
+            work_dir: staging::make(settings, &folder)?,
+        };
+        let records = LockRecords { ledger: Arc::clone(&self.ledger), token };
+        let passing = Passing::new(settings.host.clone(), token, staged, self.passing.clone());
+        let coordination = Arc::clone(coordination);
+        let ctx = Context::new(Arc::new(work), Arc::new(records), coordination, Arc::new(passing));
+        Ok(Some(ctx))
+    }
+}
+
+impl<E: Executor> Runner<E> {
+    /// Makes the loops. Fails if an open lock cannot be worked on with this configuration.
+    pub fn new(parts: Parts<E>, coordination: Arc<dyn Coordination>) -> Result<Self, Fatal> {
+        let open = parts.ledger.state(|s| s.lock.as_ref().map(|h| (h.token, h.cluster.clone())));
+        if let Some((token, cluster)) = open
+            && parts.settings.installation(&cluster).is_none()
+        {
+            return Err(Fatal::Unconfigured { token, cluster });
+        }
+        let clusters = parts.settings.installations.iter().map(|i| i.cluster.clone());
+        let turns = clusters.map(|cluster| (cluster, Arc::default())).collect();
+        Ok(Self { parts: Arc::new(parts), coordination, turns })
+    }
+
+    /// Runs all loops until one cannot go on.
+    pub async fn run(self) -> Result<(), Fatal> {
+        let mut loops = JoinSet::new();
+        for installation in &self.parts.settings.installations {
+            let staging = staging::Staging {
+                parts: Arc::clone(&self.parts),
+                coordination: Arc::clone(&self.coordination),
+                installation: Arc::clone(installation),
+                turn: self.turn_of(&installation.cluster),
+            };
+            loops.spawn(staging.run());
+        }
+        loops.spawn(self.sequence());
+        match loops.join_next().await {
+            Some(Ok(ended)) => ended,
+            Some(Err(e)) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
+            Some(Err(_)) | None => Ok(()),
+        }
+    }
+
+    fn turn_of(&self, cluster: &ClusterId) -> Arc<Mutex<()>> {
+        self.turns.get(cluster).map(Arc::clone).unwrap_or_default()
+    }
+
+    async fn sequence(self) -> Result<(), Fatal> {
+        let mut changed = self.parts.ledger.watch();
+        let mut running: Option<Context> = None;
+        let mut outcome = None;
+        let mut swept = false;
+        if self.parts.ledger.state(|state| state.lock.is_some()) {
+            lost_state::settled(&self.parts.trust).await;
+        }
+        loop {
+            changed.borrow_and_update();
+            self.readmit().await?;
+            tokio::select! {
+                () = lost_state::trusted(&self.parts.trust) => {}
+                () = self.wished() => continue,
+            }
+            if let Some(closed) = self.close_ended(&mut running) {
+                staging::remove(closed.work_dir());
+            }
+            let Some(now) = self.open(&mut running)? else {
+                if !std::mem::replace(&mut swept, true) {
+                    // An earlier life may have ended just after a close.
+                    staging::sweep(&self.parts.settings, &self.parts.ledger);
+                }
+                self.wait(&mut changed).await;
+                continue;
+            };
+            let turn = self.turn_of(&now.installation().cluster);
+            let taken = turn.lock_owned().await;
+            match self.turn(now, outcome.take()).await? {
+                Turn::Went(next) => outcome = next,
+                Turn::Rests => {
+                    drop(taken);
+                    self.wait(&mut changed).await;
+                }
+            }
+        }
+    }
+
+    async fn wait(&self, changed: &mut watch::Receiver<u64>) {
+        let more = tokio::select! {
+            more = changed.changed() => more,
+            () = self.wished() => return,
+        };
+        if more.is_err() {
+            // Cannot be: the ledger, which is ours, keeps the sender.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Takes the running lock out if it is not the open one any more.
+    fn close_ended(&self, running: &mut Option<Context>) -> Option<Context> {
+        let open = self.parts.ledger.state(State::open_lock);
+        running.take_if(|now| Some(now.token()) != open)
+    }
+
+    fn open<'a>(&self, running: &'a mut Option<Context>) -> Result<Option<&'a Context>, Fatal> {
+        if running.is_none() {
+            let Some(lock) = self.parts.ledger.state(|state| state.lock.clone()) else {
+                return Ok(None);
+            };
+            *running = Some(self.begin(&lock)?);
+        }
+        Ok(running.as_ref())
+    }
+
+    fn begin(&self, lock: &HostLock) -> Result<Context, Fatal> {
+        let unconfigured =
+            || Fatal::Unconfigured { token: lock.token, cluster: lock.cluster.clone() };
+        let installation = self.parts.settings.installation(&lock.cluster);
+        let installation = installation.ok_or_else(unconfigured)?;
+        let (rollout, coordination) = (&lock.rollout, &self.coordination);
+        let begun =
+            self.parts.context(coordination, installation, rollout, lock.token, &lock.plan)?;
+        begun.ok_or_else(unconfigured)
+    }
+
+    async fn turn(&self, now: &Context, outcome: Option<Outcome>) -> Result<Turn, Fatal> {
+        let seen = Seen { boot_id: &self.parts.boot_id, outcome };
+        let action = self.parts.ledger.state(|state| {
+            let lock = state.lock.as_ref().filter(|lock| lock.token == now.token());
+            lock.map_or(Action::Rest, |lock| host_sequence::next(lock, &seen))
+        });
+        let outcome = match action {
+            Action::Rest => return Ok(Turn::Rests),
+            Action::Write(event) => {
+                self.write(now, event)?;
+                None
+            }
+            Action::Check(step) => {
+                let checked = self.check(now, step).await?;
+                Some(Outcome::Checked(step, checked))
+            }
+            Action::Run { intents, step, already, attempt } => {
+                for intent in intents {
+                    if !self.write(now, intent)? {
+                        return Ok(Turn::Went(None));
+                    }
+                }
+                Some(Outcome::Ran(step, self.run_step(now, step, already, attempt).await?))
+            }
+            Action::Undo { intent, step, attempt } => {
+                if !self.write(now, intent)? {
+                    return Ok(Turn::Went(None));
+                }
+                Some(Outcome::Undid(step, self.undo_step(now, step, attempt).await?))
+            }
+        };
+        Ok(Turn::Went(outcome))
+    }
+
+    /// Writes an entry. False if the state changed under us and it does not fit any more: an order
+    /// came, and the core is asked again.
+    fn write(&self, now: &Context, event: Event) -> Result<bool, Fatal> {
+        tell(now.token(), &event);
+        match self.parts.ledger.append(Body::Sequence { token: now.token(), event }) {
+            Ok(_) => Ok(true),
+            Err(ledger::Error::Illegal(why)) => {
+                tracing::info!(token = %now.token(), %why, "an order came in between");
+                Ok(false)
+            }
+            Err(other) => Err(other.into()),
+        }
+    }
+
+    async fn check(&self, now: &Context, step: Step) -> Result<Checked, Fatal> {
+        let (ctx, stop) = step_context(now, step, false, 1);
+        if let Err(e) = self.settle(&ctx, &stop).await? {
+            return Ok(Checked::Refused(failure(step, e)));
+        }
+        let found = self.act("check", &ctx, &stop, move |executor, ctx| async move {
+            Ok(executor.precheck(step, &ctx).await)
+        });
+        Ok(match found.await? {
+            Ok(Precheck::AlreadyDone) => Checked::AlreadyDone,
+            Ok(Precheck::Ready) => Checked::Ready,
+            Ok(Precheck::Refused(e)) | Err(e) => Checked::Refused(failure(step, e)),
+        })
+    }
+
+    async fn run_step(
+        &self,
+        now: &Context,
+        step: Step,
+        already: bool,
+        attempt: u32,
+    ) -> Result<Result<Success, Failure>, Fatal> {
+        let begun = std::time::Instant::now();
+        let (ctx, stop) = step_context(now, step, false, attempt);
+        let mut words = Words::default();
+        if !already {
+            let done = self.act("execute", &ctx, &stop, move |executor, ctx| async move {
+                if step == Step::Start && broken("no-leave-to-start") {
+                    ctx.ask_permit(&[]).await?;
+                }
+                executor.execute(step, &ctx).await
+            });
+            match done.await? {
+                Ok(seen) => words = seen,
+                Err(e) => return Ok(Err(failure(step, e))),
+            }
+        }
+        let proven = self.act("verify", &ctx, &stop, move |executor, ctx| async move {
+            executor.verify(step, &ctx).await
+        });
+        Ok(match proven.await? {
+            Ok(proof) => {
+                if step == Step::Join {
+                    self.tidy(now).await;
+                }
+                Ok(success(&[&words.0, &proof.0], begun))
+            }
+            Err(e) => Err(failure(step, e)),
+        })
+    }
+
+    async fn undo_step(
+        &self,
+        now: &Context,
+        step: Step,
+        attempt: u32,
+    ) -> Result<Result<Success, Failure>, Fatal> {
+        let begun = std::time::Instant::now();
+        let (ctx, stop) = step_context(now, step, true, attempt);
+        if let Err(e) = self.settle(&ctx, &stop).await? {
+            return Ok(Err(failure(step, e)));
+        }
+        let undone = self.act("undo", &ctx, &stop, move |executor, ctx| async move {
+            executor.undo(step, &ctx).await
+        });
+        Ok(match undone.await? {
+            Ok(seen) => Ok(success(&[&seen.0], begun)),
+            Err(e) => Err(failure(step, e)),
+        })
+    }
+
+    async fn settle(&self, ctx: &Context, stop: &Stop) -> Result<Result<(), StepError>, Fatal> {
+        let settled = self.act("settle", ctx, stop, |executor, ctx| async move {
+            executor.settle(&ctx.work().state_dir, ctx.installation()).await
+        });
+        settled.await
+    }
+
+    /// Runs one call of the executor, within its limit; an operator's wish ends it early.
+    async fn act<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send + 'static>(
+        &self,
+        what: &str,
+        ctx: &Context,
+        stop: &Stop,
+        call: impl FnOnce(Arc<E>, Context) -> F,
+    ) -> Result<Result<T, StepError>, Fatal> {
+        let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_turn_round);
+        let call = call(Arc::clone(&self.parts.executor), ctx.clone());
+        run(&self.parts.ledger, what, ctx, stop, wanted, call).await
+    }
+
+    /// While the lock is open, so that no other host is down: a service that watches the installation's
+    /// folder may restart nodes for it. Where nothing was upgraded, the next upgrade tidies up.
+    async fn tidy(&self, now: &Context) {
+        running::reach(&["act.tidy.before"]);
+        staging::tidy(&*self.parts.executor, now).await;
+        running::reach(&["act.tidy.after"]);
+    }
+}
+
+/// Derives the context for one call about a step, and what tells it to stop.
+fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Stop) {
+    let (limit, stop) = (Duration::from_millis(limit_ms(now, step, undo)), Stop::default());
+    (now.for_step(step, undo, limit, stop.clone()).with_attempt(attempt), stop)
+}
+
+/// What a step may take in all. After a failed undoing, `upgrade` first backs up what has changed since: with the time
+/// of an upgrade alone, much metadata would never be through, however often somebody retries.
+fn limit_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
+    let policy = &ctx.plan().policy;
+    let own_ms = plan::of(step, undo, policy, ctx.host_plan().nodes.len());
+    let backs_up = step == Step::Upgrade && !undo && ctx.backup_may_be_old();
+    if backs_up { own_ms.saturating_add(policy.backup_timeout_ms) } else { own_ms }
+}
+
+fn failure(step: Step, error: StepError) -> Failure {
+    Failure { step, code: error.code, message: error.message }
+}
+
+fn success(words: &[&str], begun: std::time::Instant) -> Success {
+    let mut words: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
+    // What was done may be what is seen afterwards.
+    words.dedup();
+    let took_ms = millis(begun.elapsed());
+    Success { seen: words.join("; "), took_ms }
+}
+
+/// Says which host and token a report is about.
+fn passing_report(
+    host: &HostId,
+    token: Token,
+    step: Step,
+    undo: bool,
+    happened: Happened,
+) -> Report {
+    Report {
+        host: host.clone(),
+        token,
+        cluster: None,
+        step,
+        undo,
+        happened,
+        seen: String::new(),
+        position: 0,
+        chain: String::new(),
+        at_ms: running::wall_ms(),
+    }
+}
+
+// ----
+// One call of the executor: isolated, limited, and never evaluated before it is over.
+
+/// How long a step that was told to stop may go on until it notices. It looks often; the longest time in
+/// between is a system call on a slow disk, or one probe's own limit, which are some seconds.
+const GRACE: Duration = Duration::from_secs(20);
+
+/// How long blocking work may go on after its step was given up.
+const QUIET_MAX: Duration = Duration::from_secs(60);
+
+/// Runs a call to its end, its limit, or until `turned` says that it is not wanted any more.
+async fn run<T: Send + 'static>(
+    ledger: &Ledger,
+    what: &str,
+    ctx: &Context,
+    stop: &Stop,
+    turned: impl Fn(&State) -> bool,
+    call: impl Future<Output = Result<T, StepError>> + Send + 'static,
+) -> Result<Result<T, StepError>, Fatal> {
+    let step = ctx.step();
+    running::reach(&["act", what, step.name(), "before"]);
+    let mut changed = ledger.watch();
+    // In a task of its own: a panic in a step is a failed step, not the end of the host agent.
+    // In a set, so that it ends with us should we be dropped.
+    let mut tasks = JoinSet::new();
+    tasks.spawn(may_block_in(call));
+    let mut give_up = ctx.deadline() + GRACE;
+    let mut given_up = false;
+    let ended = loop {
+        // An undo is not turned round again.
+        if !ctx.undoes() && ledger.state(&turned) && stop.asked().is_none() {
+            stop.ask(Why::Aborted);
+            give_up = give_up.min(Instant::now() + GRACE);
+        }
+        tokio::select! {
+            ended = tasks.join_next() => break ended,
+            () = tokio::time::sleep_until(ctx.deadline()), if stop.asked().is_none() => {
+                stop.ask(Why::Deadline);
+                give_up = give_up.min(Instant::now() + GRACE);
+            }
+            () = tokio::time::sleep_until(give_up) => {
+                given_up = true;
+                tasks.abort_all();
+                break tasks.join_next().await;
+            }
+            more = changed.changed() => {
+                if more.is_err() {
+                    break tasks.join_next().await;
+                }
+            }
+        }
+    };
+    if matches!(&ended, Some(Err(e)) if e.is_cancelled()) && !given_up {
+        // The step was not given up. This process was told to end, and its runtime takes no more tasks.
+        // That says nothing about the step: the next start of the host agent finds out.
+        std::future::pending::<()>().await;
+    }
+    if tokio::time::timeout(QUIET_MAX, ctx.quiet()).await.is_err() {
+        return Err(Fatal::Stuck { step });
+    }
+    running::reach(&["act", what, step.name(), "after"]);
+    Ok(match ended {
+        Some(Ok(result)) => result,
+        Some(Err(e)) if e.is_panic() => {
+            Err(StepError::new(Code::Internal, format!("step `{step}` broke off: {e}")))
+        }
+        Some(Err(_)) | None => {
+            let why = format!("step `{step}` did not end when it was told to, and was given up");
+            Err(StepError::new(Code::StepTimeout, why))
+        }
+    })
+}
+
+// ----
+// The ledger and the coordinator's ear, as a step sees them.
+
+/// At most so often is progress reported: five times a second is smooth for a person's eye.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The records of a lock. Staging has none: no lock has its token, 0.
+struct LockRecords {
+    ledger: Arc<Ledger>,
+    token: Token,
+}
+
+impl LockRecords {
+    fn lock<T>(&self, read: impl FnOnce(&HostLock) -> T) -> Option<T> {
+        self.ledger.state(|state: &State| {
+            state.lock.as_ref().filter(|lock| lock.token == self.token).map(read)
+        })
+    }
+}
+
+impl Records for LockRecords {
+    fn append(&self, event: Event) -> Result<(), StepError> {
+        let turned = matches!(event, Event::GoingDown { .. })
+            && self.lock(HostLock::must_turn_round).unwrap_or(true);
+        match self.ledger.append(Body::Sequence { token: self.token, event }) {
+            Ok(_) => Ok(()),
+            Err(ledger::Error::Illegal(_)) if turned => {
+                let message =
+                    "an operator asked to undo the upgrade before another node was stopped";
+                Err(StepError::new(Code::Aborted, message))
+            }
+            Err(e) => Err(StepError::new(e.code(), format!("cannot write the ledger: {e}"))),
+        }
+    }
+
+    fn captured(&self, key: &str) -> Option<Value> {
+        self.lock(|lock| lock.captured(key).cloned()).flatten()
+    }
+
+    fn journal(&self, step: Step, key: &str) -> Vec<Value> {
+        self.lock(|lock| lock.journal(step, key).cloned().collect()).unwrap_or_default()
+    }
+
+    fn first_start(&self) -> bool {
+        self.lock(|lock| lock.first_start).unwrap_or(false)
+    }
+
+    fn left_down(&self) -> Option<Vec<NodeAlias>> {
+        self.lock(|lock| lock.left_down().map(<[NodeAlias]>::to_vec)).flatten()
+    }
+
+    fn repeats(&self) -> bool {
+        self.lock(|lock| lock.start_failures > 0).unwrap_or(false)
+    }
+
+    fn backup_may_be_old(&self) -> bool {
+        self.lock(|lock| lock.backup_may_be_old).unwrap_or(false)
+    }
+}
+
+/// Hands passing reports to the link, thinned out; what does not fit is dropped.
+#[derive(Debug)]
+struct Passing {
+    host: HostId,
+    token: Token,
+    cluster: Option<ClusterId>,
+    to: mpsc::Sender<Report>,
+    last: std::sync::Mutex<Option<(Step, Instant)>>,
+}
+
+impl Passing {
+    /// Makes one for a lock, or for the staging of a cluster.
+    fn new(
+        host: HostId,
+        token: Token,
+        cluster: Option<ClusterId>,
+        to: mpsc::Sender<Report>,
+    ) -> Self {
+        Self { host, token, cluster, to, last: std::sync::Mutex::new(None) }
+    }
+
+    fn too_soon(&self, step: Step, happened: &Happened) -> bool {
+        let Happened::Progress { done, total, .. } = happened else { return false };
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let soon = last.is_some_and(|(of, at)| of == step && at.elapsed() < PROGRESS_INTERVAL);
+        if soon && done != total {
+            return true;
+        }
+        *last = Some((step, Instant::now()));
+        false
+    }
+}
+
+impl Reporting for Passing {
+    fn passing(&self, step: Step, undo: bool, happened: Happened) {
+        if !self.too_soon(step, &happened) {
+            // A full queue means a slow or missing link; passing reports may be lost.
+            let report = passing_report(&self.host, self.token, step, undo, happened);
+            drop(self.to.try_send(Report { cluster: self.cluster.clone(), ..report }));
+        }
+    }
+}
+
+// ----
+// The log of a sequence: each change of state is told here, and only here.
+
+/// Logs a change of the sequence.
+fn tell(token: Token, event: &Event) {
+    match event {
+        Event::Started { step, attempt } => {
+            tracing::info!(%token, %step, attempt, "step started");
+        }
+        Event::FirstStart => {
+            tracing::info!(%token, "the new version starts now: from here, Grayfin cannot go back");
+        }
+        Event::Finished { step, seen, took_ms, .. } => {
+            tracing::info!(%token, %step, took_ms, seen, "step finished");
+        }
+        Event::Failed { step, code, message } => {
+            tracing::warn!(%token, %step, %code, message, "step failed");
+        }
+        Event::UndoStarted { step, attempt, .. } => {
+            tracing::info!(%token, %step, attempt, "undo started");
+        }
+        Event::Undone { step, seen, took_ms } => {
+            tracing::info!(%token, %step, took_ms, seen, "step undone");
+        }
+        Event::UndoFailed { step, code, message } => {
+            tracing::error!(%token, %step, %code, message, "undo failed");
+        }
+        Event::HostRestarted { boot_id } => {
+            tracing::warn!(%token, boot_id, "the machine was restarted in the middle of a sequence");
+        }
+        Event::Ended { state: state @ SequenceState::Failed { .. } } => {
+            tracing::error!(%token, state = fence::words(state), "the sequence needs a person");
+        }
+        Event::Ended { state } => {
+            tracing::info!(%token, state = fence::words(state), "the sequence ended");
+        }
+        Event::Captured { .. } | Event::Journal { .. } | Event::GoingDown { .. } => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{
+        step_context::Seen,
+        testing::{Double, ForgetfulFile, work},
+    };
+
+    #[tokio::test]
+    async fn an_upgrade_that_backs_up_first_has_the_time_for_both() {
+        let double = Arc::new(Double::default());
+        let ctx = double.context(work(), Step::Upgrade);
+        let both = || (limit_ms(&ctx, Step::Upgrade, false), limit_ms(&ctx, Step::Upgrade, true));
+        let (there, back) = both();
+        double.set_backup_may_be_old(true);
+        assert_eq!(both(), (there + ctx.plan().policy.backup_timeout_ms, back));
+    }
+
+    const LIMIT: Duration = Duration::from_secs(100);
+
+    fn ledger() -> Ledger {
+        let file = Box::new(ForgetfulFile::default());
+        Ledger::open_on(file, Path::new("/s/ledger"), &"h".parse().unwrap()).unwrap()
+    }
+
+    fn context() -> (Context, Stop) {
+        let stop = Stop::default();
+        let whole = Arc::new(Double::default()).context(work(), Step::Stop);
+        (whole.for_step(Step::Stop, false, LIMIT, stop.clone()), stop)
+    }
+
+    async fn act(
+        ctx: &Context,
+        stop: &Stop,
+        turned: bool,
+        call: impl Future<Output = Result<Seen, StepError>> + Send + 'static,
+    ) -> Result<Result<Seen, Code>, Fatal> {
+        let done = run(&ledger(), "execute", ctx, stop, |_| turned, call).await?;
+        Ok(done.map_err(|e| e.code))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_is_told_to_stop_at_its_limit_and_given_up_after_the_grace() {
+        let begun = Instant::now();
+        let (ctx, stop) = context();
+        let mine = ctx.clone();
+        let obeys = async move { mine.until(std::future::pending::<Seen>()).await };
+        assert_eq!(act(&ctx, &stop, false, obeys).await.unwrap(), Err(Code::StepTimeout));
+        assert_eq!(begun.elapsed().as_secs(), LIMIT.as_secs());
+
+        let begun = Instant::now();
+        let (ctx, stop) = context();
+        let deaf = std::future::pending();
+        assert_eq!(act(&ctx, &stop, false, deaf).await.unwrap(), Err(Code::StepTimeout));
+        assert_eq!(begun.elapsed().as_secs(), (LIMIT + GRACE).as_secs());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_that_is_not_wanted_any_more_ends_at_once() {
+        let begun = Instant::now();
+        let (ctx, stop) = context();
+        let mine = ctx.clone();
+        let obeys = async move { mine.until(std::future::pending::<Seen>()).await };
+        assert_eq!(act(&ctx, &stop, true, obeys).await.unwrap(), Err(Code::Aborted));
+        assert!(begun.elapsed() < Duration::from_secs(1));
+        // But its undoing is not turned round again.
+        let undo = ctx.for_step(Step::Stop, true, LIMIT, Stop::default());
+        let done = async { Ok(Seen::default()) };
+        assert_eq!(act(&undo, &Stop::default(), true, done).await.unwrap(), Ok(Seen::default()));
+    }
+
+    #[tokio::test]
+    async fn a_panic_is_a_failed_step() {
+        let (ctx, stop) = context();
+        let panics = async { panic!("because the test wants it") };
+        assert_eq!(act(&ctx, &stop, false, panics).await.unwrap(), Err(Code::Internal));
+    }
+
+    #[tokio::test]
+    async fn nothing_is_judged_while_blocking_work_goes_on() {
+        let (ctx, stop) = context();
+        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let (begun, has_begun) = tokio::sync::oneshot::channel();
+        let mine = ctx.clone();
+        // The step leaves its work behind, as a dropped future does.
+        let leaves = async move {
+            let working = tokio::spawn(async move {
+                let work = mine.blocking(move |_| {
+                    begun.send(()).unwrap();
+                    let Err(_) = ended.recv() else { return Ok(()) };
+                    Ok(())
+                });
+                drop(work.await);
+            });
+            drop(has_begun.await);
+            drop(working);
+            Ok(Seen::default())
+        };
+        let acting = act(&ctx, &stop, false, leaves);
+        tokio::pin!(acting);
+        tokio::select! {
+            biased;
+            done = &mut acting => panic!("judged while the work goes on: {done:?}"),
+            () = tokio::task::yield_now() => {}
+        }
+        drop(end);
+        assert!(acting.await.unwrap().is_ok());
+    }
+
+    /// The host agent is told to end just as a step begins: nothing may be written about the step then.
+    #[test]
+    fn a_step_that_the_end_of_the_process_cuts_off_is_not_judged() {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
+        let (begin, begun) = std::sync::mpsc::channel();
+        let (go_on, goes_on) = std::sync::mpsc::channel();
+        let (say, said) = std::sync::mpsc::channel();
+        runtime.spawn(async move {
+            begin.send(()).unwrap();
+            goes_on.recv().unwrap();
+            let (ctx, stop) = context();
+            let done = async { Ok(Seen::default()) };
+            say.send(act(&ctx, &stop, false, done).await.unwrap()).unwrap();
+        });
+        let (alive, dropped) = std::sync::mpsc::channel::<()>();
+        runtime.spawn(async move {
+            let _alive = alive;
+            std::future::pending::<()>().await;
+        });
+        begun.recv().unwrap();
+        runtime.shutdown_background();
+        // The other worker has closed the runtime when it drops what waits there.
+        assert!(dropped.recv().is_err());
+        go_on.send(()).unwrap();
+        assert_eq!(said.recv().ok(), None, "a step that never ran was judged");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_that_never_ends_ends_the_host_agent() {
+        let (ctx, stop) = context();
+        let keeps_busy = ctx.keep_busy();
+        let done = async { Ok(Seen::default()) };
+        let ended = act(&ctx, &stop, false, done).await;
+        assert!(matches!(ended, Err(Fatal::Stuck { step: Step::Stop })), "{ended:?}");
+        drop(keeps_busy);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_is_thinned_but_its_end_and_nodes_are_not() {
+        let (to, mut from) = mpsc::channel(16);
+        let passing = Passing::new("h".parse().unwrap(), Token(5), None, to);
+        let progress = |done| Happened::Progress { done, total: 3, unit: "files".to_owned() };
+        for done in 1..=3 {
+            passing.passing(Step::Backup, false, progress(done));
+        }
+        let node = Happened::Node { alias: "n".parse().unwrap(), state: "stopped".to_owned() };
+        passing.passing(Step::Stop, false, node.clone());
+        tokio::time::advance(PROGRESS_INTERVAL).await;
+        passing.passing(Step::Backup, false, progress(1));
+        let mut seen = Vec::new();
+        while let Ok(report) = from.try_recv() {
+            assert_eq!((report.position, report.token), (0, Token(5)));
+            seen.push(report.happened);
+        }
+        assert_eq!(seen, [progress(1), progress(3), node, progress(1)]);
+    }
+}

@@ -1,0 +1,215 @@
+//! The loop that prepares a rollout: step `stage` alone, without a lock.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use grayfin_agent_core::{
+    Body, State,
+    host_sequence::{Failure, Success},
+    staging::{self, Action},
+    state,
+};
+use grayfin_types::{Code, OrderNumber, Token, host_sequence::Step, plan};
+use tokio::sync::{Mutex, watch};
+
+use crate::{
+    backup::remove_early,
+    config::{Installation, Settings},
+    files::{RealDisk, create_dirs_durably},
+    host_sequence::{self, Fatal, Parts, failure, lost_state, success},
+    ledger::{self, Ledger},
+    step_context::{Context, Coordination, Seen as Words, StepError, Stop},
+    steps::{Executor, Precheck},
+    threads::{may_block, may_block_in},
+};
+
+/// The loop of one installation.
+pub(super) struct Staging<E> {
+    pub(super) parts: Arc<Parts<E>>,
+    pub(super) coordination: Arc<dyn Coordination>,
+    pub(super) installation: Arc<Installation>,
+    pub(super) turn: Arc<Mutex<()>>,
+}
+
+/// What was done, for which order.
+type Done = (OrderNumber, Result<Success, Failure>);
+
+impl<E: Executor> Staging<E> {
+    pub(super) async fn run(self) -> Result<(), Fatal> {
+        let mut changed = self.parts.ledger.watch();
+        let mut done: Option<Done> = None;
+        if self.next(None).is_some_and(|(_, action)| action != Action::Rest) {
+            lost_state::settled(&self.parts.trust).await;
+        }
+        loop {
+            changed.borrow_and_update();
+            lost_state::trusted(&self.parts.trust).await;
+            let Some((now, action)) = self.next(done.take()) else {
+                wait(&mut changed).await;
+                continue;
+            };
+            match action {
+                Action::Rest => wait(&mut changed).await,
+                Action::Write(event) => {
+                    self.write(now.number, event)?;
+                }
+                Action::Run { intent, attempt } => {
+                    let _turn = self.turn.lock().await;
+                    if self.write(now.number, intent)? {
+                        done = Some((now.number, self.stage(&now, attempt).await?));
+                    }
+                }
+            }
+        }
+    }
+
+    fn next(&self, done: Option<Done>) -> Option<(state::Staging, Action)> {
+        let cluster = &self.installation.cluster;
+        let now = self.parts.ledger.state(|s| s.cluster(cluster)?.staging.clone())?;
+        // The outcome of an order that was replaced meanwhile says nothing.
+        let outcome = done.filter(|(number, _)| *number == now.number).map(|(_, outcome)| outcome);
+        let action = staging::next(&now, outcome.as_ref());
+        Some((now, action))
+    }
+
+    fn write(
+        &self,
+        number: OrderNumber,
+        event: grayfin_agent_core::entries::StagingEvent,
+    ) -> Result<bool, Fatal> {
+        let cluster = self.installation.cluster.clone();
+        tracing::info!(%cluster, %number, ?event, "staging");
+        match self.parts.ledger.append(Body::Staging { cluster, number, event }) {
+            Ok(_) => Ok(true),
+            Err(ledger::Error::Illegal(_)) => Ok(false),
+            Err(other) => Err(other.into()),
+        }
+    }
+
+    async fn stage(
+        &self,
+        now: &state::Staging,
+        attempt: u32,
+    ) -> Result<Result<Success, Failure>, Fatal> {
+        let begun = Instant::now();
+        let (parts, installation) = (&self.parts, &self.installation);
+        let whole =
+            parts.context(&self.coordination, installation, &now.rollout, Token(0), &now.plan)?;
+        let Some(whole) = whole else {
+            let text = format!("host `{}` has no part in the plan", parts.settings.host);
+            return Ok(Err(failure(Step::Stage, StepError::new(Code::BadRequest, text))));
+        };
+        let nodes = whole.host_plan().nodes.len();
+        let limit = plan::of(Step::Stage, false, &whole.plan().policy, nodes);
+        let stop = Stop::default();
+        let limit = Duration::from_millis(limit);
+        let ctx = whole.for_step(Step::Stage, false, limit, stop.clone()).with_attempt(attempt);
+        let cluster = self.installation.cluster.clone();
+        let number = now.number;
+        let replaced = move |state: &State| {
+            let newest = state.cluster(&cluster).and_then(|c| c.staging.as_ref());
+            newest.is_none_or(|newest| newest.number != number)
+        };
+        let executor = Arc::clone(&self.parts.executor);
+        let mine = ctx.clone();
+        let all = async move { stage_all(&*executor, &mine).await };
+        let ended =
+            host_sequence::run(&self.parts.ledger, "execute", &ctx, &stop, replaced, all).await?;
+        Ok(match ended {
+            Ok(words) => Ok(success(&[&words.0], begun)),
+            Err(e) => {
+                tidy(&*self.parts.executor, &ctx).await;
+                remove(ctx.work_dir());
+                Err(failure(Step::Stage, e))
+            }
+        })
+    }
+}
+
+async fn stage_all<E: Executor>(executor: &E, ctx: &Context) -> Result<Words, StepError> {
+    executor.settle(&ctx.work().state_dir, ctx.installation()).await?;
+    match executor.precheck(Step::Stage, ctx).await {
+        Precheck::Refused(e) => return Err(e),
+        Precheck::AlreadyDone => {}
+        Precheck::Ready => drop(executor.execute(Step::Stage, ctx).await?),
+    }
+    executor.verify(Step::Stage, ctx).await
+}
+
+async fn wait(changed: &mut watch::Receiver<u64>) {
+    if changed.changed().await.is_err() {
+        // Cannot be: the ledger, which we share, keeps the sender.
+        std::future::pending::<()>().await;
+    }
+}
+
+// ----
+// The small folders that sequences work in, and what is cleaned up after them.
+
+/// Where the work folders are, below the state folder.
+const WORK: &str = "work";
+
+/// How the names of the work folders of locks begin.
+const LOCK_FOLDER: &str = "hold-";
+
+/// Removing old backups and unpacked packages: some ten thousand files.
+const TIDY_MAX: Duration = Duration::from_secs(120);
+
+/// Cleans up after an upgrade, or a staging that failed; what fails is only logged.
+pub(super) async fn tidy<E: Executor>(executor: &E, ctx: &Context) {
+    let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, Stop::default());
+    let tidied = tokio::time::timeout(TIDY_MAX, may_block_in(executor.tidy(&ctx))).await;
+    match tidied {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "cannot tidy up"),
+        Err(_) => tracing::warn!("tidying up takes too long"),
+    }
+}
+
+/// Removes a work folder.
+pub(super) fn remove(folder: &Path) {
+    if let Err(error) = may_block(|| std::fs::remove_dir_all(folder)) {
+        tracing::warn!(%error, folder = %folder.display(), "cannot remove a work folder");
+    }
+}
+
+/// Names the work folder of a lock.
+pub(super) fn of_lock(token: Token) -> String {
+    format!("{LOCK_FOLDER}{token}")
+}
+
+/// Makes a work folder, durably: it keeps what the nodes are started with again.
+pub(super) fn make(settings: &Settings, name: &str) -> Result<PathBuf, Fatal> {
+    let folder = settings.state_dir.join(WORK).join(name);
+    match may_block(|| create_dirs_durably(&RealDisk, &folder, 0o755)) {
+        Ok(()) => Ok(folder),
+        Err(e) => Err(Fatal::Folder { folder, source: e.into() }),
+    }
+}
+
+/// Removes what holds have left that were closed just before an earlier life ended: their folders, and what
+/// they had copied for a backup.
+pub(super) fn sweep(settings: &Settings, ledger: &Ledger) {
+    let open = ledger.state(State::open_lock);
+    for installation in &settings.installations {
+        let (host, installation) = (settings.host.clone(), Arc::clone(installation));
+        tokio::task::spawn_blocking(move || {
+            let owner = (&host, &installation.cluster);
+            if let Err(error) = remove_early(&RealDisk, &installation.backup_dir, owner, open) {
+                tracing::warn!(%error, "cannot remove what was copied for a backup");
+            }
+        });
+    }
+    let keep = open.map(|token| of_lock(token).into());
+    let list = || std::fs::read_dir(settings.state_dir.join(WORK)).map(Vec::from_iter);
+    for entry in may_block(list).unwrap_or_default().into_iter().flatten() {
+        let name = entry.file_name();
+        let of_a_lock = name.to_string_lossy().starts_with(LOCK_FOLDER);
+        if of_a_lock && Some(&name) != keep.as_ref() {
+            remove(&entry.path());
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! What joining writes: the configuration, certificates and accounts, for this program's user alone.
+
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt, chown},
+    path::{Path, PathBuf},
+};
+
+use grayfin_proto::calling::chain;
+use grayfin_types::{ClusterId, HostId};
+use rustix::fs::{Access, access};
+use toml::Value;
+
+use crate::{
+    config::{Installation, Settings},
+    files::{RealDisk, Space, changeable_folder, create_dirs_durably, volume_root, write_durably},
+    joining::Chosen,
+    terminal::{Failure, Places},
+};
+
+/// How a configuration begins that was made here, and that `leave` therefore removes.
+pub(super) const MADE_BY: &str = "# Made by `grayfin-agent join`";
+
+/// The folder for backups beside an installation.
+pub(super) const BACKUPS: &str = "grayfin-backups";
+
+/// The coordinators that a host calls: the one that was reached by hand, and all others.
+pub(super) fn first_and(first: Option<&str>, all: &[String]) -> Vec<String> {
+    let first = first.map(str::to_owned).filter(|first| !all.contains(first));
+    first.into_iter().chain(all.iter().cloned()).collect()
+}
+
+/// Where packages and backups go, if somebody says so.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Storage {
+    pub(super) packages: Option<PathBuf>,
+    pub(super) backups: Option<PathBuf>,
+    pub(super) database_ca: Option<PathBuf>,
+}
+
+/// Returns a path that means the same in every folder: the host agent does not run where somebody typed it.
+pub(crate) fn anywhere(path: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
+    let path = path.map(std::path::absolute).transpose();
+    path.map_err(|e| Failure::usage(None, e.to_string()))
+}
+
+/// More than a certificate, its key and a configuration need.
+const ROOM_BYTES: usize = 128 << 10;
+
+/// Takes room on the disk for what the coordinators will give; it is free again when this is dropped. They give it once,
+/// so a full disk has to be noticed before.
+pub(super) fn take_room(settings: &Settings) -> Result<Written, Failure> {
+    let mut room = Written::default();
+    for file in [&settings.tls.cert, &settings.tls.key] {
+        let file = file.with_extension("room");
+        // An earlier life may have ended with it.
+        fs::remove_file(&file).ok();
+        room.secret(&file, &"-".repeat(ROOM_BYTES))?;
+    }
+    Ok(room)
+}
+
+/// Files that were written; they are as before again, unless they are [kept](Self::keep).
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    files: Vec<(PathBuf, Option<Before>)>,
+}
+
+/// What was in a file, and whose it was.
+type Before = (Vec<u8>, fs::Metadata);
+
+impl Written {
+    /// Writes a file that nobody else can read.
+    pub(crate) fn secret(&mut self, file: &Path, text: &str) -> Result<(), Failure> {
+        self.write(file, text, 0o600)
+    }
+
+    /// Writes a file that others read as well, unless it says the same already.
+    pub(super) fn public(&mut self, file: &Path, text: &str) -> Result<(), Failure> {
+        if fs::read_to_string(file).is_ok_and(|known| known == text) {
+            return Ok(());
+        }
+        self.write(file, text, 0o644)
+    }
+
+    fn write(&mut self, file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+        let folder = file.parent().unwrap_or_else(|| Path::new("/"));
+        let failed = |e: crate::files::Error| Failure::usage(None, chain(&e));
+        if !folder.is_dir() {
+            create_dirs_durably(&RealDisk, folder, 0o700).map_err(failed)?;
+        }
+        let before = fs::metadata(file).ok();
+        if self.files.iter().all(|(known, _)| known != file) {
+            self.files.push((file.to_owned(), fs::read(file).ok().zip(before.clone())));
+        }
+        write_durably(&RealDisk, file, text.as_bytes(), mode).map_err(failed)?;
+        let given = before.map_or(Ok(()), |before| give_back(file, &before));
+        given.map_err(|e| Failure::internal(format!("give `{}` to its owner: {e}", file.display())))
+    }
+
+    /// They stay.
+    pub(crate) fn keep(mut self) {
+        self.files.clear();
+    }
+}
+
+impl Drop for Written {
+    fn drop(&mut self) {
+        for (file, before) in &self.files {
+            // What cannot be put back now is replaced by the next try.
+            match before {
+                Some((bytes, before)) => {
+                    drop(write_durably(&RealDisk, file, bytes, before.mode() & 0o777));
+                    drop(give_back(file, before));
+                }
+                None => drop(fs::remove_file(file)),
+            }
+        }
+    }
+}
+
+/// Gives a file that was replaced to whom it belonged: the host agent, or a coordinator that reads the same CA, may run
+/// as an account of its own.
+fn give_back(file: &Path, before: &fs::Metadata) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    chown(file, Some(before.uid()), Some(before.gid()))
+}
+
+/// Writes `agent.toml`.
+pub(super) fn configuration(
+    places: &Places,
+    host: &HostId,
+    coordinators: &[String],
+    chosen: &[Chosen],
+    storage: &Storage,
+) -> String {
+    let path = |path: &Path| Value::from(path.display().to_string());
+    let list = |words: &[String]| Value::Array(words.iter().cloned().map(Value::from).collect());
+    let mut text = format!("{MADE_BY}; `grayfin-agent check-config` tries what is said here.\n");
+    let mut line = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
+    line("host", Value::from(host.as_str()));
+    line("state_dir", path(&places.state()));
+    line("coordinators", list(coordinators));
+    text.push_str("\n[tls]\n");
+    for (key, name) in [("ca", "ca.pem"), ("cert", "agent.pem"), ("key", "agent.key")] {
+        text.push_str(&format!("{key} = {}\n", path(&places.certificate(name))));
+    }
+    for Chosen { found, cluster } in chosen {
+        text.push_str("\n[[installation]]\n");
+        let mut line = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
+        line("cluster", Value::from(cluster.as_str()));
+        line("server_dir", path(&found.server_dir));
+        line("executable", Value::from(found.executable.as_str()));
+        line("work_dir", path(&found.work_dir));
+        let packages = storage.packages.clone();
+        line("package_dir", path(&packages.unwrap_or_else(|| places.data.join("packages"))));
+        line("backup_dir", path(&backups(places, chosen.len(), found, cluster, storage)));
+        line("credentials_file", path(&places.credentials(cluster)));
+        // Nobody runs all of it as root without meaning it; unsaid, its scripts would be refused.
+        if !found.running.is_empty() && found.running.iter().all(|node| node.uid == 0) {
+            line("user", Value::from("root"));
+        }
+        for (key, command) in [
+            ("start_controller", &found.start_controller),
+            ("start_ddb_agent", &found.start_ddb_agent),
+        ] {
+            if let Some(command) = command {
+                line(key, list(command));
+            }
+        }
+        if let Some(ca) = &storage.database_ca {
+            text.push_str(&format!("\n[installation.database_tls]\nca = {}\n", path(ca)));
+        }
+        if !found.units.is_empty() {
+            text.push_str("\n[installation.units]\n");
+            for (whose, unit) in &found.units {
+                text.push_str(&format!("{whose} = {}\n", Value::from(unit.as_str())));
+            }
+        }
+    }
+    text
+}
+
+/// Where backups go: to the volume with more room, of ours and that of the installation.
+fn backups(
+    places: &Places,
+    installations: usize,
+    found: &crate::joining::find::Found,
+    cluster: &ClusterId,
+    storage: &Storage,
+) -> PathBuf {
+    if let Some(named) = &storage.backups {
+        return if installations == 1 { named.clone() } else { named.join(cluster.as_str()) };
+    }
+    roomiest(&places.data, &found.server_dir).join(cluster.as_str())
+}
+
+/// Returns a folder for backups: among our own data, or on the volume of an installation if that has more room and we
+/// may write there.
+pub(crate) fn roomiest(data: &Path, server_dir: &Path) -> PathBuf {
+    let ours = data.join("backups");
+    let beside = beside(server_dir).filter(|beside| room(beside) > room(&ours));
+    beside.unwrap_or(ours)
+}
+
+fn room(path: &Path) -> u64 {
+    let above = volume_root(path);
+    let space = access(&above, Access::WRITE_OK).ok().and_then(|()| Space::of(&above).ok());
+    space.map_or(0, |space| space.free_bytes)
+}
+
+/// The folder for backups beside an installation. It is further up, but on the same volume, if others can change what
+/// is there: mostly that belongs to DolphinDB's account, which could put its own files in the place of a backup.
+fn beside(server_dir: &Path) -> Option<PathBuf> {
+    let device = |folder: &Path| fs::metadata(folder).ok().map(|found| found.dev());
+    let volume = device(server_dir)?;
+    let same = |folder: &&Path| device(folder) == Some(volume) && folder.parent().is_some();
+    let mut places = server_dir.ancestors().skip(1).take_while(same).map(|it| it.join(BACKUPS));
+    places.find(|place| matches!(changeable_folder(place), Ok(None)))
+}
+
+/// Says that there would be more room for backups where DolphinDB is, if nobody but root could change them there.
+pub(super) fn more_room(places: &Places, one: &Installation) -> Option<String> {
+    // Otherwise somebody has chosen the folder.
+    let is_ours = one.backup_dir.starts_with(&places.data);
+    let is_less = || room(&one.server_dir) > room(&one.backup_dir);
+    (is_ours && beside(&one.server_dir).is_none() && is_less()).then(|| {
+        format!(
+            "there is more room on the volume of {}, but accounts other than root can change what is there",
+            one.server_dir.display()
+        )
+    })
+}
+
+/// Makes the folders for packages and backups.
+pub(super) fn make_folders(settings: &Settings) -> Result<(), Failure> {
+    let failed = |e: crate::files::Error| Failure::usage(None, chain(&e));
+    for one in &settings.installations {
+        create_dirs_durably(&RealDisk, &one.package_dir, 0o755).map_err(failed)?;
+        create_dirs_durably(&RealDisk, &one.backup_dir, 0o700).map_err(failed)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    /// Mostly the folder above an installation belongs to DolphinDB's account.
+    #[test]
+    fn backups_go_beside_an_installation_only_where_others_can_change_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, server) = (dir.path().join("data"), dir.path().join("data/ddb/server"));
+        fs::create_dir_all(&server).unwrap();
+        assert_eq!(beside(&server), Some(data.join("ddb").join(BACKUPS)));
+        let open = |folder: &Path, mode| {
+            fs::set_permissions(folder, fs::Permissions::from_mode(mode)).unwrap();
+        };
+        open(&data.join("ddb"), 0o777);
+        assert_eq!(beside(&server), Some(data.join(BACKUPS)));
+        // What is there already may be somebody else's, too.
+        fs::create_dir(data.join(BACKUPS)).unwrap();
+        open(&data.join(BACKUPS), 0o777);
+        assert_eq!(beside(&server), Some(dir.path().join(BACKUPS)));
+        open(dir.path(), 0o777);
+        // Further up it depends on where temporary files go.
+        assert_eq!(beside(&server).filter(|place| place.starts_with(dir.path())), None);
+    }
+}

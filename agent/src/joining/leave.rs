@@ -1,0 +1,242 @@
+//! `grayfin-agent leave`: takes the host out of Grayfin. DolphinDB stays as it is.
+
+use std::{
+    fs,
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use grayfin_proto::{calling::chain, command_line};
+use grayfin_types::Code;
+
+use crate::{
+    config::{Installation, Settings},
+    files::{RealDisk, remove_tree},
+    joining::{
+        BACKUPS, MADE_BY,
+        request::{self, Caller},
+        start_again,
+    },
+    packages::is_stage,
+    terminal::{Config, Failure, Person, SERVICE, Terminal, agrees, load, print, runtime},
+};
+
+/// How a host leaves.
+#[derive(Debug, Args)]
+pub(crate) struct Leave {
+    #[command(flatten)]
+    config: Config,
+    /// Leave without telling the coordinators, because none answers
+    #[arg(long)]
+    alone: bool,
+    /// Leave without asking first
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Takes the host out, and removes what `join` has made.
+pub(crate) fn run(asked: &Leave) -> Result<(), Failure> {
+    let file = &asked.config.file();
+    if !file.exists() {
+        return print(|out| {
+            writeln!(out, "No host agent is set up here: there is no {}", file.display())
+        });
+    }
+    let settings = load(file)?;
+    request::ensure_nothing_open(&settings)?;
+    let running = Some(SERVICE).filter(|service| is_standard(file) && service.is_active());
+    if running.is_none() {
+        request::ensure_nobody_works(&settings)?;
+    }
+    let mut person = Terminal { asks: !asked.yes && command_line::is_somebody_there() };
+    if !asked.yes {
+        if !person.is_there() {
+            let words = "nobody can be asked here: add `--yes` if you mean it".to_owned();
+            return Err(Failure::usage(None, words));
+        }
+        let question =
+            format!("Take `{}` out of Grayfin? DolphinDB goes on as it is", settings.host);
+        if !agrees(&mut person, &question)? {
+            return Err(Failure { exit: 1, code: None, words: "nothing was changed".to_owned() });
+        }
+    }
+    let failed = |e: grayfin_proto::service::Error| Failure::internal(chain(&e));
+    // Before the coordinators hear of it: otherwise it would call them again, and be refused.
+    if let Some(service) = running {
+        service.stop().map_err(|e| start_again(running, failed(e)))?;
+    }
+    if !asked.alone {
+        tell_coordinators(&settings).map_err(|refusal| start_again(running, refusal))?;
+    }
+    if is_standard(file) {
+        // One that somebody has stopped before would begin at the next boot, and find no configuration.
+        let rests = SERVICE.here().filter(|it| running.is_none() && it.file().is_some());
+        rests.map_or(Ok(()), |service| service.stop()).map_err(failed)?;
+        SERVICE.remove().map_err(failed)?;
+    }
+    request::ensure_nobody_works(&settings)?;
+    let kept = remove(&settings)?;
+    print(|out| {
+        writeln!(out, "`{}` has left. DolphinDB is as it was, and goes on.", settings.host)?;
+        farewell(out, &settings, &kept, asked.alone)
+    })
+}
+
+/// The service's own configuration.
+fn is_standard(file: &Path) -> bool {
+    file == Path::new(crate::terminal::CONFIG)
+}
+
+fn tell_coordinators(settings: &Settings) -> Result<(), Failure> {
+    let runtime = runtime()?;
+    let unreachable = |why: String| {
+        let words = format!(
+            "cannot reach the leading coordinator: {why}. `--alone` leaves without telling it"
+        );
+        Failure { exit: 1, code: Some(Code::Unreachable), words }
+    };
+    let caller = Caller::new(settings);
+    let leader = runtime.block_on(caller.leader(&settings.coordinators));
+    let leader = leader.map_err(|troubles| unreachable(troubles.join("; ")))?;
+    let answer = runtime.block_on(caller.leave(&leader));
+    let answer = answer.map_err(|unheard| unreachable(unheard.why))?;
+    // It never came, or was taken out by hand.
+    let code = Code::from_text(&answer.code);
+    if answer.accepted || code == Some(Code::NoSuchObject) {
+        return Ok(());
+    }
+    Err(Failure { exit: 1, code, words: answer.why })
+}
+
+/// Removes what is of no use to anybody, and returns what a person may want to keep.
+fn remove(settings: &Settings) -> Result<Vec<PathBuf>, Failure> {
+    let failed = |e: crate::files::Error| Failure::internal(chain(&e));
+    for one in &settings.installations {
+        for stage in stages(one) {
+            remove_tree(&RealDisk, &stage).map_err(failed)?;
+        }
+    }
+    let text = fs::read_to_string(&settings.file).unwrap_or_default();
+    if !text.starts_with(MADE_BY) {
+        // Somebody wrote it, and may have more plans with it.
+        let aside = request::set_aside(settings)?;
+        return Ok([Some(settings.file.clone()), aside].into_iter().flatten().collect());
+    }
+    let tls = &settings.tls;
+    let accounts = settings.installations.iter().map(|one| &one.credentials_file);
+    let secrets = [&tls.ca, &tls.cert, &tls.key].into_iter().chain(accounts);
+    let secrets: Vec<&PathBuf> = secrets.collect();
+    request::forget(settings)?;
+    for file in secrets.iter().copied().chain([&settings.file]) {
+        remove_tree(&RealDisk, file).map_err(failed)?;
+    }
+    // Folders that are empty now; others are somebody's.
+    let folders = secrets.iter().filter_map(|file| file.parent());
+    let packages = settings.installations.iter().map(|one| one.package_dir.as_path());
+    let backups = settings.installations.iter().map(|one| one.backup_dir.as_path());
+    let beside = backups.clone().filter_map(Path::parent).filter(|it| it.ends_with(BACKUPS));
+    for folder in folders.chain(packages).chain(backups).chain(beside) {
+        fs::remove_dir(folder).ok();
+    }
+    Ok(request::set_aside_before(settings))
+}
+
+/// Unpacked packages beside an installation, which were never used.
+fn stages(one: &Installation) -> Vec<PathBuf> {
+    let around = [one.server_dir.parent(), Some(one.server_dir.as_path())];
+    let entries = around.into_iter().flatten().filter_map(|folder| fs::read_dir(folder).ok());
+    let found = entries.flatten().flatten().filter(|entry| {
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        name.starts_with('.') && is_stage(&one.server_dir, one.cluster.as_str(), &name)
+    });
+    found.map(|entry| entry.path()).collect()
+}
+
+/// Names what is still there, and who may remove it. `alone` says that the coordinators were not told.
+fn farewell(
+    out: &mut impl Write,
+    settings: &Settings,
+    kept: &[PathBuf],
+    alone: bool,
+) -> io::Result<()> {
+    if alone {
+        // A copy leaves alone, too: then this would take the original out.
+        writeln!(
+            out,
+            "The coordinators do not know: `grayfin host remove {0}`. Do not type that if this server is a copy of `{0}`.",
+            settings.host
+        )?;
+    }
+    let folders = settings.installations.iter().flat_map(|one| [&one.package_dir, &one.backup_dir]);
+    let mut left: Vec<&PathBuf> = kept.iter().chain(folders).filter(|path| path.exists()).collect();
+    left.sort();
+    left.dedup();
+    if !left.is_empty() {
+        writeln!(out, "\nKept, for you to remove when nobody needs it:")?;
+        for path in left {
+            writeln!(out, "    {}", path.display())?;
+        }
+    }
+    writeln!(
+        out,
+        "\nOnce the last host of a cluster has left, an administrator may remove in DolphinDB what Grayfin had there:\n    dropDatabase(\"dfs://grayfin_canary\")\n    deleteUser(\"NAME\"), for the account that it used"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(folder: &Path, begins: &str) -> Settings {
+        let text = format!(
+            "{begins}\nhost = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = [\"c:1\"]\n[tls]\nca = \"{0}/secrets/ca.pem\"\ncert = \"{0}/secrets/agent.pem\"\nkey = \"{0}/secrets/agent.key\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"{0}/ddb/server\"\npackage_dir = \"{0}/packages\"\nbackup_dir = \"{0}/backups\"\ncredentials_file = \"{0}/secrets/credentials.toml\"\n",
+            folder.display()
+        );
+        for name in ["state/ledger", "secrets/ca.pem", "secrets/agent.pem", "secrets/agent.key"]
+            .into_iter()
+            .chain(["secrets/credentials.toml", "ddb/server/dolphindb", "packages/a.zip"])
+            .chain(["backups/ledger-db1.mark", "ddb/.grayfin-stage-server-0123456789abcdef/x"])
+        {
+            let file = folder.join(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        let file = folder.join("agent.toml");
+        fs::write(&file, text).unwrap();
+        Settings::load(&file).unwrap()
+    }
+
+    fn files(folder: &Path) -> Vec<String> {
+        let found = crate::files::walk(folder, &|_| false).unwrap();
+        let files = found.iter().filter(|it| folder.join(&it.relative).is_file());
+        let mut names: Vec<String> = files.map(|it| it.relative.display().to_string()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn what_joining_made_goes_and_the_database_and_packages_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = settings(folder.path(), MADE_BY);
+        assert_eq!(remove(&settings).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(files(folder.path()), ["ddb/server/dolphindb", "packages/a.zip"]);
+        let mut out = Vec::new();
+        farewell(&mut out, &settings, &[], true).unwrap();
+        let said = String::from_utf8(out).unwrap();
+        assert!(said.contains("Do not type that if this server is a copy of `db1`"), "{said}");
+        assert!(said.contains("/packages\n") && !said.contains("/backups"), "{said}");
+    }
+
+    #[test]
+    fn what_somebody_wrote_by_hand_stays() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = settings(folder.path(), "# ours");
+        let kept = remove(&settings).unwrap();
+        assert_eq!(kept, [folder.path().join("agent.toml"), folder.path().join("state-before-1")]);
+        let left = files(folder.path());
+        assert!(left.contains(&"secrets/agent.key".to_owned()), "{left:?}");
+        assert!(!left.iter().any(|name| name.contains("stage")), "{left:?}");
+    }
+}

@@ -1,0 +1,548 @@
+//! `grayfin-agent join`: from a server that runs DolphinDB to one that Grayfin knows.
+//!
+//! It looks, asks what it cannot know, proves the account, and joins last: until then nothing is used up, and
+//! nothing is kept but empty folders. DolphinDB is neither changed nor restarted.
+
+mod files;
+pub mod find;
+pub(crate) mod leave;
+mod questions;
+pub(crate) mod request;
+
+use std::{
+    collections::BTreeSet,
+    env, fs,
+    io::{self, Write},
+    net::IpAddr,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use grayfin_proto::{
+    calling::{chain, host_of},
+    certificates, command_line,
+    joining::JoinToken,
+    service::Service,
+    v1::{JoinAnswer, KnownCluster},
+};
+use grayfin_types::{ClusterId, Code, HostId, host::Problem};
+use tokio::runtime::Runtime;
+
+use self::{
+    files::Storage,
+    find::{Found, Machine},
+    questions::Wanted,
+    request::{Asker, Caller},
+};
+use crate::{
+    config::{Appearance, Error, Settings},
+    terminal::{
+        CONFIG, Failure, Person, Places, Terminal, insists, load, misfit, plain_output, print,
+        prober,
+    },
+};
+
+use files::{BACKUPS, MADE_BY};
+pub(crate) use files::{Written, anywhere, roomiest};
+
+/// An installation that joins.
+#[derive(Debug, Clone)]
+struct Chosen {
+    found: Found,
+    cluster: ClusterId,
+}
+
+/// How a server joins.
+#[derive(Debug, Args)]
+pub(crate) struct Join {
+    /// A coordinator, as `grayfin setup` has printed it; without one, those that the token names are called
+    #[arg(value_name = "HOST:PORT")]
+    coordinator: Option<String>,
+    /// This host's name; unless the token says it, the machine's own
+    #[arg(long, value_name = "NAME")]
+    host: Option<HostId>,
+    /// The name of the cluster; with several installations once for each, as `FOLDER=NAME`
+    #[arg(long, value_name = "[FOLDER=]NAME")]
+    cluster: Vec<String>,
+    /// The folder with DolphinDB's executable; without it, every installation that runs joins
+    #[arg(long, value_name = "FOLDER")]
+    server_dir: Vec<PathBuf>,
+    /// A file with the database accounts: `[probe]` and `[operate]`, each with `user` and `password`; with several
+    /// clusters it may be given once for each, as `CLUSTER=FILE`
+    #[arg(long, value_name = "[CLUSTER=]FILE")]
+    credentials: Vec<PathBuf>,
+    /// Read the token from a file. The variable `GRAYFIN_TOKEN` may have it, too
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// The folder for packages of new versions
+    #[arg(long, value_name = "FOLDER")]
+    package_dir: Option<PathBuf>,
+    /// Where backups go, best on another disk; without it, to the disk with more room
+    #[arg(long, value_name = "FOLDER")]
+    backup_dir: Option<PathBuf>,
+    /// The CA of DolphinDB's own certificates, if `enableHTTPS` is on
+    #[arg(long, value_name = "FILE")]
+    database_ca: Option<PathBuf>,
+    /// Replace the host that has this name, because this machine was installed anew or its certificate is no
+    /// longer valid
+    #[arg(long)]
+    replace: bool,
+    /// Ask nothing, and fail if something is missing
+    #[arg(short, long)]
+    yes: bool,
+    /// Keep everything in this folder, and make no service
+    #[arg(long, value_name = "FOLDER")]
+    dir: Option<PathBuf>,
+}
+
+impl Join {
+    /// Names the options that were given and say something about a host that is not configured yet.
+    fn about_a_new_host(&self) -> Vec<&'static str> {
+        let given = [
+            ("`--host`", self.host.is_some()),
+            ("`--cluster`", !self.cluster.is_empty()),
+            ("`--server-dir`", !self.server_dir.is_empty()),
+            ("`--credentials`", !self.credentials.is_empty()),
+            ("`--package-dir`", self.package_dir.is_some()),
+            ("`--backup-dir`", self.backup_dir.is_some()),
+            ("`--database-ca`", self.database_ca.is_some()),
+        ];
+        given.into_iter().filter(|(_, is_given)| *is_given).map(|(name, _)| name).collect()
+    }
+}
+
+/// What is to join.
+#[derive(Debug)]
+struct Site {
+    settings: Settings,
+    /// The text of the configuration.
+    text: String,
+    chosen: Vec<Chosen>,
+}
+
+/// Joins, or says that it has.
+pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
+    let bad = |e: Error| Failure::usage(Some(e.code()), chain(&e));
+    // What runs for long has other arguments.
+    Appearance { arguments: Vec::new(), ..Appearance::own() }.check().map_err(bad)?;
+    let first = asked.coordinator.as_deref().map(address).transpose()?;
+    let token_file = asked.token_file.as_deref();
+    token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
+    let places = Places::of(asked.dir.as_deref())?;
+    if places.config.exists() && !asked.replace {
+        return report(&places);
+    }
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root && asked.dir.is_none() && !places.config.exists() {
+        ensure_first(Path::new(CONFIG))?;
+    }
+    let mut person = Terminal { asks: !asked.yes && command_line::is_somebody_there() };
+    without_root(is_root, &mut person)?;
+    let token = command_line::token(token_file);
+    let token = token.map_err(|e| Failure::usage(None, e.to_string()))?;
+    let runtime = crate::terminal::runtime()?;
+    let asker = Asker { runtime: &runtime, token: &token, first: first.as_deref() };
+    if places.config.exists() {
+        let without_effect = asked.about_a_new_host();
+        if !without_effect.is_empty() {
+            let (config, options) = (places.config.display(), without_effect.join(", "));
+            person.tell(&format!(
+                "Note: {config} stays as it is, so these change nothing: {options}."
+            ));
+        }
+        return request::run(&places, &asker, &mut person);
+    }
+    // Before anybody is asked anything.
+    let known = asker.try_token_and_wait(asked.host.as_ref(), &mut person)?;
+    if asked.host.is_none() && !known.host.is_empty() {
+        person.tell(&format!("This host will be called `{}`, as its token says.", known.host));
+    }
+    let named = asked.server_dir.as_slice();
+    let discovered = find::look(&Machine::own(), named);
+    let wanted = Wanted { clusters: &asked.cluster, folders: named };
+    let chosen = questions::installations(discovered, &wanted, &known.clusters, &mut person)?;
+    let host = questions::host(asked.host.as_ref(), &known.host, &machine_name(), &mut person)?;
+    asker.ensure_welcome(&host, asked.replace)?;
+    let coordinators = files::first_and(first.as_deref(), &known.coordinators);
+    let site = site(asked, &places, &host, &coordinators, chosen)?;
+    request::ensure_nobody_works(&site.settings)?;
+    request::ensure_nothing_open(&site.settings)
+        .map_err(|refusal| request::with_way_out(&site.settings, refusal))?;
+    let mut written = Written::default();
+    questions::settle(&site.settings, &asked.credentials, &runtime, &mut written, &mut person)?;
+    files::make_folders(&site.settings)?;
+
+    let asking = certificates::ask().map_err(|e| Failure::internal(chain(&e)))?;
+    let room = files::take_room(&site.settings)?;
+    let answer = asker.join(&site.settings, own_addresses(&site.chosen), asked.replace, &asking)?;
+    drop(room);
+    let given = (&answer, asking.key.as_str());
+    take_in(&site.settings, written, given, Some(&site.text), &mut person)?;
+    start(&places, &site.settings, &runtime)?;
+    let found = may_not_restart(&site.settings, &runtime)?;
+    print(|out| {
+        welcome(out, &places, &site, &answer.clusters, first.as_deref())?;
+        before_an_upgrade(out, &found)
+    })
+}
+
+/// Writes down what the coordinators have given, with the key for it, and begins a new ledger. Nobody can ask for the
+/// certificate again, so it stays whatever comes next. The configuration comes last: it says that the host has joined.
+fn take_in(
+    settings: &Settings,
+    mut written: Written,
+    (answer, key): (&JoinAnswer, &str),
+    config: Option<&str>,
+    person: &mut impl Person,
+) -> Result<(), Failure> {
+    let tls = &settings.tls;
+    written.public(&tls.ca, &answer.ca)?;
+    written.secret(&tls.cert, &answer.certificate)?;
+    written.secret(&tls.key, key)?;
+    if let Some(text) = config {
+        written.secret(&settings.file, text)?;
+    }
+    written.keep();
+    let aside = request::set_aside(settings).map_err(|mut failure| {
+        failure.words.push_str(
+            ". This host has its certificate. Stop its agent, move that folder away, and start the agent",
+        );
+        failure
+    })?;
+    if let Some(aside) = aside {
+        person.tell(&format!("The ledger of an earlier life is in `{}` now.", aside.display()));
+    }
+    Ok(())
+}
+
+/// Reads where a coordinator is.
+fn address(typed: &str) -> Result<String, Failure> {
+    ensure_no_token(typed)?;
+    grayfin_proto::calling::read(typed).map_err(|e| Failure::usage(None, e.to_string()))
+}
+
+/// Somebody may have typed the token itself into the command line. Then it is no secret any more.
+fn ensure_no_token(typed: &str) -> Result<(), Failure> {
+    let Ok(token) = typed.parse::<JoinToken>() else { return Ok(()) };
+    let words = format!(
+        "this is a token, and other users of this machine can read command lines. `grayfin token revoke {}`, and type \
+         the next one when you are asked for it",
+        token.id
+    );
+    Err(Failure::usage(None, words))
+}
+
+/// Refuses a second host agent beside the one of root, which has this configuration: whoever types `join` once more has
+/// only forgotten `sudo`.
+fn ensure_first(of_root: &Path) -> Result<(), Failure> {
+    if !of_root.exists() {
+        return Ok(());
+    }
+    let words = format!(
+        "this host has joined already, as root: {}. `sudo grayfin-agent join` says how it stands. Nothing was changed",
+        of_root.display()
+    );
+    Err(Failure { exit: 1, code: None, words })
+}
+
+/// Says what is reduced where this is not root.
+fn without_root(is_root: bool, person: &mut impl Person) -> Result<(), Failure> {
+    if is_root {
+        return Ok(());
+    }
+    person.tell(REDUCED);
+    if person.is_there() && !insists(person, "Go on without root?")? {
+        let words = "nothing was changed: `sudo grayfin-agent join` does it as root".to_owned();
+        return Err(Failure { exit: 1, code: None, words });
+    }
+    Ok(())
+}
+
+/// What another account than root cannot do.
+const REDUCED: &str = "This is not root: the host agent will run as your account. It then cannot stop and start nodes that systemd \
+    or another account runs, cannot give files in backups their owners, and cannot raise the limits of nodes \
+    that it starts. There is no service either: you start it yourself.";
+
+/// Makes the configuration, and reads it as the host agent will.
+fn site(
+    asked: &Join,
+    places: &Places,
+    host: &HostId,
+    coordinators: &[String],
+    chosen: Vec<Chosen>,
+) -> Result<Site, Failure> {
+    let storage = Storage {
+        packages: anywhere(asked.package_dir.as_deref())?,
+        backups: anywhere(asked.backup_dir.as_deref())?,
+        database_ca: anywhere(asked.database_ca.as_deref())?,
+    };
+    let text = files::configuration(places, host, coordinators, &chosen, &storage);
+    let settings = Settings::parse(&places.config, &text);
+    let settings = settings.map_err(|e| Failure::usage(Some(e.code()), chain(&e)))?;
+    Ok(Site { settings, text, chosen })
+}
+
+/// Where this host's nodes are, as `cluster.nodes` has it.
+fn own_addresses(chosen: &[Chosen]) -> BTreeSet<String> {
+    let own = chosen.iter().flat_map(|it| &it.found.own);
+    own.map(|node| node.address.clone()).collect()
+}
+
+fn machine_name() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    if name == "(none)" { String::new() } else { name }
+}
+
+/// What tells this machine from its copies, and says nothing else about it; empty if nothing does.
+fn machine_id(places: &[&str]) -> String {
+    let read = |place: &&str| {
+        let text = fs::read_to_string(Path::new(place)).ok()?;
+        let id = text.trim();
+        // `uninitialized`, in an image that has not booted yet.
+        (id.len() >= 32)
+            .then(|| grayfin_proto::joining::hash_of(format!("grayfin {id}").as_bytes()))
+    };
+    places.iter().find_map(read).unwrap_or_default()
+}
+
+/// Other machines of the clusters, which have not joined.
+fn missing(chosen: &[Chosen], known: &[KnownCluster]) -> BTreeSet<String> {
+    let joined = |cluster: &str, address: &str| {
+        let known = known.iter().find(|it| it.name == cluster);
+        known.is_some_and(|it| it.joined.iter().any(|one| one == address))
+    };
+    let all = chosen.iter().flat_map(|it| {
+        let cluster = it.cluster.as_str();
+        it.found.others().into_iter().filter(move |address| !joined(cluster, address))
+    });
+    all.map(str::to_owned).collect()
+}
+
+fn refused(code: &str, why: String) -> Failure {
+    let code = Code::from_text(code).unwrap_or(Code::JoinRefused);
+    Failure { exit: 1, code: Some(code), words: why }
+}
+
+// ----
+// The host agent is started, and what a person reads then.
+
+/// A host agent that was just started is connected within a second or two.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
+
+/// For a look at what the nodes need to start again: it may have to wait for a silent volume.
+const LOOKED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Between two looks.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// What the coordinators think of this host's agent.
+#[derive(Debug, PartialEq, Eq)]
+enum Standing {
+    Connected,
+    /// It runs and is refused.
+    Refused(String),
+    Away(String),
+}
+
+/// Starts the service, and waits until the coordinators know this host. Elsewhere somebody else starts it.
+fn start(places: &Places, settings: &Settings, runtime: &Runtime) -> Result<(), Failure> {
+    let Some(service) = places.service else { return Ok(()) };
+    install(service)?;
+    // The coordinators remember for some minutes that an earlier certificate was refused.
+    let before = standing(settings, runtime);
+    service.start().map_err(|e| {
+        let words = format!(
+            "this host has joined, and its agent could not be started: {}. Once that is fixed: `{}`",
+            chain(&e),
+            service.how_to_start()
+        );
+        Failure { exit: 1, code: None, words }
+    })?;
+    let end = Instant::now() + CONNECTED_WITHIN;
+    loop {
+        let now = standing(settings, runtime);
+        let is_refused = matches!(now, Standing::Refused(_)) && now != before;
+        let why = match now {
+            Standing::Connected => return Ok(()),
+            Standing::Refused(_) | Standing::Away(_) if !is_refused && Instant::now() < end => {
+                runtime.block_on(async { tokio::time::sleep(PAUSE).await });
+                continue;
+            }
+            Standing::Refused(why) => why,
+            Standing::Away(why) => format!("{why}; {} says more", service.log()),
+        };
+        let words = format!("this host has joined, and its agent does not get through: {why}");
+        return Err(Failure { exit: 1, code: Some(Code::Unreachable), words });
+    }
+}
+
+/// Makes the service, unless it is there. Tells whether it was made.
+fn install(service: Service) -> Result<bool, Failure> {
+    let failed = |why: String| {
+        let words = format!(
+            "this host has joined, and its service could not be made: {why}. Once that is fixed, type \
+             `sudo grayfin-agent join` again"
+        );
+        Failure { exit: 1, code: None, words }
+    };
+    let before = service.file();
+    let program = env::current_exe().map_err(|e| failed(e.to_string()))?;
+    service.install(&program).map_err(|e| failed(chain(&e)))?;
+    Ok(service.file() != before)
+}
+
+/// Starts the service again that was stopped for something that then failed. If it stays down, that is told, too.
+pub(crate) fn start_again(stopped: Option<Service>, mut failure: Failure) -> Failure {
+    if let Some(service) = stopped
+        && let Err(error) = service.start()
+    {
+        failure.words.push_str(&format!(
+            ". The host agent was stopped, and could not be started again: {}. Once that is fixed: `{}`",
+            chain(&error),
+            service.how_to_start()
+        ));
+    }
+    failure
+}
+
+/// Asks the coordinators about this host's agent.
+fn standing(settings: &Settings, runtime: &Runtime) -> Standing {
+    let caller = Caller::new(settings);
+    let leader = runtime.block_on(caller.leader(&settings.coordinators));
+    let leader = match leader {
+        Ok(leader) => leader,
+        Err(troubles) => return Standing::Away(troubles.join("; ")),
+    };
+    match runtime.block_on(caller.greet(&leader)) {
+        Ok(greeting) if greeting.connected => Standing::Connected,
+        Ok(greeting) if !greeting.refused.is_empty() => Standing::Refused(greeting.refused),
+        Ok(_) => Standing::Away(format!("it is not connected to `{leader}`")),
+        Err(unheard) => Standing::Away(unheard.why),
+    }
+}
+
+/// Says how things stand on a host that has joined. Changes nothing, except that it makes the service if an earlier
+/// `join` ended before it could.
+fn report(places: &Places) -> Result<(), Failure> {
+    let settings = load(&places.config)?;
+    let mut out = plain_output();
+    let (host, config) = (&settings.host, places.config.display());
+    writeln!(out, "This host has joined as `{host}`: {config}")?;
+    settings.tls.check().map_err(|e| misfit(&settings.file, &e))?;
+    let mut changed = "Nothing was changed";
+    let why = match standing(&settings, &crate::terminal::runtime()?) {
+        Standing::Connected => {
+            writeln!(out, "Its agent is connected. Nothing was changed.")?;
+            return Ok(());
+        }
+        Standing::Refused(why) => format!("its agent is refused: {why}"),
+        Standing::Away(why) => match places.service {
+            Some(service) if !service.is_active() => {
+                if install(service)? {
+                    changed = "Its service was missing, and was made";
+                }
+                format!(
+                    "its agent does not run: `{}`. If it does not stay up, {} says why",
+                    service.how_to_start(),
+                    service.log()
+                )
+            }
+            Some(_) => why,
+            None => format!("{why}; its agent is started with: {}", places.by_hand()),
+        },
+    };
+    Err(Failure { exit: 1, code: None, words: format!("{why}. {changed}") })
+}
+
+/// Says what has come of it, and what comes next.
+fn welcome(
+    out: &mut impl Write,
+    places: &Places,
+    site: &Site,
+    known: &[KnownCluster],
+    coordinator: Option<&str>,
+) -> io::Result<()> {
+    let settings = &site.settings;
+    let clusters: Vec<String> = site.chosen.iter().map(|it| format!("`{}`", it.cluster)).collect();
+    writeln!(
+        out,
+        "`{}` has joined, with {}. Nothing was restarted.",
+        settings.host,
+        clusters.join(", ")
+    )?;
+    writeln!(out, "Its configuration is {}", settings.file.display())?;
+    for one in &settings.installations {
+        writeln!(out, "Backups of `{}` go to {}", one.cluster, one.backup_dir.display())?;
+        if let Some(note) = files::more_room(places, one) {
+            writeln!(out, "  ({note})")?;
+        }
+    }
+    if places.service.is_none() {
+        writeln!(
+            out,
+            "\nNo service was made. Start the host agent, now and at each boot:\n\n    {}",
+            places.by_hand()
+        )?;
+    }
+    let missing = missing(&site.chosen, known);
+    if !missing.is_empty() {
+        let all: Vec<&str> = missing.iter().map(String::as_str).collect();
+        let configured = settings.coordinators.iter().map(String::as_str);
+        let called: Vec<&str> = coordinator.into_iter().chain(configured).collect();
+        // Whoever joins on the coordinator's machine may have typed `localhost`.
+        let elsewhere = called.iter().find(|address| !is_only_here(address));
+        let address = elsewhere.or_else(|| called.first()).copied().unwrap_or_default();
+        writeln!(
+            out,
+            "\nNot joined yet: {}. Type there, each with a token of its own (`grayfin token create`):\n\n    sudo grayfin-agent join {address}",
+            all.join(", ")
+        )?;
+        if let [only] = settings.installations.as_slice() {
+            writeln!(
+                out,
+                "\nIt asks for the database account. To type that only once, copy {} to these servers, for root alone, and add `--credentials FILE`.",
+                only.credentials_file.display()
+            )?;
+        }
+    } else if !site.chosen.is_empty() {
+        writeln!(
+            out,
+            "\nNext, where you use `grayfin`:\n\n    grayfin package add FILE\n    grayfin preflight --to VERSION"
+        )?;
+    }
+    Ok(())
+}
+
+/// Looks for what would keep nodes from starting again. A host joins all the same: nothing is stopped before that is
+/// mended.
+fn may_not_restart(settings: &Settings, runtime: &Runtime) -> Result<Vec<Problem>, Failure> {
+    let mut found = Vec::new();
+    for installation in &settings.installations {
+        let prober = prober(settings, installation)?;
+        let looked = async { tokio::time::timeout(LOOKED_WITHIN, prober.may_not_restart()).await };
+        found.extend(runtime.block_on(looked).unwrap_or_default());
+    }
+    Ok(found)
+}
+
+/// Names what has to be mended before the first upgrade.
+fn before_an_upgrade(out: &mut impl Write, found: &[Problem]) -> io::Result<()> {
+    if found.is_empty() {
+        return Ok(());
+    }
+    writeln!(out, "\nMend this before the first upgrade. Until then nothing is stopped here:\n")?;
+    for problem in found {
+        writeln!(out, "    {}: {} ({})", problem.subject, problem.detail, problem.code)?;
+    }
+    Ok(())
+}
+
+/// Tells whether an address means another machine to each machine.
+fn is_only_here(address: &str) -> bool {
+    let host = host_of(address);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,549 @@
+//! What is asked of the coordinators, before and when a host joins.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::Write,
+    ops::Range,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use grayfin_proto::{
+    WIRE,
+    calling::{Trouble, Why, chain},
+    certificate_files::{Files, Revoked},
+    certificates, documents,
+    joining::{self, JoinToken},
+    v1::{
+        ControlAnswer, Empty, Greeting, HostJoins, JoinAnswer, JoinRequest,
+        admission_client::AdmissionClient, join_request::Who,
+    },
+};
+use grayfin_types::{Code, HostId};
+use serde::Deserialize;
+use tokio::{runtime::Runtime, time::timeout};
+use toml::{Spanned, Value};
+use tonic::{Response, Status, transport::Channel};
+
+use crate::{
+    config::Settings,
+    coordinators,
+    files::{LookAt, RealDisk, remove_tree},
+    joining::{
+        Standing, Written,
+        files::{first_and, take_room},
+        find::{self, Machine},
+        machine_id, refused, start_again, take_in,
+    },
+    ledger::{self, Locks},
+    process::installation::HELD,
+    terminal::{Failure, Person, Places, load, plain_output},
+};
+
+/// Where a machine keeps what tells it from others.
+const MACHINE_IDS: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-id"];
+
+/// A host agent that was just started looks at its host at once.
+const SEEN_WITHIN: Duration = Duration::from_secs(8);
+
+/// Between two tries.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Speaks to the coordinators with a token.
+#[derive(Debug)]
+pub(crate) struct Asker<'a> {
+    pub(super) runtime: &'a Runtime,
+    pub(super) token: &'a JoinToken,
+    pub(super) first: Option<&'a str>,
+}
+
+impl Asker<'_> {
+    /// Finds out whether the token is good, and what the coordinators know. Nothing is used up.
+    fn try_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, Failure> {
+        let name = host.map(ToString::to_string).unwrap_or_default();
+        self.send(true, HostJoins { name, ..HostJoins::default() })
+    }
+
+    /// The same. Hosts that have just joined tell within seconds which DolphinDB controllers their cluster has;
+    /// by those the next host knows that it is part of it.
+    pub(super) fn try_token_and_wait(
+        &self,
+        host: Option<&HostId>,
+        person: &mut impl Person,
+    ) -> Result<JoinAnswer, Failure> {
+        let (end, mut told) = (Instant::now() + SEEN_WITHIN, false);
+        loop {
+            let answer = self.try_token(host)?;
+            let seen = answer.clusters.iter().all(|it| !it.controllers.is_empty());
+            if seen || Instant::now() >= end {
+                return Ok(answer);
+            }
+            if !std::mem::replace(&mut told, true) {
+                person.tell(
+                    "Waiting a few seconds for other hosts to say which cluster they are part of.",
+                );
+            }
+            self.runtime.block_on(async { tokio::time::sleep(PAUSE).await });
+        }
+    }
+
+    /// Finds out whether this machine can join under a name, before anybody types a password. Nothing is used up.
+    pub(super) fn ensure_welcome(&self, host: &HostId, replace: bool) -> Result<(), Failure> {
+        let (name, machine) = (host.to_string(), machine_id(&MACHINE_IDS));
+        self.send(true, HostJoins { name, machine, replace, ..HostJoins::default() }).map(drop)
+    }
+
+    /// Asks a coordinator to let this host join.
+    pub(crate) fn join(
+        &self,
+        settings: &Settings,
+        addresses: BTreeSet<String>,
+        replace: bool,
+        asking: &certificates::Asking,
+    ) -> Result<JoinAnswer, Failure> {
+        let clusters = settings.installations.iter().map(|one| one.cluster.to_string());
+        self.send(
+            false,
+            HostJoins {
+                name: settings.host.to_string(),
+                clusters: clusters.collect(),
+                machine: machine_id(&MACHINE_IDS),
+                addresses: addresses.into_iter().collect(),
+                replace,
+                request: asking.request.clone(),
+            },
+        )
+    }
+
+    fn send(&self, trial: bool, host: HostJoins) -> Result<JoinAnswer, Failure> {
+        let request = JoinRequest {
+            wire: WIRE,
+            token: self.token.id.clone(),
+            secret: self.token.secret().to_vec(),
+            trial,
+            who: Some(Who::Host(host)),
+        };
+        let answer = self.runtime.block_on(joining::ask(self.token, self.first, &request));
+        let answer = answer.map_err(|e| {
+            let way = hidden_port(&e.0).map(firewall).unwrap_or_default();
+            let words = format!("cannot reach the leading coordinator: {e}{way}");
+            Failure { exit: 1, code: Some(Code::Unreachable), words }
+        })?;
+        if answer.accepted { Ok(answer) } else { Err(refused(&answer.code, answer.why)) }
+    }
+}
+
+/// Returns the port of a coordinator that a firewall may hide: one that rejects looks like a missing route, and one that
+/// drops like silence.
+fn hidden_port(troubles: &[String]) -> Option<&str> {
+    troubles.iter().find_map(|trouble| {
+        let (address, why) = trouble.split_once("` does not answer: ")?;
+        let hides = why.starts_with("No route to host") || why.starts_with("no answer in ");
+        let (_, port) = address.rsplit_once(':').filter(|_| hides)?;
+        Some(port)
+    })
+}
+
+/// Says how to open a port of a coordinator's machine.
+fn firewall(port: &str) -> String {
+    format!(
+        "\nIf it runs, the firewall of its machine may be closed. Type there:\n\n    \
+         sudo firewall-cmd --permanent --add-port={port}/tcp\n    sudo firewall-cmd --reload\n"
+    )
+}
+
+// ----
+// A host that is configured already, and whose certificate is of no use any more: it gets a new one, and keeps
+// its configuration.
+
+/// Gets a certificate for the host that the configuration names.
+pub(super) fn run(
+    places: &Places,
+    asker: &Asker<'_>,
+    person: &mut impl Person,
+) -> Result<(), Failure> {
+    let settings = load(&places.config)?;
+    let (host, config) = (&settings.host, places.config.display());
+    let known = asker.try_token(Some(host))?;
+    if known.host != host.as_str() {
+        let words = format!("the token is for host `{}`, and `{config}` says `{host}`", known.host);
+        return Err(Failure::usage(None, words));
+    }
+    ensure_nothing_open(&settings).map_err(|refusal| with_way_out(&settings, refusal))?;
+    let running = places.service.filter(grayfin_proto::service::Service::is_active);
+    if running.is_none() {
+        ensure_nobody_works(&settings)?;
+    } else if crate::joining::standing(&settings, asker.runtime) == Standing::Connected {
+        let words = format!(
+            "the agent of `{host}` is connected, so its certificate is good: nothing was changed. To replace it all the same, stop that agent first"
+        );
+        return Err(Failure { exit: 1, code: None, words });
+    }
+    let asking = certificates::ask().map_err(|e| Failure::internal(chain(&e)))?;
+    let addresses = own_addresses(&settings);
+    let room = take_room(&settings)?;
+    // First, for a token works once: a certificate that could not be used after all would be lost.
+    let stopped = running.map_or(Ok(()), |service| service.stop());
+    let answer = stopped
+        .map_err(|e| Failure::internal(chain(&e)))
+        .and_then(|()| asker.join(&settings, addresses, true, &asking))
+        .map_err(|failure| start_again(running, failure))?;
+    drop(room);
+    let coordinators = first_and(asker.first, &answer.coordinators);
+    let text = fs::read(&places.config).ok().map(|bytes| documents::decode(&bytes).text);
+    let text = text.and_then(|text| with_coordinators(&text, &coordinators));
+    let given = (&answer, asking.key.as_str());
+    take_in(&settings, Written::default(), given, text.as_deref(), person)
+        .map_err(|failure| start_again(running, failure))?;
+    crate::joining::start(places, &load(&places.config)?, asker.runtime)?;
+    let mut out = plain_output();
+    writeln!(out, "`{host}` has a new certificate. No DolphinDB node was restarted.")?;
+    if text.is_some() {
+        writeln!(out, "{config} names other coordinators now: {}", coordinators.join(", "))?;
+    }
+    if places.service.is_none() {
+        writeln!(out, "Start its agent again: {}", places.by_hand())?;
+    }
+    Ok(())
+}
+
+/// Where this host's nodes are, as the files of its installations have it.
+fn own_addresses(settings: &Settings) -> BTreeSet<String> {
+    let folders: Vec<PathBuf> =
+        settings.installations.iter().map(|one| one.server_dir.clone()).collect();
+    let found = find::look(&Machine { disk: Vec::new(), ..Machine::own() }, &folders);
+    let real = |folder: &PathBuf| folder.real().unwrap_or_else(|_| folder.clone());
+    let ours = |it: &find::Found| folders.iter().any(|folder| real(folder) == it.server_dir);
+    let own = found.installations.into_iter().filter(ours).flat_map(|it| it.own);
+    own.map(|node| node.address).collect()
+}
+
+#[derive(Debug, Deserialize)]
+struct Named {
+    coordinators: Spanned<Vec<String>>,
+}
+
+/// Names other coordinators in a configuration, and leaves the rest as somebody wrote it; none if they are the
+/// same.
+fn with_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
+    let named: Named = toml::from_str(text).ok()?;
+    if named.coordinators.get_ref().iter().any(|known| coordinators.contains(known)) {
+        return None;
+    }
+    let Range { start, end } = named.coordinators.span();
+    let (before, after) = (text.get(..start)?, text.get(end..)?);
+    let all = Value::Array(coordinators.iter().cloned().map(Value::from).collect());
+    Some(format!("{before}{all}{after}"))
+}
+
+// ----
+// What the coordinators say to this host: for `check-config`, `join` and `leave`.
+
+/// For an answer that needs nobody else, and before it for a DNS server that does not answer at once.
+const GREETING_MAX: Duration = Duration::from_secs(8);
+
+/// For one that a majority has to write down.
+const CHANGE_MAX: Duration = Duration::from_secs(12);
+
+/// Why there is no greeting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Unheard {
+    pub(crate) why: String,
+    /// They found each other, and one side refuses the other one.
+    pub(crate) refusal: bool,
+}
+
+impl Unheard {
+    fn passing(why: String) -> Self {
+        Self { why, refusal: false }
+    }
+
+    fn of(address: &str, status: &Status) -> Self {
+        let Some(trouble) = Trouble::find(status) else {
+            return Self::passing(format!("`{address}`: {}", status.message()));
+        };
+        let mut why = trouble.to_string();
+        if is_for_the_certificate(trouble) {
+            why.push_str(&format!("; {} gets one that they accept", new_certificate()));
+        }
+        Self { why, refusal: trouble.is_refusal() }
+    }
+}
+
+/// Names the command that gives this host another certificate. Only the account of its host agent can read the present
+/// one, so it is this one: as root, `join` would set up a second host agent beside that of another account.
+pub(crate) fn new_certificate() -> &'static str {
+    if rustix::process::geteuid().is_root() {
+        "`sudo grayfin-agent join --replace`"
+    } else {
+        "`grayfin-agent join --replace`"
+    }
+}
+
+/// Tells whether another certificate mends it.
+const fn is_for_the_certificate(trouble: &Trouble) -> bool {
+    matches!(
+        trouble,
+        Trouble::OtherCa { .. }
+            | Trouble::Refused { why: Why::Ended(_) | Why::Revoked | Why::OtherCa, .. }
+    )
+}
+
+/// Calls coordinators as this host.
+#[derive(Debug)]
+pub(crate) struct Caller<'a> {
+    /// This host's certificate.
+    pub(crate) files: &'a Files,
+    /// Certificates that were revoked: whoever has one is no coordinator any more.
+    pub(crate) revoked: Revoked,
+}
+
+impl<'a> Caller<'a> {
+    pub(crate) fn new(settings: &'a Settings) -> Self {
+        Self { files: &settings.tls, revoked: coordinators::revoked(&settings.state_dir) }
+    }
+
+    fn client(&self, address: &str) -> Result<AdmissionClient<Channel>, Unheard> {
+        let revoked = self.revoked.names().map_err(|e| Unheard::passing(e.to_string()))?;
+        let channel = self.files.channel_without(address, revoked);
+        channel.map(AdmissionClient::new).map_err(|e| Unheard::passing(e.to_string()))
+    }
+
+    /// Asks one coordinator what it thinks of this host.
+    pub(crate) async fn greet(&self, address: &str) -> Result<Greeting, Unheard> {
+        let mut client = self.client(address)?;
+        match timeout(GREETING_MAX, client.greet(Empty {})).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            // It took the certificate, and is older than this call.
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                Ok(Greeting::default())
+            }
+            Ok(Err(status)) => Err(Unheard::of(address, &status)),
+            Err(_) => Err(Unheard::passing(format!("`{address}` does not answer"))),
+        }
+    }
+
+    /// Finds whoever leads, among these and whom they name; otherwise says what stands in the way.
+    pub(super) async fn leader(&self, addresses: &[String]) -> Result<String, Vec<String>> {
+        let (mut queue, mut asked, mut troubles) = (addresses.to_vec(), Vec::new(), Vec::new());
+        while !queue.is_empty() {
+            let address = queue.remove(0);
+            if asked.contains(&address) {
+                continue;
+            }
+            match self.greet(&address).await {
+                Ok(greeting) if greeting.leads => return Ok(address),
+                Ok(greeting) => {
+                    troubles.push(format!("`{address}` does not lead"));
+                    if !greeting.leader_address.is_empty() {
+                        queue.insert(0, greeting.leader_address);
+                    }
+                }
+                Err(unheard) => troubles.push(unheard.why),
+            }
+            asked.push(address);
+        }
+        Err(troubles)
+    }
+
+    /// Has the coordinators take this host out.
+    pub(super) async fn leave(&self, leader: &str) -> Result<ControlAnswer, Unheard> {
+        let mut client = self.client(leader)?;
+        match timeout(CHANGE_MAX, client.leave(Empty {})).await {
+            Ok(answer) => {
+                answer.map(Response::into_inner).map_err(|status| Unheard::of(leader, &status))
+            }
+            Err(_) => Err(Unheard::passing(format!("`{leader}` does not answer"))),
+        }
+    }
+}
+
+// ----
+// What this host agent has begun. Nothing of it may be open when the host joins anew or leaves, or when Grayfin is
+// removed.
+
+/// Refuses while another host agent works with these files.
+pub(super) fn ensure_nobody_works(settings: &Settings) -> Result<(), Failure> {
+    if !settings.state_dir.is_dir() {
+        return Ok(());
+    }
+    let taken = Locks::take(&settings.state_dir, []);
+    taken.map(drop).map_err(|e| {
+        let words = format!("{}: stop that host agent first", chain(&e));
+        Failure { exit: 1, code: Some(e.code()), words }
+    })
+}
+
+/// Refuses while a rollout works on this host, or a setting of its cluster is still to be restored: without the
+/// host agent nobody would bring that to its end.
+pub(crate) fn ensure_nothing_open(settings: &Settings) -> Result<(), Failure> {
+    let host = &settings.host;
+    // One that is damaged says nothing; then what the disk shows and the coordinators know has to do.
+    let known = ledger::peek(&settings.state_dir).unwrap_or_default();
+    let mut held = settings.installations.iter().map(|one| one.server_dir.join(HELD));
+    let held = held.find(|held| held.exists());
+    let (code, words) = match (&known.lock, held, known.unrestored()) {
+        (Some(lock), _, _) => (
+            Code::LockOpen,
+            format!(
+                "rollout {0} upgrades {host} now: wait until this host is done, or end the rollout with \
+                 `grayfin rollout abort {0}`",
+                lock.rollout
+            ),
+        ),
+        (None, Some(held), _) => (
+            Code::LockOpen,
+            format!(
+                "an upgrade of {host} has not ended: DolphinDB's executable is still in `{}`. Start the host \
+                 agent, and do what `grayfin explain` says",
+                held.display()
+            ),
+        ),
+        (None, None, Some(cluster)) => (
+            Code::DebtOpen,
+            format!(
+                "a temporary setting of the DolphinDB controller of {cluster} is not restored yet: wait, and \
+                 try again when `grayfin explain` shows no {} any more",
+                Code::DebtOpen
+            ),
+        ),
+        (None, None, None) => return Ok(()),
+    };
+    Err(Failure { exit: 1, code: Some(code), words })
+}
+
+/// Adds the way out for a host that joins because all coordinators were lost: those that it asks now know nothing of
+/// what is open here, and would never bring it to its end.
+pub(super) fn with_way_out(settings: &Settings, mut refusal: Failure) -> Failure {
+    let known = ledger::peek(&settings.state_dir).unwrap_or_default();
+    let changed = known.unrestored().map(|cluster| known.temporary(cluster).changed);
+    let undone = changed.unwrap_or_default();
+    let undone: Vec<String> = undone
+        .iter()
+        .map(|it| format!(", type `{}` on its controller", it.undone_by_hand()))
+        .collect();
+    refusal.words.push_str(&format!(
+        ". If the coordinators of that time are gone for good: put this host in order (`grayfin help when-it-waits.md`, \
+         \"A read-only host agent\", step 3){}, rename `{}`, and type this command again",
+        undone.concat(),
+        settings.state_dir.display()
+    ));
+    refusal
+}
+
+/// `grayfin-agent idle`: refuses where Grayfin may not be removed now. A host that was never set up is idle.
+pub(crate) fn ensure_idle(config: &Path) -> Result<(), Failure> {
+    if !config.exists() {
+        return Ok(());
+    }
+    let settings = load(config).map_err(|mut bad| {
+        bad.words.push_str(". Correct it, or move the file away if this host has left");
+        bad
+    })?;
+    // What it has open is not known if it cannot be read.
+    ledger::peek(&settings.state_dir).map_err(|e| Failure::refused(e.code(), &e))?;
+    ensure_nothing_open(&settings)
+}
+
+/// Renames the ledger of an earlier life, if there is one: what it promised is over. Returns where it is.
+pub(super) fn set_aside(settings: &Settings) -> Result<Option<PathBuf>, Failure> {
+    let failed = |e: std::io::Error| {
+        Failure::internal(format!("rename `{}`: {e}", settings.state_dir.display()))
+    };
+    let folders = settings.installations.iter().map(|one| one.backup_dir.as_path());
+    ledger::set_marks_aside(&settings.host, folders).map_err(failed)?;
+    if !settings.state_dir.join(ledger::FILE).exists() {
+        return Ok(None);
+    }
+    let prefix = prefix(settings);
+    let beside = |number: u32| settings.state_dir.with_file_name(format!("{prefix}{number}"));
+    let free = (1..=u32::MAX).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0));
+    fs::rename(&settings.state_dir, &free).map_err(failed)?;
+    Ok(Some(free))
+}
+
+/// How ledgers are called that were set aside.
+fn prefix(settings: &Settings) -> String {
+    let name = settings.state_dir.file_name().unwrap_or_default();
+    format!("{}-before-", name.to_string_lossy())
+}
+
+/// Returns the ledgers that were set aside.
+pub(super) fn set_aside_before(settings: &Settings) -> Vec<PathBuf> {
+    let (prefix, folder) = (prefix(settings), settings.state_dir.parent());
+    let entries =
+        folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
+    let ours = entries.filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
+    ours.map(|it| it.path()).collect()
+}
+
+/// Removes the ledger and its marks: the host has left.
+pub(super) fn forget(settings: &Settings) -> Result<(), Failure> {
+    let failed = |e: crate::files::Error| Failure::internal(chain(&e));
+    for one in &settings.installations {
+        for mark in ledger::marks_of(&settings.host, &one.backup_dir) {
+            remove_tree(&RealDisk, &mark).map_err(failed)?;
+        }
+    }
+    remove_tree(&RealDisk, &settings.state_dir).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use grayfin_agent_core::Body;
+    use grayfin_types::temporary_settings::{Effect, TemporarySettings};
+
+    use super::*;
+    use crate::{cli::tests::configuration, ledger::Ledger};
+
+    #[test]
+    fn a_coordinator_behind_a_closed_firewall_is_told_from_one_that_does_not_run() {
+        let silent = |why: &str| {
+            let (address, why) = ("db1:7431".to_owned(), why.to_owned());
+            [Trouble::Silent { address, why }.to_string()]
+        };
+        let system = |number| io::Error::from_raw_os_error(number).to_string();
+        // EHOSTUNREACH and ECONNREFUSED.
+        assert_eq!(hidden_port(&silent(&system(113))), Some("7431"));
+        assert_eq!(hidden_port(&silent("no answer in 2 s")), Some("7431"));
+        assert_eq!(hidden_port(&silent(&system(111))), None);
+        assert!(firewall("7431").contains("--add-port=7431/tcp"));
+    }
+
+    #[test]
+    fn only_the_coordinators_change_in_a_configuration_that_somebody_wrote() {
+        let text =
+            "# ours\nhost = \"db1\" # yes\ncoordinators = [\n  \"old:1\", # gone\n]\n[tls]\n";
+        let new = ["c1:7430".to_owned(), "c2:7430".to_owned()];
+        let changed = with_coordinators(text, &new).unwrap();
+        let expected =
+            "# ours\nhost = \"db1\" # yes\ncoordinators = [\"c1:7430\", \"c2:7430\"]\n[tls]\n";
+        assert_eq!(changed, expected);
+        assert_eq!(with_coordinators(&changed, &new), None);
+        assert_eq!(with_coordinators(&changed, &new[1..]), None, "one of them is enough");
+    }
+
+    /// Their successors have never heard of the rollout that is open here.
+    #[test]
+    fn whoever_has_lost_all_coordinators_reads_how_to_join_new_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let text = configuration(folder.path());
+        let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
+        ensure_nothing_open(&settings).unwrap();
+        fs::create_dir(&settings.state_dir).unwrap();
+        let ledger = Ledger::open(&settings.state_dir, &settings.host).unwrap();
+        let cluster = "trade".parse().unwrap();
+        let (asked, changed) = (TemporarySettings::default(), vec![Effect::SuspendedRecovery]);
+        ledger.append(Body::Temporary { cluster, asked, changed }).unwrap();
+        drop(ledger);
+        let refusal = ensure_nothing_open(&settings).unwrap_err();
+        assert_eq!(refusal.code, Some(Code::DebtOpen));
+        let words = with_way_out(&settings, refusal).words;
+        assert!(words.contains("`resumeRecovery()`") && words.contains("/state`"), "{words}");
+        // An executable that is held back, or a masked unit, would stand in the way again.
+        assert!(words.contains("`grayfin help when-it-waits.md`"), "{words}");
+    }
+}

@@ -1,0 +1,338 @@
+//! What joining writes, what it tells the coordinators, and what others have read that one should type.
+
+use std::os::unix::fs::PermissionsExt;
+
+use clap::{Parser, error::ErrorKind};
+use grayfin_proto::joining::Fingerprint;
+use grayfin_types::{host::NodeSpec, ids::NodeRole};
+
+use super::*;
+use crate::{
+    cli::Cli,
+    joining::{
+        files::{configuration, first_and, take_room},
+        find::Running,
+    },
+    terminal::played::Played,
+};
+
+/// Pages that a newcomer follows.
+const PAGES: [&str; 2] = [
+    include_str!("../../../docs/operate/install.md"),
+    include_str!("../../../docs/operate/packaging.md"),
+];
+
+const PLAYBOOK: [&str; 2] = [
+    include_str!("../../../deploy/ansible/grayfin.yml"),
+    include_str!("../../../deploy/ansible/install.yml"),
+];
+
+const INVENTORY: &str = include_str!("../../../deploy/ansible/inventory.ini");
+
+const UNITS: [&str; 2] = [
+    include_str!("../../../deploy/systemd/grayfin-agent.service"),
+    include_str!("../../../deploy/systemd/grayfin-coordinator.service"),
+];
+
+/// What our units say and systemd 219 understands, which CentOS 7 has.
+const KNOWN_TO_219: [&str; 21] = [
+    "After",
+    "Delegate",
+    "Description",
+    "ExecStart",
+    "KillMode",
+    "LimitCORE",
+    "LimitNOFILE",
+    "LimitNPROC",
+    "NoNewPrivileges",
+    "PrivateTmp",
+    "ProtectHome",
+    "ProtectSystem",
+    "ReadWriteDirectories",
+    "Restart",
+    "RestartPreventExitStatus",
+    "RestartSec",
+    "StartLimitInterval",
+    "Type",
+    "User",
+    "WantedBy",
+    "Wants",
+];
+
+/// What it passes over. Both services do without: packages make the state folders, and nothing limits tasks there.
+const NEWER: [&str; 4] = ["ReadWritePaths", "StateDirectory", "StateDirectoryMode", "TasksMax"];
+
+fn found(folder: &str) -> Found {
+    Found {
+        executable: "ddb".to_owned(),
+        work_dir: format!("{folder}/run \"x\"").into(),
+        start_controller: Some(vec!["bash".to_owned(), "up.sh".to_owned()]),
+        units: [("controller".to_owned(), "ctl.service".to_owned())].into(),
+        ..questions::tests::found(folder, false)
+    }
+}
+
+#[test]
+fn what_is_written_is_a_configuration_that_says_what_was_found() {
+    let folder = tempfile::tempdir().unwrap();
+    let places = Places::of(Some(folder.path())).unwrap();
+    let one = |cluster: &str, folder: &str| Chosen {
+        found: found(folder),
+        cluster: cluster.parse().unwrap(),
+    };
+    let chosen = [one("trade", "/a/server"), one("risk", "/b/server")];
+    let coordinators = ["c1:7430".to_owned(), "c2:7430".to_owned()];
+    let host = "db1".parse().unwrap();
+    let read = |storage: &Storage, chosen: &[Chosen]| {
+        let text = configuration(&places, &host, &coordinators, chosen, storage);
+        Settings::parse(Path::new("agent.toml"), &text).unwrap()
+    };
+    let settings = read(&Storage::default(), &chosen);
+    assert_eq!((settings.host.as_str(), &settings.coordinators[..]), ("db1", &coordinators[..]));
+    assert!(settings.state_dir.starts_with(folder.path()));
+    let [trade, risk] = settings.installations.as_slice() else { panic!("two installations") };
+    assert_eq!(trade.executable_path(), Path::new("/a/server/ddb"));
+    assert_eq!(trade.work_dir, Path::new("/a/server/run \"x\""));
+    assert_eq!(trade.start_controller, ["bash", "up.sh"]);
+    assert_eq!(trade.start_ddb_agent, ["bash", "startAgent.sh"]);
+    assert_eq!(trade.units.names.get("controller").map(String::as_str), Some("ctl.service"));
+    assert!(trade.database_tls.is_none());
+    assert_ne!(trade.backup_dir, risk.backup_dir, "one must not take the other's for its own");
+    assert_ne!(trade.credentials_file, risk.credentials_file);
+
+    let mut as_root = one("trade", "/a/server");
+    let node = |uid| Running { pid: 7, role: None, alias: None, unit: String::new(), uid };
+    for (running, user) in
+        [(vec![], None), (vec![node(0), node(0)], Some("root")), (vec![node(0), node(4321)], None)]
+    {
+        as_root.found.running = running;
+        let settings = read(&Storage::default(), std::slice::from_ref(&as_root));
+        assert_eq!(settings.installations[0].user.as_deref(), user);
+    }
+
+    let storage = Storage {
+        packages: Some("/p".into()),
+        backups: Some("/b".into()),
+        database_ca: Some("/ca.pem".into()),
+    };
+    let settings = read(&storage, &chosen[..1]);
+    let only = &settings.installations[0];
+    assert_eq!((&*only.package_dir, &*only.backup_dir), (Path::new("/p"), Path::new("/b")));
+    assert_eq!(only.database_tls.as_ref().unwrap().ca, Path::new("/ca.pem"));
+}
+
+/// The service works in another folder than whoever typed `--database-ca ca.pem`.
+#[test]
+fn paths_from_the_command_line_mean_the_same_everywhere() {
+    let here = env::current_dir().unwrap();
+    assert_eq!(anywhere(Some(Path::new("ca.pem"))).unwrap(), Some(here.join("ca.pem")));
+    assert_eq!(anywhere(None).unwrap(), None);
+}
+
+/// A coordinator on this machine may read the same CA, as an account of its own.
+#[test]
+fn files_that_are_not_kept_are_as_before() {
+    let folder = tempfile::tempdir().unwrap();
+    let (ca, key) = (folder.path().join("ca.pem"), folder.path().join("agent.key"));
+    fs::write(&ca, "old").unwrap();
+    fs::set_permissions(&ca, fs::Permissions::from_mode(0o644)).unwrap();
+    let mut written = Written::default();
+    written.public(&ca, "new").unwrap();
+    written.secret(&key, "secret").unwrap();
+    drop(written);
+    assert_eq!(fs::read_to_string(&ca).unwrap(), "old");
+    assert_eq!(fs::metadata(&ca).unwrap().permissions().mode() & 0o777, 0o644);
+    assert!(!key.exists());
+}
+
+/// Hardened servers give root one that closes new files to others.
+#[test]
+fn a_strict_umask_does_not_close_them_either() {
+    let strict =
+        "umask 077; exec \"$0\" --exact joining::tests::files_that_are_not_kept_are_as_before";
+    let mut again = std::process::Command::new("sh");
+    let again = again.args(["-c", strict]).arg(env::current_exe().unwrap()).output().unwrap();
+    let said = String::from_utf8_lossy(&again.stdout);
+    assert!(said.contains("1 passed"), "{said}");
+}
+
+/// The coordinators give a certificate once.
+#[test]
+fn nobody_is_asked_for_what_could_not_be_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let places = Places::of(Some(folder.path())).unwrap();
+    let chosen = [Chosen { found: found("/a/server"), cluster: "trade".parse().unwrap() }];
+    let (host, coordinators) = ("db1".parse().unwrap(), ["c1:7430".to_owned()]);
+    let text = configuration(&places, &host, &coordinators, &chosen, &Storage::default());
+    let settings = Settings::parse(&places.config, &text).unwrap();
+    let files = || fs::read_dir(&places.secrets).unwrap().count();
+    let room = take_room(&settings).unwrap();
+    assert_eq!(files(), 1);
+    drop(room);
+    assert_eq!(files(), 0);
+    fs::remove_dir(&places.secrets).unwrap();
+    fs::write(&places.secrets, "no folder").unwrap();
+    take_room(&settings).unwrap_err();
+}
+
+#[test]
+fn a_machine_is_told_from_others_without_its_id() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, text: &str| {
+        let file = folder.path().join(name);
+        fs::write(&file, text).unwrap();
+        file.display().to_string()
+    };
+    let id = "0123456789abcdef0123456789abcdef";
+    let (known, fresh) = (file("known", &format!("{id}\n")), file("fresh", "uninitialized\n"));
+    let told = machine_id(&["/not/there", &fresh, &known]);
+    assert!(told.len() == 64 && !told.contains(id), "{told}");
+    assert_eq!(machine_id(&[&fresh]), "");
+}
+
+#[test]
+fn the_coordinator_that_was_typed_is_called_as_it_was_typed() {
+    let all = ["c1:1".to_owned(), "c2:1".to_owned()];
+    assert_eq!(first_and(Some("10.0.0.1:1"), &all), ["10.0.0.1:1", "c1:1", "c2:1"]);
+    assert_eq!(first_and(Some("c2:1"), &all), all);
+    assert_eq!(first_and(None, &all), all);
+}
+
+/// The command lines in the code of a page. A command that is only mentioned may lack what it needs.
+fn typed(page: &'static str) -> Vec<Vec<&'static str>> {
+    let blocks = page.lines().filter(|line| line.starts_with("    "));
+    let blocks = blocks.filter_map(|line| line.split("  #").next());
+    let code = blocks.chain(page.split('`').skip(1).step_by(2));
+    let lines = code.filter(|line| !line.contains('…')).map(|line| {
+        line.split_whitespace().filter(|word| *word != "sudo").collect::<Vec<&'static str>>()
+    });
+    lines.filter(|line| line.first() == Some(&"grayfin-agent")).collect()
+}
+
+/// The command lines in the playbook's lists; what Ansible fills in is an `x`.
+fn of_playbook(file: &'static str) -> Vec<Vec<&'static str>> {
+    let word = |word: &'static str| if word.contains("{{") { "x" } else { word.trim() };
+    let lists = file.split('[').filter_map(|rest| rest.split(']').next());
+    let lines = lists.map(|list| list.split(',').map(word).collect::<Vec<&'static str>>());
+    lines.filter(|line| line.first() == Some(&"grayfin-agent")).collect()
+}
+
+#[test]
+fn what_the_manual_and_the_playbook_say_is_understood() {
+    let pages: Vec<_> = PAGES.into_iter().flat_map(typed).collect();
+    assert!(pages.len() > 8, "{pages:?}");
+    for line in pages {
+        let refused = Cli::try_parse_from(line.iter().copied()).err();
+        let mentioned = ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
+        let refused = refused.filter(|refused| refused.kind() != mentioned);
+        assert!(refused.is_none(), "{line:?}: {refused:?}");
+    }
+    let playbook: Vec<_> = PLAYBOOK.into_iter().flat_map(of_playbook).collect();
+    assert!(playbook.len() > 2, "{playbook:?}");
+    for line in playbook {
+        let refused = Cli::try_parse_from(line.iter().copied()).err();
+        assert!(refused.is_none(), "{line:?}: {refused:?}");
+    }
+    let package = format!("grayfin-{}-linux-x86_64.tar.gz", env!("CARGO_PKG_VERSION"));
+    assert!(PAGES[0].contains(&package) && INVENTORY.contains(&package), "{package}");
+}
+
+#[test]
+fn the_units_say_nothing_that_an_old_systemd_would_miss() {
+    for unit in UNITS {
+        let keys = unit.lines().filter(|line| !line.starts_with('#'));
+        for (key, _) in keys.filter_map(|line| line.split_once('=')) {
+            assert!(KNOWN_TO_219.contains(&key) || NEWER.contains(&key), "{key}");
+        }
+    }
+}
+
+#[test]
+fn a_token_that_was_typed_as_an_address_is_refused_and_not_shown() {
+    let ca = Fingerprint::of(&vec![1_u8, 2, 3].into());
+    let token = JoinToken::make(ca, vec!["db1:7430".to_owned()], None).unwrap();
+    let refused = address(&token.text()).unwrap_err().words;
+    assert!(refused.contains(&format!("`grayfin token revoke {}`", token.id)), "{refused}");
+    assert!(!refused.contains(&token.text()), "{refused}");
+    assert_eq!(address("db1").unwrap(), "db1:7430");
+    // The same behind `--token-file`.
+    assert!(!ensure_no_token(&token.text()).unwrap_err().words.contains(&token.text()));
+    ensure_no_token("/root/token").unwrap();
+}
+
+#[test]
+fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
+    let folder = tempfile::tempdir().unwrap();
+    let of_root = folder.path().join("agent.toml");
+    ensure_first(&of_root).unwrap();
+    fs::write(&of_root, "").unwrap();
+    let refused = ensure_first(&of_root).unwrap_err();
+    assert!(refused.words.contains("`sudo grayfin-agent join`"), "{}", refused.words);
+}
+
+#[test]
+fn without_root_one_reads_what_is_reduced_and_may_say_no() {
+    // An empty answer means no: most of the time `sudo` was only forgotten.
+    for answer in ["no", ""] {
+        let mut person = Played::with(&[answer]);
+        let refused = without_root(false, &mut person).unwrap_err();
+        assert!(refused.words.contains("nothing was changed"), "{}", refused.words);
+        assert_eq!(person.heard[0], REDUCED);
+    }
+    without_root(false, &mut Played::with(&["yes"])).unwrap();
+    // Without a terminal it goes on, and has said so.
+    let mut nobody = Played::default();
+    without_root(false, &mut nobody).unwrap();
+    assert_eq!(nobody.heard, [REDUCED]);
+    without_root(true, &mut nobody).unwrap();
+    assert_eq!(nobody.heard.len(), 1);
+}
+
+fn node(alias: &str, address: &str) -> NodeSpec {
+    NodeSpec {
+        alias: alias.parse().unwrap(),
+        role: NodeRole::DataNode,
+        address: address.to_owned(),
+        port: 8902,
+        compute_group: String::new(),
+    }
+}
+
+#[test]
+fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
+    let folder = tempfile::tempdir().unwrap();
+    let places = Places::of(Some(folder.path())).unwrap();
+    let (one, two, three) = (node("a", "10.0.0.1"), node("b", "10.0.0.2"), node("c", "10.0.0.3"));
+    let nodes = vec![one.clone(), two, three];
+    let found =
+        Found { nodes, own: vec![one], ..questions::tests::found("/opt/ddb/server", false) };
+    let chosen = vec![Chosen { found, cluster: "trade".parse().unwrap() }];
+    let coordinators = ["c1:7430".to_owned()];
+    let host = "db1".parse().unwrap();
+    let storage = Storage::default();
+    let text = configuration(&places, &host, &coordinators, &chosen, &storage);
+    let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
+    let site = Site { settings, text, chosen };
+    let joined = |address: &str| KnownCluster {
+        name: "trade".to_owned(),
+        controllers: Vec::new(),
+        joined: vec![address.to_owned()],
+    };
+    let said = |known: &[KnownCluster], typed: Option<&str>| {
+        let mut out = Vec::new();
+        welcome(&mut out, &places, &site, known, typed).unwrap();
+        String::from_utf8(out).unwrap()
+    };
+    let text = said(&[joined("10.0.0.2")], Some("localhost:7430"));
+    assert!(
+        text.contains("Not joined yet: 10.0.0.3.")
+            && text.contains("sudo grayfin-agent join c1:7430"),
+        "{text}"
+    );
+    assert!(text.contains("grayfin-agent run --config"), "{text}");
+    let both =
+        KnownCluster { joined: vec!["10.0.0.2".to_owned(), "10.0.0.3".to_owned()], ..joined("") };
+    assert!(text.contains("secrets/credentials-trade.toml to these servers"), "{text}");
+    let text = said(&[both], None);
+    assert!(!text.contains("Not joined yet") && text.contains("grayfin preflight"), "{text}");
+}

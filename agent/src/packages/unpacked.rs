@@ -1,0 +1,290 @@
+//! A package unpacked beside the installation, and the proof that it is still whole.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::DdbVersion;
+use rustix::fs::{AtFlags, CWD, IFlags, Mode, OFlags, StatxFlags, ioctl_getflags};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    files::{
+        Attributes, Compared, Comparison, Control, Disk, Entry, Error as FilesError, Hasher, Kind,
+        ManifestError, Owners, below, create_dir_durably, encode_path, read_manifest, remove_tree,
+        rename_durably, volumes::mount_id, write_manifest,
+    },
+    packages::{BINARY, Error, SafeEntry, TOP, check_entries, corrupt, open, read_entry},
+};
+
+// ----
+// Unpacking a package beside the installation.
+
+/// Mode of files for which the zip has none.
+const FILE_MODE: u32 = 0o644;
+/// Mode of folders for which the zip has none.
+const FOLDER_MODE: u32 = 0o755;
+
+/// How to unpack.
+#[derive(Debug)]
+pub struct Unpack<'a> {
+    /// Where to.
+    pub disk: &'a dyn Disk,
+    /// Stop flag, progress and pace.
+    pub control: &'a Control,
+    /// User and group that the files get.
+    pub owner: (u32, u32),
+}
+
+/// Unpacks a package into `target/server`; `target` must be an existing, empty folder. Returns the
+/// entries below `target`, parents first. Files are durable when this returns; a failure leaves
+/// what there is for the caller to remove.
+pub fn unpack(how: &Unpack<'_>, package: &Path, target: &Path) -> Result<Vec<Entry>, Error> {
+    let metadata = std::fs::metadata(package).map_err(FilesError::at("look at", package))?;
+    let mut archive = open(how.disk, package)?;
+    let safe = check_entries(package, metadata.len(), &mut archive)?;
+    let mtime_ns = crate::files::modified_ns(&metadata);
+    let attributes = |mode| Attributes {
+        mode,
+        uid: how.owner.0,
+        gid: how.owner.1,
+        mtime_ns,
+        ..Attributes::default()
+    };
+    let top = target.join(TOP);
+    let mut entries = Vec::new();
+    for (folder, mode) in folders(&safe) {
+        let path = below(&top, &folder);
+        how.disk.create_dir(&path, FOLDER_MODE).map_err(FilesError::at("create", &path))?;
+        let path = encode_path(&below(Path::new(TOP), &folder));
+        entries.push(Entry { path, kind: Kind::Folder, attributes: attributes(mode) });
+    }
+    for (at, entry) in safe.iter().filter(|(_, entry)| !entry.is_dir) {
+        let path = top.join(&entry.path);
+        let file = how.disk.create_file(&path, 0o600).map_err(FilesError::at("create", &path))?;
+        let mut hasher = Hasher::default();
+        read_entry(package, &mut archive, *at, entry, &mut |bytes| {
+            hasher.update(bytes);
+            how.disk.write_all(&file, &path, bytes).map_err(FilesError::at("write", &path))?;
+            Ok(how.control.advance(bytes.len() as u64)?)
+        })?;
+        let attributes = attributes(mode_of(entry));
+        set(how.disk, &path, &attributes)?;
+        how.disk.sync_file(&file, &path).map_err(FilesError::at("make durable", &path))?;
+        let kind = Kind::File { size: entry.bytes, sha256: hasher.finish() };
+        let path = encode_path(&Path::new(TOP).join(&entry.path));
+        entries.push(Entry { path, kind, attributes });
+    }
+    for entry in entries.iter().rev().filter(|e| e.kind == Kind::Folder) {
+        let path = entry.relative().map_or_else(|| target.to_path_buf(), |p| target.join(p));
+        set(how.disk, &path, &entry.attributes)?;
+        how.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
+    }
+    how.disk.sync_dir(target).map_err(FilesError::at("make durable", target))?;
+    Ok(entries)
+}
+
+/// The vendor's zips do not mark the binary as executable; without that nothing would start.
+fn mode_of(entry: &SafeEntry) -> u32 {
+    let mode = entry.mode.unwrap_or(FILE_MODE) | 0o600;
+    if entry.path == Path::new(BINARY) { mode | 0o755 } else { mode }
+}
+
+/// All folders with their modes, parents first, also those that only names imply.
+fn folders(safe: &BTreeMap<usize, SafeEntry>) -> Vec<(PathBuf, u32)> {
+    let mut all: BTreeSet<PathBuf> = BTreeSet::from([PathBuf::new()]);
+    for entry in safe.values() {
+        all.extend(entry.path.ancestors().skip(1).map(Path::to_path_buf));
+        if entry.is_dir {
+            all.insert(entry.path.clone());
+        }
+    }
+    let mode = |folder: &Path| {
+        let own = safe.values().find(|e| e.is_dir && e.path == folder).and_then(|e| e.mode);
+        own.unwrap_or(FOLDER_MODE) | 0o700
+    };
+    all.into_iter().map(|folder| (folder.clone(), mode(&folder))).collect()
+}
+
+fn set(disk: &dyn Disk, path: &Path, attributes: &Attributes) -> Result<(), FilesError> {
+    disk.set_attributes(path, attributes, Owners::WhereAllowed)
+        .map_err(FilesError::at("set owner and mode of", path))
+}
+
+// ----
+// The unpacked package, before it takes the installed software's place.
+//
+// ```text
+// <state_dir>/stage-<cluster>-<16 digits of the package's SHA-256>/
+//     CONTENTS.jsonl    manifest of what is below server/, written last
+//     server/…          the package
+// ```
+// While it is being made it has `.partial` behind its name. The upgrade moves files from here into the
+// installation. Where that is not possible from the host agent's own folder, it is
+// `<server_dir>/../.grayfin-stage-<name of server_dir>-…` instead, or inside the installation where files cannot be
+// moved from the folder above it either.
+
+/// What the names of these folders begin with, around an installation.
+pub const STAGE_PREFIX: &str = ".grayfin-stage-";
+
+/// The same in the host agent's own folder.
+const OWN_STAGE: &str = "stage-";
+
+/// Labels are some dozen bytes long.
+const LABEL_MAX: usize = 4_096;
+
+/// The manifest's name.
+const CONTENTS: &str = "CONTENTS.jsonl";
+
+/// What is said about a staged package.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Header {
+    sha256: String,
+    version: DdbVersion,
+}
+
+/// A package that was unpacked as a whole.
+#[derive(Debug, Clone)]
+pub struct Staged {
+    /// Its folder.
+    pub root: PathBuf,
+    /// The version that it claims.
+    pub version: DdbVersion,
+    /// SHA-256 of the zip.
+    pub sha256: String,
+    /// What was unpacked, as paths below the folder: `server/…`.
+    pub entries: Vec<Entry>,
+}
+
+/// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own
+/// folder, for a service of the site may watch what lies around the installation (S15). One that is beside the
+/// installation already, from an older host agent, is used there.
+pub fn stage_place(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &str) -> PathBuf {
+    let short: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
+    let beside = own_folder(server_dir, STAGE_PREFIX, &short);
+    if beside.is_dir() || !moves_between(state_dir, server_dir) {
+        return beside;
+    }
+    state_dir.join(format!("{OWN_STAGE}{cluster}-{short}"))
+}
+
+/// Tells whether a name in the host agent's folder, or around an installation, is that of an unpacked package
+/// of this cluster, whole or not.
+pub fn is_stage(server_dir: &Path, cluster: &str, name: &str) -> bool {
+    let server = server_dir.file_name().unwrap_or_default().to_string_lossy();
+    let digits = [format!("{OWN_STAGE}{cluster}-"), format!("{STAGE_PREFIX}{server}-")]
+        .into_iter()
+        .find_map(|prefix| name.strip_prefix(&prefix));
+    digits.is_some_and(|digits| {
+        let digits = digits.strip_suffix(".partial").unwrap_or(digits);
+        !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    })
+}
+
+/// Tells whether files can be moved from one folder into the other, and are there as if they had been made
+/// there: a file keeps the label that a security module gave it where it was made.
+fn moves_between(from: &Path, to: &Path) -> bool {
+    let label = |path: &Path| {
+        let mut label = vec![0_u8; LABEL_MAX];
+        let length = rustix::fs::getxattr(path, "security.selinux", &mut label);
+        length.map(|length| label.get(..length).map(<[u8]>::to_vec)).ok().flatten()
+    };
+    volume(from).is_some_and(|here| volume(to) == Some(here)) && label(from) == label(to)
+}
+
+/// Files can be moved between folders for which this is the same: the file system, the mount, and whether the folder
+/// belongs to a project with a quota, which takes no files of others. Bind mounts of one file system are two places.
+fn volume(path: &Path) -> Option<(u64, u64, bool)> {
+    let device = std::fs::metadata(path).ok()?.dev();
+    let wanted = StatxFlags::MNT_ID;
+    let seen = rustix::fs::statx(CWD, path, AtFlags::empty(), wanted).ok();
+    let told = seen.filter(|it| StatxFlags::from_bits_retain(it.stx_mask).contains(wanted));
+    let mount = told.map(|it| it.stx_mnt_id).or_else(|| mount_id(path))?;
+    let flags = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+        .and_then(ioctl_getflags);
+    Some((device, mount, flags.is_ok_and(|flags| flags.contains(IFlags::PROJECT_INHERIT))))
+}
+
+/// A folder of ours beside the installation, or in it where files cannot be moved between the two. Its name has the
+/// installation's, because another one may lie in the same folder.
+pub fn own_folder(server_dir: &Path, prefix: &str, what: &str) -> PathBuf {
+    let name = server_dir.file_name().unwrap_or_default().to_string_lossy();
+    let name = format!("{prefix}{name}-{what}");
+    match server_dir.parent() {
+        Some(above) if volume(above) == volume(server_dir) => above.join(name),
+        Some(_) | None => server_dir.join(name),
+    }
+}
+
+impl Staged {
+    /// Opens a staged package; none if it is not there or not whole.
+    pub fn open(disk: &dyn Disk, place: &Path) -> Result<Option<Self>, Error> {
+        let path = place.join(CONTENTS);
+        if !path.exists() {
+            return Ok(None);
+        }
+        match read_manifest::<Header, Entry>(disk, &path) {
+            Ok((header, mut entries, _)) => {
+                // Around an installation its owner can write all of this, and root gives files what it says: nobody
+                // gets more than a package may have.
+                for entry in &mut entries {
+                    entry.attributes.mode &= 0o777;
+                    entry.attributes.xattrs.clear();
+                }
+                let (version, sha256) = (header.version, header.sha256);
+                Ok(Some(Self { root: place.to_path_buf(), version, sha256, entries }))
+            }
+            Err(ManifestError::Files(e)) => Err(e.into()),
+            // Written last and durably: if it is damaged, so may be the rest. Unpack again.
+            Err(ManifestError::Damaged { .. }) => Ok(None),
+        }
+    }
+
+    /// Unpacks a package whose SHA-256 was checked. What an interrupted attempt left is removed.
+    pub fn make(
+        how: &Unpack<'_>,
+        package: &Path,
+        sha256: &str,
+        version: &DdbVersion,
+        place: &Path,
+    ) -> Result<Self, Error> {
+        let mut partial = place.as_os_str().to_owned();
+        partial.push(".partial");
+        let partial = PathBuf::from(partial);
+        remove_tree(how.disk, &partial)?;
+        remove_tree(how.disk, place)?;
+        let entries = Self::fill(how, package, sha256, version, &partial).inspect_err(|_| {
+            // Room is what is missing most often: give back at once what was used.
+            drop(remove_tree(how.disk, &partial));
+        })?;
+        rename_durably(how.disk, &partial, place)?;
+        let (sha256, version) = (sha256.to_owned(), version.clone());
+        Ok(Self { root: place.to_path_buf(), version, sha256, entries })
+    }
+
+    fn fill(
+        how: &Unpack<'_>,
+        package: &Path,
+        sha256: &str,
+        version: &DdbVersion,
+        partial: &Path,
+    ) -> Result<Vec<Entry>, Error> {
+        create_dir_durably(how.disk, partial, 0o755)?;
+        let entries = unpack(how, package, partial)?;
+        let header = Header { sha256: sha256.to_owned(), version: version.clone() };
+        write_manifest(how.disk, &partial.join(CONTENTS), &header, &entries)?;
+        Ok(entries)
+    }
+
+    /// Hashes everything again and fails at the first difference.
+    pub fn verify(&self, disk: &dyn Disk, control: &Control) -> Result<Compared, Error> {
+        let compared = Comparison { attributes: false, ..Comparison::new(disk, control) }
+            .run(&self.root, &self.entries)?;
+        match compared.differences.first() {
+            None => Ok(compared),
+            Some(first) => Err(corrupt(&self.root, format!("unpacked, it is not whole: {first}"))),
+        }
+    }
+}

@@ -1,0 +1,608 @@
+//! Where the cluster's chunks lie: counted on the server, rationed, bounded.
+//!
+//! The leading controller builds its whole chunk table for a scan (10 million chunks are
+//! gigabytes), so a scan runs only there, on a connection of its own that is closed afterwards, one
+//! at a time, and not sooner again than twenty times what the last one took, or ten minutes.
+//!
+//! Chunks are counted on the server by where they lie. In a large cluster there are too many such places to be
+//! sent several times a minute: then those come that a few hosts could take away, and of the others how widely
+//! they are spread ([`grayfin_types::cluster`]).
+//!
+//! Where very many have fewer replicas than they should, the list of them from before a rollout stays on this host.
+
+mod kept;
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet, HashMap},
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_proto::calling::chain;
+use grayfin_types::{
+    NodeAlias,
+    cluster::{ChunkFacts, ListWanted, Others, Placement, ShortChunks, Spread, UnsettledChunk},
+    host::NodeSpec,
+    ids::NodeRole,
+    text::millis,
+    why::Probe,
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use crate::ddb::{
+    Call, Table, Value,
+    catalogue::{self, Account, Groups, Script, Short},
+    pool::{Lease, Pool},
+};
+
+/// After a scan that took a second the next one waits twenty.
+const RATION: u32 = 20;
+/// And none waits longer: after each host a rollout needs a new one.
+const REST_MAX: Duration = Duration::from_secs(600);
+
+/// Scans of one cluster, seen from this host agent.
+#[derive(Debug)]
+pub(crate) struct Scanner {
+    last: Mutex<Last>,
+    /// Taken while a scan runs.
+    turn: Arc<Semaphore>,
+    /// How many scans have ended.
+    ended: watch::Sender<u64>,
+}
+
+impl Default for Scanner {
+    fn default() -> Self {
+        let turn = Arc::new(Semaphore::new(1));
+        Self { last: Mutex::default(), turn, ended: watch::Sender::new(0) }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Last {
+    facts: Option<Result<ChunkFacts, String>>,
+    ended: Option<Instant>,
+    took: Duration,
+}
+
+impl Last {
+    /// The last result with its age as of now.
+    fn answer(&self) -> Probe<ChunkFacts> {
+        match (&self.facts, self.ended) {
+            (Some(Ok(facts)), Some(ended)) => {
+                let age_ms = millis(ended.elapsed());
+                Probe::Known(ChunkFacts { age_ms, ..facts.clone() })
+            }
+            (Some(Err(why)), _) => Probe::Unknown(why.clone()),
+            (None, _) | (_, None) => Probe::Unknown("no scan has ended yet".to_owned()),
+        }
+    }
+}
+
+/// What a scan needs to know.
+#[derive(Debug, Clone)]
+pub(super) struct Wanted {
+    /// The leading controller.
+    pub(super) leader: NodeSpec,
+    /// `dfsReplicationFactor`, if known.
+    pub(super) factor: Option<u32>,
+    /// The nodes of the cluster.
+    pub(crate) nodes: Vec<NodeSpec>,
+    /// The data nodes that are up, with their addresses.
+    pub(super) up: Vec<(NodeAlias, String)>,
+    /// The list that the chunks are to be compared with, if any.
+    pub(super) list: Option<ListWanted>,
+    /// Where such lists are.
+    pub(super) lists: PathBuf,
+    /// Why the leader must be spared, if so.
+    pub(super) spare: Option<String>,
+    /// The limit of each single call.
+    pub(crate) deadline: Duration,
+}
+
+impl Scanner {
+    fn last_scan(&self) -> MutexGuard<'_, Last> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the last scan with its age, without a new one.
+    pub(super) fn last(&self) -> Probe<ChunkFacts> {
+        self.last_scan().answer()
+    }
+
+    /// Takes the turn for a scan; none if one runs, or if the ration does not allow one yet.
+    pub(crate) fn begin(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.turn).try_acquire_owned().ok()?;
+        let last = self.last_scan();
+        let rest = last.took.saturating_mul(RATION).min(REST_MAX);
+        let early = last.ended.is_some_and(|ended| ended.elapsed() < rest);
+        (!early).then_some(permit)
+    }
+
+    /// Scans. To be run to its end whoever still waits for it: a scan that is broken off has cost
+    /// the controller as much as one that ended, and would be begun again at once.
+    pub(super) async fn run(&self, turn: OwnedSemaphorePermit, pool: &Pool, wanted: &Wanted) {
+        let began = Instant::now();
+        let facts = match &wanted.spare {
+            Some(why) => Err(why.clone()),
+            None => {
+                let before = last(self.last_scan().facts.as_ref());
+                scan(pool, wanted, &Bounds::default(), &before).await
+            }
+        };
+        {
+            let mut last = self.last_scan();
+            last.took = began.elapsed();
+            last.ended = Some(Instant::now());
+            let scan_ms = millis(last.took);
+            // 0 would say that it has no number.
+            let scan = uuid::Uuid::new_v4().as_u64_pair().0 | 1;
+            last.facts = Some(facts.map(|facts| ChunkFacts { scan_ms, scan, ..facts }));
+        }
+        drop(turn);
+        self.ended.send_modify(|count| *count += 1);
+    }
+
+    /// Waits, at most this long, until the scan that runs has ended; tells whether one has.
+    pub(super) async fn wait(&self, limit: Duration) -> bool {
+        let mut ended = self.ended.subscribe();
+        // The sender lives in `self`; too late means that the last scan is told with its age.
+        self.turn.available_permits() == 0
+            && tokio::time::timeout(limit, ended.changed()).await.is_ok()
+    }
+}
+
+// ----
+// Adds up where chunks lie.
+
+/// Takes an answer for a table.
+fn table(value: &Value) -> Result<&Table, String> {
+    value.table().ok_or_else(|| "the chunk scan answered no table".to_owned())
+}
+
+/// Reads a whole number of a row.
+fn number<T: TryFrom<i64>>(table: &Table, column: &str, at: usize) -> Result<T, String> {
+    let value = table.column(column).and_then(|column| column.integer(at));
+    let value = value.and_then(|number| T::try_from(number).ok());
+    value.ok_or_else(|| format!("row {at} of the chunk scan has no good `{column}`"))
+}
+
+/// Reads a text of a row.
+fn text(table: &Table, column: &str, at: usize) -> Result<String, String> {
+    let value = table.column(column).and_then(|column| column.word(at));
+    value
+        .map(Cow::into_owned)
+        .ok_or_else(|| format!("row {at} of the chunk scan has no `{column}`"))
+}
+
+type Key = (Vec<NodeAlias>, Vec<NodeAlias>, String, u32);
+
+/// Adds placements up.
+struct Placements<'a> {
+    nodes: &'a [NodeSpec],
+    total: u64,
+    groups: BTreeMap<Key, (u64, String)>,
+}
+
+impl<'a> Placements<'a> {
+    const fn new(nodes: &'a [NodeSpec]) -> Self {
+        Self { nodes, total: 0, groups: BTreeMap::new() }
+    }
+
+    /// Finds the alias that a replica's text means. Some versions put a volume's number in front
+    /// (`P1-node1`), which may be part of an alias as well: the cluster's nodes tell.
+    fn alias(&self, text: &str) -> Result<NodeAlias, String> {
+        let known = |name: &str| self.nodes.iter().find(|node| node.alias.as_str() == name);
+        let bare = || {
+            let (front, rest) = text.split_once('-')?;
+            let digits = front.strip_prefix('P')?;
+            (!digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())).then_some(rest)
+        };
+        if let Some(node) = known(text).or_else(|| bare().and_then(known)) {
+            return Ok(node.alias.clone());
+        }
+        NodeAlias::new(text).map_err(|error| format!("a replica's node: {error}"))
+    }
+
+    fn add(
+        &mut self,
+        mut current: Vec<NodeAlias>,
+        mut stale: Vec<NodeAlias>,
+        state: String,
+        replicas: u32,
+        chunks: u64,
+        example: String,
+    ) {
+        current.sort();
+        stale.sort();
+        self.total = self.total.saturating_add(chunks);
+        let group = self.groups.entry((current, stale, state, replicas));
+        let (count, _) = group.or_insert_with(|| (0, example));
+        *count = count.saturating_add(chunks);
+    }
+
+    /// Adds rows that were grouped on the server. Of so many replicas it was told apart whether they are current;
+    /// where of none, all are.
+    fn add_groups(&mut self, table: &Table, told_apart: usize) -> Result<(), String> {
+        for at in 0..table.rows {
+            let (mut on, mut off) = (Vec::new(), Vec::new());
+            let place = text(table, "place", at)?;
+            for (replica, alias) in place.split(',').filter(|alias| !alias.is_empty()).enumerate() {
+                let is_current = told_apart == 0
+                    || replica < told_apart
+                        && number::<i64>(table, &format!("c{}", replica + 1), at)? == 1;
+                let list = if is_current { &mut on } else { &mut off };
+                list.push(self.alias(alias)?);
+            }
+            let (state, replicas) = (text(table, "state", at)?, number(table, "replicaCount", at)?);
+            let (chunks, example) = (number(table, "n", at)?, text(table, "example", at)?);
+            self.add(on, off, state, replicas, chunks, example);
+        }
+        Ok(())
+    }
+
+    /// Reads a chunk's replicas: the nodes that have a current one, and the others.
+    fn replicas(
+        &self,
+        replicas: &str,
+        version: i64,
+    ) -> Result<(Vec<NodeAlias>, Vec<NodeAlias>), String> {
+        let (mut on, mut off) = (Vec::new(), Vec::new());
+        for replica in replicas.split(',').map(str::trim).filter(|r| !r.is_empty()) {
+            let mut fields = replica.split(':');
+            let alias = self.alias(fields.next().unwrap_or_default())?;
+            let same = fields.next().and_then(|text| text.parse().ok()) == Some(version);
+            let sound = matches!(fields.next(), Some("0" | "false"));
+            if same && sound { on.push(alias) } else { off.push(alias) }
+        }
+        Ok((on, off))
+    }
+
+    /// Adds chunks one by one.
+    fn add_rows(&mut self, table: &Table) -> Result<(), String> {
+        for at in 0..table.rows {
+            let replicas = text(table, "replicas", at)?;
+            let (on, off) = self.replicas(&replicas, number(table, "version", at)?)?;
+            let (state, count) = (text(table, "state", at)?, number(table, "replicaCount", at)?);
+            self.add(on, off, state, count, 1, text(table, "file", at)?);
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Vec<Placement> {
+        let group = |((current_on, stale_on, state, replica_count), (chunks, example))| Placement {
+            current_on,
+            stale_on,
+            state,
+            replica_count,
+            chunks,
+            example,
+        };
+        self.groups.into_iter().map(group).collect()
+    }
+}
+
+// ----
+// One scan: which questions are asked in which order, and how much of the answers is sent.
+
+/// Memory for one answer.
+const REPLY_BYTES: usize = 64 << 20;
+/// Replicas of one chunk that are told apart; more count as if they were not there.
+const REPLICAS_MAX: usize = 16;
+
+/// How much of what a scan finds is listed.
+#[derive(Debug, Clone, Copy)]
+struct Bounds {
+    /// Chunks with outdated or corrupt replicas that are fetched one by one.
+    uneven: usize,
+    /// Unsettled chunks of each kind.
+    unsettled: usize,
+    /// Places. In a cluster with more of them only those are listed that a few hosts could take away.
+    places: usize,
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        // A place has some 200 bytes when it is sent, an unsettled chunk about as many.
+        Self { uneven: 2_000, unsettled: 2_000, places: 10_000 }
+    }
+}
+
+/// The session in which the scripts of a scan run one after the other.
+struct Session<'a> {
+    lease: Lease<'a>,
+    call: Call,
+}
+
+impl<'a> Session<'a> {
+    async fn open(pool: &'a Pool, wanted: &Wanted) -> Result<Self, String> {
+        let mut call = Call::plain(wanted.deadline);
+        call.limits.reply_bytes = REPLY_BYTES;
+        let opened = pool.open(&wanted.leader, Account::Probe, wanted.deadline).await;
+        Ok(Self { lease: opened.map_err(|error| error.words())?, call })
+    }
+
+    async fn ask(&mut self, script: Script) -> Result<Value, String> {
+        let answer = self.lease.script(&script, &self.call).await;
+        answer.map_err(|error| format!("the chunk scan failed: {}", chain(&error)))
+    }
+}
+
+/// Scans the leading controller's chunks. `before` are those that were unsettled in the last scan.
+async fn scan(
+    pool: &Pool,
+    wanted: &Wanted,
+    bounds: &Bounds,
+    before: &[UnsettledChunk],
+) -> Result<ChunkFacts, String> {
+    let mut session = Session::open(pool, wanted).await?;
+    session.ask(catalogue::fetch_chunks(!wanted.nodes.iter().any(has_volume))).await?;
+    let sample = session.ask(catalogue::sample_replicas()).await?;
+    let sample = sample.vector().and_then(|v| v.str(0)).unwrap_or_default().to_owned();
+    session.ask(catalogue::split_replicas(&sample)).await?;
+    session.ask(catalogue::group_whole_chunks()).await?;
+
+    let mut found = Placements::new(&wanted.nodes);
+    let mut groups = vec![Groups::Whole];
+    if count(&session.ask(catalogue::count_uneven_chunks()).await?) <= bounds.uneven {
+        found.add_rows(table(&session.ask(catalogue::uneven_chunks(bounds.uneven)).await?)?)?;
+    } else {
+        let replicas = replicas(&session.ask(catalogue::widest_uneven_chunk()).await?);
+        session.ask(catalogue::group_uneven_chunks(replicas, &sample)).await?;
+        groups.push(Groups::Uneven { replicas });
+    }
+    let mut places = 0_usize;
+    for groups in &groups {
+        places =
+            places.saturating_add(count(&session.ask(catalogue::count_groups(*groups)).await?));
+    }
+    let mut others = None;
+    let mut listed = Some(None);
+    if places > bounds.places {
+        let mut measured = Measured::default();
+        for groups in &groups {
+            let replicas = replicas(&session.ask(catalogue::widest_group(*groups)).await?);
+            session.ask(catalogue::measure_groups(*groups, replicas, &wanted.up)).await?;
+            measured.add(table(&session.ask(catalogue::count_measured(*groups)).await?)?)?;
+        }
+        let widest = measured.widest(bounds.places);
+        listed = widest.map(Some);
+        others = measured.beyond(widest, &wanted.up);
+    }
+    if let Some(addresses) = listed {
+        for groups in groups {
+            let rows = session.ask(catalogue::list_groups(groups, addresses)).await?;
+            found.add_groups(table(&rows)?, groups.told_apart())?;
+        }
+    }
+
+    let loose = ends(&mut session, &found, wanted, bounds.unsettled, before).await?;
+    session.lease.close();
+    let spread = others.iter().flat_map(|others: &Others| &others.groups).map(|group| group.chunks);
+    Ok(ChunkFacts {
+        total: spread.fold(found.total, u64::saturating_add),
+        placements: found.finish(),
+        others,
+        unsettled: loose.unsettled,
+        truncated: loose.truncated,
+        short: loose.short,
+        ..ChunkFacts::default()
+    })
+}
+
+/// Tells whether an alias has something in it that looks like a volume's number: then nothing that does is taken
+/// away from the aliases that replicas have.
+fn has_volume(node: &NodeSpec) -> bool {
+    let mut parts = node.alias.as_str().split('P').skip(1);
+    parts.any(|part| {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
+        rest.len() < part.len() && rest.starts_with('-')
+    })
+}
+
+fn count(value: &Value) -> usize {
+    value.integer().and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
+}
+
+/// From the number of commas in a list of replicas to their number.
+fn replicas(commas: &Value) -> usize {
+    count(commas).saturating_add(1).min(REPLICAS_MAX)
+}
+
+/// Groups by how widely they are spread: state, addresses and replicas; with their places, chunks, and the path
+/// of one of them.
+#[derive(Debug, Default)]
+struct Measured(BTreeMap<(String, u32, u32), (usize, u64, String)>);
+
+impl Measured {
+    fn add(&mut self, table: &Table) -> Result<(), String> {
+        for at in 0..table.rows {
+            let key = (
+                text(table, "state", at)?,
+                number(table, "addresses", at)?,
+                number(table, "live", at)?,
+            );
+            let (places, chunks): (usize, u64) =
+                (number(table, "places", at)?, number(table, "chunks", at)?);
+            let example = text(table, "example", at)?;
+            let sum = self.0.entry(key).or_insert_with(|| (0, 0, example));
+            sum.0 = sum.0.saturating_add(places);
+            sum.1 = sum.1.saturating_add(chunks);
+        }
+        Ok(())
+    }
+
+    /// Returns the largest number of addresses up to which all places can be listed.
+    fn widest(&self, places_max: usize) -> Option<u32> {
+        let mut by_width: BTreeMap<u32, usize> = BTreeMap::new();
+        for ((_, addresses, _), (places, ..)) in &self.0 {
+            let sum = by_width.entry(*addresses).or_default();
+            *sum = sum.saturating_add(*places);
+        }
+        let mut listed = 0_usize;
+        let fits = by_width.into_iter().take_while(|(_, places)| {
+            listed = listed.saturating_add(*places);
+            listed <= places_max
+        });
+        fits.last().map(|(addresses, _)| addresses)
+    }
+
+    /// Returns what is not listed.
+    fn beyond(self, widest: Option<u32>, up: &[(NodeAlias, String)]) -> Option<Others> {
+        let left = self.0.into_iter().filter(|((_, addresses, _), _)| Some(*addresses) > widest);
+        let spread = |((state, addresses, replicas), (_, chunks, example))| Spread {
+            state,
+            addresses,
+            replicas,
+            chunks,
+            example,
+        };
+        let groups: Vec<Spread> = left.map(spread).collect();
+        (!groups.is_empty()).then(|| Others { groups, nodes: up.to_vec() })
+    }
+}
+
+// ----
+// The chunks that are not as they should be: being recovered, in construction, or short of replicas.
+
+/// Of chunks in construction so many times more are looked through than are listed.
+const LOOKED_THROUGH: usize = 10;
+
+/// What a scan tells of them, as in [`ChunkFacts`].
+struct Ends {
+    unsettled: Vec<UnsettledChunk>,
+    truncated: bool,
+    short: Option<ShortChunks>,
+}
+
+/// Counts the replicas of single chunks.
+struct Replicas<'a> {
+    places: &'a Placements<'a>,
+    up: BTreeSet<&'a NodeAlias>,
+}
+
+impl Replicas<'_> {
+    /// Returns how many a chunk has. Where the controller's number does not tell, its replicas are told.
+    fn of(&self, rows: &Table, at: usize) -> Result<u32, String> {
+        let (counted, told) = (number(rows, "replicaCount", at)?, text(rows, "told", at)?);
+        if told.is_empty() {
+            return Ok(counted);
+        }
+        let (current, _) = self.places.replicas(&told, number(rows, "version", at)?)?;
+        let live = current.iter().filter(|node| self.up.contains(node)).count();
+        Ok(u32::try_from(live).map_or(counted, |live| live.min(counted)))
+    }
+
+    fn rows(&self, value: &Value) -> Result<Vec<UnsettledChunk>, String> {
+        let rows = table(value)?;
+        let row = |at| {
+            Ok(UnsettledChunk {
+                id: text(rows, "id", at)?,
+                path: text(rows, "file", at)?,
+                state: text(rows, "state", at)?,
+                version: number(rows, "version", at)?,
+                replica_count: self.of(rows, at)?,
+            })
+        };
+        (0..rows.rows).map(row).collect()
+    }
+}
+
+/// Looks for them. At most `max` of each kind are listed. `before` is the list of the last scan.
+async fn ends(
+    session: &mut Session<'_>,
+    places: &Placements<'_>,
+    wanted: &Wanted,
+    max: usize,
+    before: &[UnsettledChunk],
+) -> Result<Ends, String> {
+    let replicas = Replicas { places, up: wanted.up.iter().map(|(node, _)| node).collect() };
+    let short = wanted.factor.map(|factor| Short { factor, down: down(wanted) });
+    let limit = max.saturating_add(1);
+    // Those that recover must not be cut off for others.
+    let mut unsettled = replicas.rows(&session.ask(catalogue::recovering_chunks(limit)).await?)?;
+    let mut truncated = unsettled.len() > max;
+    unsettled.truncate(max);
+    let answer = session.ask(catalogue::incomplete_chunks(limit, short.as_ref())).await?;
+    let mut others = replicas.rows(&answer)?;
+    let mut all_short = true;
+    if others.len() > max {
+        truncated = true;
+        others = match &short {
+            Some(short) => {
+                replicas.rows(&session.ask(catalogue::short_chunks(limit, short)).await?)?
+            }
+            None => Vec::new(),
+        };
+        all_short = others.len() <= max;
+        others.truncate(max);
+        let most = limit.saturating_mul(LOOKED_THROUGH);
+        let answer = session.ask(catalogue::constructing_chunks(most)).await?;
+        let known: BTreeSet<&str> = others.iter().map(|chunk| chunk.id.as_str()).collect();
+        let mut constructing = replicas.rows(&answer)?;
+        constructing.retain(|chunk| !known.contains(chunk.id.as_str()));
+        others.extend(longest(before, constructing, max));
+    }
+    let lacks = |chunk: &UnsettledChunk| {
+        short.as_ref().is_some_and(|short| chunk.replica_count < short.factor)
+    };
+    others.retain(|chunk| chunk.state != "COMPLETE" || lacks(chunk));
+    let mut told = None;
+    if let Some(short) = &short {
+        let few: Vec<&UnsettledChunk> = others.iter().filter(|chunk| lacks(chunk)).collect();
+        let complete = few.iter().filter(|chunk| chunk.state == "COMPLETE").count();
+        let mut found = ShortChunks {
+            chunks: few.len() as u64,
+            complete: complete as u64,
+            example: few.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
+            list: None,
+        };
+        if let Some(list) = &wanted.list {
+            let compared =
+                kept::compare(session, &replicas, short, list, &wanted.lists, &mut found).await;
+            found.list = Some(match compared {
+                Ok(compared) => Probe::Known(compared),
+                Err(why) => Probe::Unknown(why),
+            });
+        } else if !all_short {
+            let answer = session.ask(catalogue::count_short_chunks(short)).await?;
+            let counted = table(&answer)?;
+            found.chunks = number(counted, "chunks", 0)?;
+            found.complete = number(counted, "complete", 0)?;
+        }
+        told = Some(found);
+    }
+    unsettled.extend(others);
+    Ok(Ends { unsettled, truncated, short: told })
+}
+
+/// Returns the data nodes that are down.
+fn down(wanted: &Wanted) -> Vec<NodeAlias> {
+    let up = |alias: &NodeAlias| wanted.up.iter().any(|(node, _)| node == alias);
+    let data = wanted.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
+    data.map(|node| &node.alias).filter(|alias| !up(alias)).cloned().collect()
+}
+
+/// Chooses which chunks in construction are listed if there are too many: those that were listed before and have not
+/// changed since come first. So one that is stuck stays, while others give their places away.
+fn longest(
+    before: &[UnsettledChunk],
+    mut now: Vec<UnsettledChunk>,
+    max: usize,
+) -> Vec<UnsettledChunk> {
+    let known: HashMap<&str, i64> =
+        before.iter().map(|chunk| (chunk.id.as_str(), chunk.version)).collect();
+    now.sort_by_key(|chunk| known.get(chunk.id.as_str()) != Some(&chunk.version));
+    now.truncate(max);
+    now
+}
+
+/// Returns the unsettled chunks of the last scan.
+fn last(facts: Option<&Result<ChunkFacts, String>>) -> Vec<UnsettledChunk> {
+    let facts = facts.and_then(|facts| facts.as_ref().ok()).filter(|facts| facts.truncated);
+    facts.map(|facts| facts.unsettled.clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,370 @@
+//! How far the members of Raft groups of data nodes are (S7). A member that was away fetches what it missed, and until
+//! then the group may have a majority of running members without having one that can take a write.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use grayfin_types::{
+    NodeAlias,
+    cluster::{Behind, ClusterFacts, GroupProgress, RaftGroup},
+    host::NodeSpec,
+    why::Probe,
+};
+
+use crate::{
+    ddb::{
+        Call, Error, Value, Vector,
+        catalogue::{
+            self, Function, GET_HA_MVCC_LEADER, GET_STREAM_TABLES, GET_STREAMING_LEADER, Script,
+        },
+        pool::AskError,
+    },
+    probe::{
+        Prober,
+        memory::{TABLES_AT_ONCE, is_plain, loaded},
+    },
+};
+
+/// With more persisted stream tables than this a node is not asked how far they are.
+const TABLES_MAX: usize = 2_000;
+/// A write reaches the other members within milliseconds, so those that lack one are asked again after these pauses.
+const PAUSES: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300)];
+/// A member that had caught up lags behind again if it has not reached a number by the next look, which comes after 5 s.
+/// So it is noticed, too, if it was away between two looks.
+const LAG_MAX: Duration = Duration::from_secs(4);
+/// After such a pause between two looks nothing is known any more.
+const FORGET: Duration = Duration::from_secs(30);
+
+/// Says why there is no comparison.
+const MVCC_TELLS_NOTHING: &str = "DolphinDB does not tell how far members of MVCC groups are";
+
+/// The last entry of its group's log that each table has.
+type Numbers = BTreeMap<String, i64>;
+
+/// Why a node did not say it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Miss {
+    /// It did not answer, or with an error that may pass.
+    Silent,
+    /// It will never say it, for this reason.
+    Refused(String),
+}
+
+impl From<AskError> for Miss {
+    fn from(error: AskError) -> Self {
+        let never = |call: &Error| {
+            call.is_unknown_function() || call.is_missing_right() || call.is_streaming_off()
+        };
+        if error.call().is_some_and(never) {
+            return Self::Refused(error.words());
+        }
+        tracing::debug!(reason = %error.words(), "how far a member of a Raft group is, is not known now");
+        Self::Silent
+    }
+}
+
+/// What the members of a group had to reach, and who has.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    leader: Option<NodeAlias>,
+    looked: Option<Instant>,
+    members: BTreeMap<NodeAlias, Member>,
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    /// What the leader had, and when it was asked. It stays the same until the member has reached it.
+    target: Option<(Instant, Numbers)>,
+    /// It has reached one since it was last away.
+    caught_up: bool,
+}
+
+impl Watch {
+    /// Begins a look: `there` are the members that answer, besides the leader.
+    fn begin(
+        &mut self,
+        leader: &NodeAlias,
+        there: &BTreeSet<NodeAlias>,
+        has: &Numbers,
+        now: Instant,
+    ) {
+        if self.looked.is_none_or(|looked| now.duration_since(looked) > FORGET) {
+            self.members.clear();
+        }
+        self.looked = Some(now);
+        if self.leader.as_ref() != Some(leader) {
+            // What only the last leader had may never come.
+            self.members.values_mut().for_each(|member| member.target = None);
+            self.leader = Some(leader.clone());
+        }
+        self.members.retain(|alias, _| there.contains(alias));
+        for alias in there {
+            let member = self.members.entry(alias.clone()).or_default();
+            let (_, numbers) = member.target.get_or_insert_with(|| (now, has.clone()));
+            // Tables may have been dropped since.
+            numbers.retain(|table, _| has.contains_key(table));
+        }
+    }
+
+    /// Compares what a member has with what it had to reach. Tells what it lacks, and whether it makes sense to ask
+    /// again in a moment.
+    fn compare(
+        &mut self,
+        alias: &NodeAlias,
+        has: &Numbers,
+        now: Instant,
+    ) -> Option<(Behind, bool)> {
+        let member = self.members.get_mut(alias)?;
+        let (since, numbers) = member.target.as_ref()?;
+        let lacks = |(table, needs): &(&String, &i64)| has.get(*table) < Some(*needs);
+        let Some((table, needs)) = numbers.iter().find(lacks) else {
+            member.target = None;
+            member.caught_up = true;
+            return None;
+        };
+        if member.caught_up && now.duration_since(*since) <= LAG_MAX {
+            return None;
+        }
+        let (table, needs) = (table.clone(), *needs);
+        let behind = Behind { node: alias.clone(), has: has.get(&table).copied(), table, needs };
+        Some((behind, self.looked == Some(*since)))
+    }
+}
+
+/// The function that tells who leads a group.
+pub(super) fn leader_of(group: &RaftGroup) -> &'static str {
+    if group.kind == "mvcc" { GET_HA_MVCC_LEADER.name } else { GET_STREAMING_LEADER.name }
+}
+
+impl Prober {
+    /// Adds how far the members of the cluster's Raft groups are.
+    pub(super) async fn with_progress(&self, facts: ClusterFacts) -> ClusterFacts {
+        let (Probe::Known(groups), Probe::Known(nodes)) = (&facts.raft_groups, &facts.nodes) else {
+            return facts;
+        };
+        let there = nodes.iter().filter(|node| node.answers == Probe::Known(true));
+        let there: BTreeMap<&NodeAlias, &NodeSpec> =
+            there.map(|node| (&node.spec.alias, &node.spec)).collect();
+        let mut all: Vec<GroupProgress> = self.leaders(groups, &there).await;
+        self.compare(&mut all, groups, &there).await;
+        ClusterFacts { group_progress: Some(all), ..facts }
+    }
+
+    /// Asks every member of every group who leads it.
+    async fn leaders(
+        &self,
+        groups: &[RaftGroup],
+        there: &BTreeMap<&NodeAlias, &NodeSpec>,
+    ) -> Vec<GroupProgress> {
+        let members = groups.iter().enumerate().flat_map(|(at, group)| {
+            let specs = group.members.iter().filter_map(|member| there.get(member));
+            specs.map(move |spec| (at, group.clone(), (*spec).clone()))
+        });
+        let ask = |prober: Self, (at, group, spec): (usize, RaftGroup, NodeSpec)| async move {
+            (at, spec.alias.clone(), prober.named(&group, &spec).await)
+        };
+        let said = self.each(members.collect(), ask).await;
+        let of = |(at, group): (usize, &RaftGroup)| {
+            let said: Vec<_> = said.iter().filter(|(of, ..)| *of == at).collect();
+            let mut votes: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
+            for (_, _, named) in &said {
+                if let Ok(Some(leader)) = named {
+                    *votes.entry(leader).or_default() += 1;
+                }
+            }
+            let leader =
+                votes.into_iter().max_by_key(|(_, count)| *count).map(|(it, _)| it.clone());
+            let refused = said.iter().find_map(|(_, _, named)| match named {
+                Err(Miss::Refused(why)) => Some(why.clone()),
+                Ok(_) | Err(Miss::Silent) => None,
+            });
+            let apart =
+                said.iter().filter(|(.., named)| matches!(named, Ok(None) | Err(Miss::Silent)));
+            GroupProgress {
+                kind: group.kind.clone(),
+                id: group.id.clone(),
+                behind: match &refused {
+                    Some(why) => Probe::Unknown(why.clone()),
+                    None if group.kind == "mvcc" => Probe::Unknown(MVCC_TELLS_NOTHING.to_owned()),
+                    None => Probe::Known(Vec::new()),
+                },
+                apart: apart.map(|(_, alias, _)| alias.clone()).collect(),
+                leader: match (leader, refused) {
+                    (None, Some(why)) => Probe::Unknown(why),
+                    (leader, _) => Probe::Known(leader),
+                },
+            }
+        };
+        groups.iter().enumerate().map(of).collect()
+    }
+
+    /// Asks a member who leads its group; none while there is no leader.
+    async fn named(&self, group: &RaftGroup, spec: &NodeSpec) -> Result<Option<NodeAlias>, Miss> {
+        let refused = |why: String| Miss::Refused(why);
+        let id: i32 = group.id.parse().map_err(|_| refused(format!("`{}` is no id", group.id)))?;
+        let functions: [&Function; 2] = [&GET_HA_MVCC_LEADER, &GET_STREAMING_LEADER];
+        let function = functions[usize::from(group.kind != "mvcc")];
+        let call = Call::urgent(self.0.options.probe);
+        let answer = match self.0.pool.ask(spec, function, &[Value::int(id)], &call).await {
+            Err(AskError::Call(error)) if error.is_without_leader() => return Ok(None),
+            answer => answer?,
+        };
+        let alias = answer.word().unwrap_or_default();
+        if alias.is_empty() {
+            return Ok(None);
+        }
+        NodeAlias::new(alias).map(Some).map_err(|error| refused(format!("`{function}`: {error}")))
+    }
+
+    /// Asks the leaders of streaming groups what they have, and then the other members until they have it too or the
+    /// pauses are over.
+    async fn compare(
+        &self,
+        all: &mut [GroupProgress],
+        groups: &[RaftGroup],
+        there: &BTreeMap<&NodeAlias, &NodeSpec>,
+    ) {
+        let compared = |one: &GroupProgress| one.behind.known().is_some();
+        let led = all.iter().filter(|one| compared(one));
+        let leaders: BTreeSet<&NodeAlias> =
+            led.filter_map(|one| one.leader.known()?.as_ref()).collect();
+        let leaders = leaders.into_iter().filter_map(|alias| there.get(alias));
+        let leaders = leaders.map(|spec| (*spec).clone()).collect();
+        let ask = |prober: Self, spec: NodeSpec| async move {
+            (spec.alias.clone(), prober.kept_by_groups(&spec).await)
+        };
+        let had: BTreeMap<NodeAlias, _> = self.each(leaders, ask).await.into_iter().collect();
+
+        let now = Instant::now();
+        let mut open: BTreeSet<NodeAlias> = BTreeSet::new();
+        for (one, group) in all.iter_mut().zip(groups).filter(|(one, _)| compared(one)) {
+            let Probe::Known(Some(leader)) = &one.leader else { continue };
+            let numbers = match had.get(leader) {
+                Some(Ok(tables)) => tables.get(&one.id).cloned().unwrap_or_default(),
+                Some(Err(Miss::Refused(why))) => {
+                    one.behind = Probe::Unknown(why.clone());
+                    continue;
+                }
+                Some(Err(Miss::Silent)) | None => {
+                    one.apart.push(leader.clone());
+                    continue;
+                }
+            };
+            let members = group.members.iter().filter(|alias| *alias != leader);
+            let members = members.filter(|it| there.contains_key(it) && !one.apart.contains(it));
+            let members: BTreeSet<NodeAlias> = members.cloned().collect();
+            let key = (one.kind.clone(), one.id.clone());
+            self.0.memo().groups.entry(key).or_default().begin(leader, &members, &numbers, now);
+            open.extend(members);
+        }
+        for pause in PAUSES.iter().map(Some).chain([None]) {
+            let asked = open.iter().filter_map(|alias| there.get(alias));
+            let asked = asked.map(|spec| (*spec).clone()).collect();
+            let ask = |prober: Self, spec: NodeSpec| async move {
+                (spec.alias.clone(), prober.numbers(&spec).await)
+            };
+            let has: BTreeMap<NodeAlias, _> = self.each(asked, ask).await.into_iter().collect();
+            open.clear();
+            for one in all.iter_mut() {
+                open.extend(self.judge(one, &has, now));
+            }
+            match pause {
+                Some(pause) if !open.is_empty() => tokio::time::sleep(*pause).await,
+                Some(_) | None => break,
+            }
+        }
+    }
+
+    /// Notes what the members of a group lack. Returns those that may have it in a moment.
+    fn judge(
+        &self,
+        one: &mut GroupProgress,
+        has: &BTreeMap<NodeAlias, Result<Numbers, Miss>>,
+        now: Instant,
+    ) -> Vec<NodeAlias> {
+        let Probe::Known(behind) = &mut one.behind else { return Vec::new() };
+        let mut memo = self.0.memo();
+        let Some(watch) = memo.groups.get_mut(&(one.kind.clone(), one.id.clone())) else {
+            return Vec::new();
+        };
+        let (mut again, mut refused) = (Vec::new(), None);
+        let members: Vec<NodeAlias> = watch.members.keys().cloned().collect();
+        for alias in members {
+            let Some(answer) = has.get(&alias) else { continue };
+            behind.retain(|earlier| earlier.node != alias);
+            match answer {
+                Ok(numbers) => {
+                    if let Some((lack, soon)) = watch.compare(&alias, numbers, now) {
+                        behind.push(lack);
+                        again.extend(soon.then_some(alias));
+                    }
+                }
+                Err(Miss::Silent) if one.apart.contains(&alias) => {}
+                Err(Miss::Silent) => one.apart.push(alias),
+                Err(Miss::Refused(why)) => refused = Some(why.clone()),
+            }
+        }
+        if let Some(why) = refused {
+            one.behind = Probe::Unknown(why);
+        }
+        again
+    }
+
+    /// What a node has of each Raft group's tables, by the group's id.
+    async fn kept_by_groups(&self, spec: &NodeSpec) -> Result<BTreeMap<String, Numbers>, Miss> {
+        let names = self.persisted(spec).await?;
+        let groups = self.told(spec, &names, catalogue::groups_of_tables).await?;
+        let kept: Vec<(String, i64)> = groups.into_iter().filter(|(_, group)| *group > 0).collect();
+        let names: Vec<String> = kept.iter().map(|(name, _)| name.clone()).collect();
+        let numbers = self.told(spec, &names, catalogue::numbers_of_tables).await?;
+        let mut tables: BTreeMap<String, Numbers> = BTreeMap::new();
+        for (name, group) in kept {
+            if let Some(number) = numbers.get(&name) {
+                tables.entry(group.to_string()).or_default().insert(name, *number);
+            }
+        }
+        Ok(tables)
+    }
+
+    /// How far a node is with each persisted stream table.
+    async fn numbers(&self, spec: &NodeSpec) -> Result<Numbers, Miss> {
+        let names = self.persisted(spec).await?;
+        self.told(spec, &names, catalogue::numbers_of_tables).await
+    }
+
+    /// The persisted stream tables that a node has loaded.
+    async fn persisted(&self, spec: &NodeSpec) -> Result<Vec<String>, Miss> {
+        let call = Call::urgent(self.0.options.probe);
+        let tables = self.0.pool.ask(spec, &GET_STREAM_TABLES, &[Value::int(0)], &call).await?;
+        let mut names = tables.table().map(loaded).unwrap_or_default().1;
+        if names.len() > TABLES_MAX {
+            let count = names.len();
+            let why =
+                format!("`{}` has {count} persisted stream tables, too many to ask", spec.alias);
+            return Err(Miss::Refused(why));
+        }
+        names.retain(|name| is_plain(name));
+        Ok(names)
+    }
+
+    async fn told(
+        &self,
+        spec: &NodeSpec,
+        names: &[String],
+        script: fn(&[&String]) -> Script,
+    ) -> Result<BTreeMap<String, i64>, Miss> {
+        let call = Call::urgent(self.0.options.probe);
+        let mut told = BTreeMap::new();
+        for names in names.chunks(TABLES_AT_ONCE) {
+            let names: Vec<&String> = names.iter().collect();
+            let answer = self.0.pool.run(spec, &script(&names), &call).await?;
+            let numbers = |at| answer.vector().and_then(|found: &Vector| found.integer(at));
+            let known = names.iter().enumerate();
+            told.extend(known.filter_map(|(at, name)| Some(((*name).clone(), numbers(at)?))));
+        }
+        Ok(told)
+    }
+}

@@ -1,0 +1,324 @@
+//! Starting a controller or a DolphinDB agent until it answers: how often, how far apart, and what is said meanwhile.
+//!
+//! What keeps a node from starting may pass: a port becomes free, a volume is mounted, somebody corrects a file. So
+//! attempts are spread over minutes. But a start command that ended with an error has started nothing, and waiting for
+//! its node would help nobody.
+
+use std::{
+    fs::File,
+    io::{BufRead, BufReader},
+    net::IpAddr,
+    time::Duration,
+};
+
+use grayfin_types::{
+    Code,
+    host::{NodeSpec, ProcessIdentity},
+    ids::NodeRole,
+    text::{duration, millis},
+    why::Probe,
+};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::{
+    checks::network::{address_of, sockets_of},
+    process::{self, Family, HowRun, installation::describe},
+    step_context::{Context, Pauses, StepError},
+    steps::{
+        HostSteps,
+        start::{Still, has_failed, last_command},
+    },
+};
+
+/// How long a node's process may take to be there once nothing is left of its start command, if that did not fail. The
+/// vendor's scripts return at once and the process is theirs; others hand the start on to somebody else. A second start
+/// meanwhile could bring up two nodes on the same files.
+const APPEAR: Duration = Duration::from_secs(30);
+
+/// Between two looks whether a node's port is free.
+const PORT_PAUSE: Duration = Duration::from_secs(1);
+
+/// How waiting for a node ended.
+enum Waited {
+    Answers,
+    Died(String),
+    Silent(String),
+}
+
+/// How attempts to start a node are spread over the time that it has.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    begun: Instant,
+    limit: Duration,
+    pause: Duration,
+}
+
+impl Pace {
+    /// Begins now. `limit` is how long one start may take.
+    pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
+        Self { begun: ctx.now(), limit, pause: limit / 300 }
+    }
+
+    /// Returns how long it is still tried, at least: as long as a port is taken, a later attempt may go well. What is in
+    /// the way of the old version may pass, and nobody repeats an undoing.
+    pub(super) fn left(&self, ctx: &Context, taken: bool) -> Duration {
+        let all = if taken || ctx.undoes() { self.limit } else { self.limit / 4 };
+        all.saturating_sub(ctx.now().duration_since(self.begun)).min(ctx.remaining())
+    }
+
+    /// Returns the next pause; each is longer than the one before.
+    pub(crate) fn next(&mut self) -> Duration {
+        let now = self.pause;
+        self.pause = (now * 2).min(self.limit / 20);
+        now
+    }
+}
+
+impl HostSteps {
+    /// Starts one node until it answers. If it dies, it is started again, `start_attempts` times at least, and for a
+    /// quarter of the time that a start may take. Never a second time while the first command, or a child of it, lives.
+    pub(super) async fn start_until_it_answers(
+        &self,
+        ctx: &Context,
+        how: &HowRun,
+        marks: &Value,
+    ) -> Result<(), StepError> {
+        let alias = &how.spec.alias;
+        let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
+        let (attempts, mut pace) = (ctx.plan().policy.start_attempts, Pace::new(ctx, limit));
+        let mut command = last_command(ctx, alias);
+        let mut attempt = 1_u32;
+        loop {
+            // Before the process: a command that has just ended has brought it up by then.
+            let goes_on = self.start_goes_on(ctx, how, command.as_ref()).await?;
+            let mut refused = None;
+            if self.process_of(ctx, &how.spec).await?.is_none() && goes_on.is_none() {
+                if attempt == 1 {
+                    ctx.node(alias, "starting");
+                }
+                match self.start_one(ctx, how).await {
+                    Ok(begun) => command = begun,
+                    Err(error) => {
+                        ctx.check()?;
+                        refused = Some(error.message);
+                    }
+                }
+            }
+            let why = match refused {
+                Some(why) => why,
+                None => {
+                    let limit = limit.min(ctx.remaining());
+                    match self.wait_for_answer(ctx, how, command.as_ref(), marks, limit).await? {
+                        Waited::Answers => {
+                            ctx.node(alias, "started");
+                            return Ok(());
+                        }
+                        Waited::Died(why) => {
+                            format!("{why}{}", self.last_words(ctx, &how.spec).await)
+                        }
+                        Waited::Silent(why) => {
+                            let said = self.last_words(ctx, &how.spec).await;
+                            let text = format!(
+                                "`{alias}` is not there after {}, the limit `start_timeout_ms`: {why}{said}",
+                                duration(millis(limit))
+                            );
+                            return Err(StepError::new(Code::StartFailed, text));
+                        }
+                    }
+                }
+            };
+            let taken = who_has(ctx, &how.spec).await?;
+            let left = pace.left(ctx, taken.is_some());
+            let why = taken.iter().fold(why, |why, whose| format!("{why}; {whose}"));
+            if left.is_zero() && attempt >= attempts {
+                let text =
+                    format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
+                return Err(StepError::new(Code::StartFailed, text));
+            }
+            ctx.trouble(alias, &why, left);
+            self.pause_for(ctx, how, pace.next(), taken.is_some()).await?;
+            attempt = attempt.saturating_add(1);
+        }
+    }
+
+    /// Waits before the next attempt; a port that becomes free ends this.
+    async fn pause_for(
+        &self,
+        ctx: &Context,
+        how: &HowRun,
+        pause: Duration,
+        taken: bool,
+    ) -> Result<(), StepError> {
+        let until = ctx.now() + pause;
+        while ctx.now() < until {
+            let left = until.duration_since(ctx.now());
+            ctx.until(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
+            if taken && who_has(ctx, &how.spec).await?.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_answer(
+        &self,
+        ctx: &Context,
+        how: &HowRun,
+        command: Option<&Family>,
+        marks: &Value,
+        limit: Duration,
+    ) -> Result<Waited, StepError> {
+        let deadline = ctx.now() + limit;
+        let (mut pauses, mut still) = (Pauses::default(), Still::new(ctx, limit));
+        let mut seen: Option<ProcessIdentity> = None;
+        let mut why = "it does not answer".to_owned();
+        // When something of the start command was last seen, and whether its last words were passed on.
+        let (mut went_on, mut told) = (ctx.now(), false);
+        loop {
+            let goes_on = match seen {
+                Some(_) => None,
+                None => self.start_goes_on(ctx, how, command).await?,
+            };
+            let node = self.node(ctx, &how.spec).await?;
+            match (&node.process, &seen) {
+                (Some(now), _) => {
+                    seen = Some(now.clone());
+                    let look = ctx.until(self.nodes(ctx).look(ctx, &node, marks)).await?;
+                    // Data nodes write it when their startup script has run; the step `join` waits for that.
+                    let marker = match how.spec.role {
+                        NodeRole::Controller => look.start_marker,
+                        NodeRole::DdbAgent | NodeRole::DataNode | NodeRole::ComputeNode => {
+                            Probe::Known(true)
+                        }
+                    };
+                    match (&look.version, &marker) {
+                        // The marker is the vendor's own word for "start complete"; where the log
+                        // cannot have it, an answer has to do.
+                        (Probe::Known(_), Probe::Known(true) | Probe::Unknown(_)) => {
+                            return Ok(Waited::Answers);
+                        }
+                        (Probe::Known(_), Probe::Known(false)) => {
+                            "its start marker is not in its log yet".clone_into(&mut why);
+                        }
+                        (Probe::Unknown(text), _) => why.clone_from(text),
+                    }
+                }
+                (None, Some(before)) => {
+                    let text = format!("process {} ended by itself", before.pid);
+                    return Ok(Waited::Died(text));
+                }
+                (None, None) => match &goes_on {
+                    Some(what) => {
+                        (went_on, told) = (ctx.now(), false);
+                        why = format!("it has no process yet: {what}");
+                    }
+                    None if self.start_has_failed(ctx, how).await? => {
+                        return Ok(Waited::Died(
+                            "its start command ended with an error".to_owned(),
+                        ));
+                    }
+                    None if went_on.elapsed() > APPEAR || has_failed(ctx, &node) => {
+                        return Ok(Waited::Died("no process of it appeared".to_owned()));
+                    }
+                    None if !std::mem::replace(&mut told, true) => {
+                        // Somebody else may still start it. But it may have said already why that will not be.
+                        let said = self.last_words(ctx, &how.spec).await;
+                        why = format!("it has no process, and its start command has ended{said}");
+                        if !said.is_empty() {
+                            ctx.node(&how.spec.alias, &format!("is not there yet{said}"));
+                        }
+                    }
+                    None => {}
+                },
+            }
+            if ctx.now() >= deadline {
+                return Ok(if seen.is_some() || goes_on.is_some() {
+                    Waited::Silent(why)
+                } else {
+                    Waited::Died("no process of it appeared".to_owned())
+                });
+            }
+            still.tell(ctx, [(&node, why.as_str())]);
+            pauses.pause(ctx).await?;
+        }
+    }
+}
+
+// ----
+// Who has the port of a node that does not start.
+//
+// It need not be a server: while a node is down, any outgoing connection of the host may get its port, if the kernel
+// gives such ports away.
+
+/// Says who has the port of a node, none if nobody has it. A connection that is closed already has no owner, and is in
+/// nobody's way.
+pub(super) async fn who_has(ctx: &Context, spec: &NodeSpec) -> Result<Option<String>, StepError> {
+    let spec = spec.clone();
+    let has = ctx.blocking(move |_| Ok(sockets_on(&spec).map(|all| named(spec.port, &all))));
+    has.await
+}
+
+/// The sockets in the way of a node, by inode; none if there are none.
+fn sockets_on(spec: &NodeSpec) -> Option<Vec<u64>> {
+    let mut all = Vec::new();
+    for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"] {
+        let Ok(file) = File::open(table) else { continue };
+        let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1);
+        all.extend(lines.filter_map(|line| socket_on(&line, spec)));
+    }
+    (!all.is_empty()).then_some(all)
+}
+
+fn socket_on(line: &str, spec: &NodeSpec) -> Option<u64> {
+    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+    let (address, port) = fields.get(1)?.split_once(':')?;
+    if u16::from_str_radix(port, 16).ok()? != spec.port {
+        return None;
+    }
+    let address = address_of(address)?;
+    // A name may mean any address of the host.
+    let own = spec.address.parse::<IpAddr>().is_ok_and(|own| own != address);
+    let inode: u64 = fields.get(9)?.parse().ok()?;
+    (inode != 0 && (address.is_unspecified() || !own)).then_some(inode)
+}
+
+fn named(port: u16, sockets: &[u64]) -> String {
+    let mut pids = process::pids().unwrap_or_default().into_iter();
+    let has_one = |pid: &u32| {
+        sockets_of(*pid).is_some_and(|own| own.iter().any(|inode| sockets.contains(inode)))
+    };
+    match pids.find(has_one).map(describe) {
+        Some(whose) => format!("its port {port} is taken by {whose}: end it, or wait"),
+        None => format!("its port {port} is taken by a process that Grayfin does not see"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::host::config_files::Site;
+
+    #[test]
+    fn whoever_has_a_port_is_named_also_with_an_outgoing_connection() {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+        let spec = |address: &str, port: u16| {
+            let site = Site::parse(&format!("{address}:{port}:n1")).unwrap();
+            site.spec(NodeRole::DataNode)
+        };
+        for port in [server.local_addr().unwrap().port(), client.local_addr().unwrap().port()] {
+            for address in ["127.0.0.1", "db1"] {
+                let found = sockets_on(&spec(address, port)).map(|all| named(port, &all)).unwrap();
+                let own = format!("taken by process {} (", std::process::id());
+                assert!(found.contains(&own), "{found}");
+            }
+            assert_eq!(sockets_on(&spec("127.0.0.9", port)), None, "another address of the host");
+        }
+        let port = client.local_addr().unwrap().port();
+        drop((client, server));
+        assert_eq!(sockets_on(&spec("127.0.0.1", port)), None, "what is left of a connection");
+    }
+}

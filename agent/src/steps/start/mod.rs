@@ -1,0 +1,841 @@
+//! Step `start`, and what undoing needs of it: the interlock off, then the controllers, the DolphinDB
+//! agent, and the data and compute nodes through the leader, each the way it ran before.
+
+mod attempts;
+
+use std::{os::unix::fs::MetadataExt, path::PathBuf, time::Duration};
+
+use grayfin_types::{
+    Code, DdbVersion, NodeAlias,
+    host::{NodeSpec, ProcessIdentity},
+    ids::NodeRole,
+    rule::rule,
+    text::{duration, millis},
+    why::Probe,
+};
+use serde_json::Value;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+
+use self::attempts::{Pace, who_has};
+use crate::{
+    config::Installation,
+    files::{self, LookAt, shown},
+    host::{
+        logs::{self, Said},
+        state_folders::Part,
+    },
+    probe::for_steps::{Asked, NodeHere},
+    process::{
+        Family, HowRun, installation, is_alive,
+        launch::{Program, ended_badly},
+    },
+    step_context::{Context, Pauses, Seen, StepError, process_error},
+    steps::{HostSteps, Precheck, fail_point, interlock::Lock, names, works_on_data},
+    threads::may_block_in,
+};
+
+/// Tells whether a node that answers with this version may run the wanted one: some servers do not say which build
+/// they are.
+pub(super) fn may_be(answered: &DdbVersion, wanted: &DdbVersion) -> bool {
+    answered.same_numbers(wanted)
+        && (answered.variant().is_empty() || answered.same_variant(wanted))
+}
+
+/// Where a node's environment is kept.
+pub(super) fn environment_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
+    ctx.work_dir().join(format!("environment-{alias}.json"))
+}
+
+/// Between two orders to the leader to start nodes that have not appeared, if it may have taken the
+/// first: its DolphinDB agent has to connect first, which takes a heartbeat or two.
+const ASK_AGAIN: Duration = Duration::from_secs(3);
+
+/// The same if it did not take it, because nobody leads at that moment or the agent is not connected
+/// yet: the first of several pauses that grow to [`ASK_AGAIN`]. A node that it started in spite of its
+/// words has a process by then.
+const NOT_TAKEN_AGAIN: Duration = Duration::from_millis(20);
+
+/// A node that has lived for so long has its port, though it may load for long before it answers. One whose port is
+/// taken is gone within a moment.
+const SETTLED: Duration = Duration::from_secs(5);
+
+/// How long data nodes stay down because their controller does not take its temporary settings again.
+const SET_AGAIN_MAX: Duration = Duration::from_secs(30);
+
+/// What the logs' ends were before anything was started.
+const MARKS: &str = "log-marks";
+
+impl HostSteps {
+    pub(super) async fn check_start(&self, ctx: &Context) -> Result<Precheck, StepError> {
+        let here = self.nodes_here(ctx, |_| true).await?;
+        let all_run = here.iter().all(|node| self.runs_new(ctx, node));
+        if all_run && self.interlock(ctx).look() == Lock::Off {
+            return Ok(Precheck::AlreadyDone);
+        }
+        Ok(Precheck::Ready)
+    }
+
+    pub(super) async fn start(&self, ctx: &Context) -> Result<Seen, StepError> {
+        if let Some(before) = gave_up(ctx) {
+            return Err(before);
+        }
+        let done = self.start_all(ctx).await;
+        if let Err(error) = &done {
+            note_given_up(ctx, error);
+        }
+        done
+    }
+
+    async fn start_all(&self, ctx: &Context) -> Result<Seen, StepError> {
+        self.mark_logs(ctx).await?;
+        self.put_executable_back(ctx).await?;
+        let this = self.clone();
+        ctx.blocking(move |ctx| this.is_executable(ctx)).await?;
+        fail_point("step.start.unlocked");
+        self.release_units(ctx).await?;
+        self.start_controlling_nodes(ctx).await?;
+        fail_point("step.start.controlling_up");
+        self.start_working_nodes(ctx).await?;
+        fail_point("step.start.working_up");
+        Ok("every node of this host was started".into())
+    }
+
+    /// Without its executable bit nothing would start, and nobody would say why: the scripts that
+    /// start nodes do so in the background.
+    fn is_executable(&self, ctx: &Context) -> Result<(), StepError> {
+        let path = self.interlock(ctx).open;
+        let mode = path.look_behind().map_or(0, |found| found.mode());
+        if mode & 0o111 != 0 {
+            return Ok(());
+        }
+        let text = format!("{} is not executable: `chmod a+x` it and retry", shown(&path));
+        Err(StepError::new(Code::StartFailed, text))
+    }
+
+    pub(super) async fn verify_start(&self, ctx: &Context) -> Result<Seen, StepError> {
+        let here = self.nodes_here(ctx, |_| true).await?;
+        let down: Vec<&NodeHere> = here.iter().filter(|node| !self.runs_new(ctx, node)).collect();
+        if !down.is_empty() {
+            let names = names(down.iter().map(|node| &node.spec.alias));
+            let open = shown(&self.interlock(ctx).open);
+            let mut text = format!("did not start from {open}: {names}");
+            for node in down {
+                if let Some(process) = &node.process {
+                    let (pid, other) = (process.pid, &process.executable);
+                    text.push_str(&format!("; process {pid} runs `{other}`: end it, and retry"));
+                } else {
+                    text.push_str(&self.last_words(ctx, &node.spec).await);
+                }
+            }
+            return Err(StepError::new(Code::StartFailed, text));
+        }
+        Ok(format!("{} nodes run", here.len()).into())
+    }
+
+    /// Tells whether a node runs the executable that is in its place now.
+    pub(super) fn runs_new(&self, ctx: &Context, node: &NodeHere) -> bool {
+        let open = self.interlock(ctx).open;
+        let real = open.real().unwrap_or(open);
+        node.process.as_ref().is_some_and(|process| {
+            !process.executable_deleted && std::path::Path::new(&process.executable) == real
+        })
+    }
+
+    /// Controllers first, each until it answers; then the DolphinDB agent.
+    pub(super) async fn start_controlling_nodes(&self, ctx: &Context) -> Result<(), StepError> {
+        self.data_are_there(ctx).await?;
+        let how = self.how_run(ctx)?;
+        let marks = self.marks(ctx)?;
+        let wave = |role| how.iter().filter(move |one| one.spec.role == role);
+        for one in wave(NodeRole::Controller) {
+            self.start_until_it_answers(ctx, one, &marks).await?;
+        }
+        let agents = async {
+            for one in wave(NodeRole::DdbAgent) {
+                self.start_until_it_answers(ctx, one, &marks).await?;
+            }
+            Ok(())
+        };
+        let Some(one) = wave(NodeRole::Controller).next() else { return agents.await };
+        self.set_again(ctx, &one.spec.alias).await?;
+        // With a controller that answers the metadata are no longer as they were. So the data nodes, which come next,
+        // need not wait for this write.
+        let (noted, started) = tokio::join!(self.note_told_to_start(ctx), agents);
+        noted.and(started)
+    }
+
+    /// The controller has forgotten with its process that recovery is suspended while this host is down, and
+    /// that it starts nothing. It is told again before anything else of the host runs. One that does not take it
+    /// keeps the data nodes down for a while, and no longer: they are needed more.
+    async fn set_again(&self, ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
+        let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
+        let mut pauses = Pauses::default();
+        loop {
+            let why = match ctx.until(timeout_at(until, ctx.set_again())).await? {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(why)) => why,
+                Err(_) => "it does not answer".to_owned(),
+            };
+            if ctx.now() >= until {
+                ctx.node(alias, &format!("runs without its temporary settings: {why}"));
+                return Ok(());
+            }
+            pauses.pause(ctx).await?;
+        }
+    }
+
+    /// Starts a controller or DolphinDB agent the way it ran: unit, or configured command as the
+    /// owner, with the environment, limits, umask and cgroup that it had. Returns what the command began.
+    async fn start_one(&self, ctx: &Context, how: &HowRun) -> Result<Option<Family>, StepError> {
+        let alias = &how.spec.alias;
+        self.interlock(ctx).nothing_half_restored()?;
+        let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
+        if !how.unit.is_empty() {
+            note_start(ctx, alias, None);
+            let started = ctx.until(self.systemctl(ctx).start(&how.unit)).await?;
+            let Err(error) = started else { return Ok(None) };
+            if matches!(error, crate::process::Error::Timeout { .. }) {
+                // Systemd goes on with it: some start commands return when the node is ready, minutes later.
+                return Ok(None);
+            }
+            let (unit, why) = (&how.unit, grayfin_proto::calling::chain(&error));
+            let said = self.last_words(ctx, &how.spec).await;
+            let text = format!(
+                "`{unit}` of `{alias}` does not start: {why}{said}; see `journalctl -u {unit}`"
+            );
+            return Err(StepError::new(Code::StartFailed, text));
+        }
+        let installation = ctx.installation();
+        let command = start_command(installation, how.spec.role);
+        let environment = environment_of(ctx, how);
+        let program = how.program(command, &installation.work_dir, environment, &installation.path);
+        let started = ctx.until(self.run_command(ctx, alias, &program)).await?;
+        started.map(Some).map_err(failed)
+    }
+
+    /// Data and compute nodes: those with a unit by it, the others through the leader, asked again
+    /// while they do not appear.
+    pub(super) async fn start_working_nodes(&self, ctx: &Context) -> Result<(), StepError> {
+        self.note_told_to_start(ctx).await?;
+        let how = self.how_run(ctx)?;
+        let working = how.iter().filter(|one| works_on_data(one.spec.role));
+        let (by_unit, by_leader): (Vec<&HowRun>, Vec<&HowRun>) =
+            working.partition(|one| !one.unit.is_empty());
+        // Side by side: each may load for minutes.
+        let mut starting = JoinSet::new();
+        for one in by_unit {
+            let (this, ctx, one, marks) =
+                (self.clone(), ctx.clone(), one.clone(), self.marks(ctx)?);
+            let start = async move { this.start_until_it_answers(&ctx, &one, &marks).await };
+            starting.spawn(may_block_in(start));
+        }
+        let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
+        self.start_through_leader(ctx, &specs).await?;
+        while let Some(started) = starting.join_next().await {
+            started
+                .map_err(|e| StepError::new(Code::Internal, format!("a start broke off: {e}")))??;
+        }
+        Ok(())
+    }
+
+    async fn start_through_leader(
+        &self,
+        ctx: &Context,
+        specs: &[NodeSpec],
+    ) -> Result<(), StepError> {
+        let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
+        let (deadline, mut still) = (ctx.now() + limit, Still::new(ctx, limit));
+        let mut asked_at: Option<Instant> = None;
+        let (mut again, mut growing, mut apart) = (ASK_AGAIN, NOT_TAKEN_AGAIN, ASK_AGAIN);
+        let (attempts, mut taken) = (ctx.plan().policy.start_attempts.max(1), 0);
+        let mut pace = Pace::new(ctx, limit);
+        let mut why = String::new();
+        let (mut pauses, mut up_since) = (Pauses::default(), None);
+        loop {
+            let (mut missing, mut up) = (Vec::new(), Vec::new());
+            for spec in specs {
+                let node = self.node(ctx, spec).await?;
+                if alive(&node)?.is_none() { &mut missing } else { &mut up }.push(node);
+            }
+            if missing.is_empty() {
+                let since = *up_since.get_or_insert_with(|| ctx.now());
+                if self.all_answer(ctx, &up).await? || since.elapsed() >= SETTLED {
+                    specs.iter().for_each(|spec| ctx.node(&spec.alias, "started"));
+                    return Ok(());
+                }
+                pauses.pause(ctx).await?;
+                continue;
+            }
+            up_since = None;
+            let due = asked_at.is_none_or(|at| at.elapsed() >= again);
+            let gone =
+                due && asked_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
+            if gone || ctx.now() >= deadline {
+                let (said, has_port) = self.words_of_missing(ctx, &missing).await?;
+                let left = pace.left(ctx, has_port);
+                let in_vain = ctx.first_start() && taken >= attempts && left.is_zero();
+                if in_vain || ctx.now() >= deadline {
+                    let names = names(missing.iter().map(|node| &node.spec.alias));
+                    let text =
+                        format!("{names} did not start through the leading controller{why}{said}");
+                    return Err(StepError::new(Code::StartFailed, text));
+                }
+                for node in &missing {
+                    ctx.trouble(&node.spec.alias, said.trim_start_matches("; "), left);
+                }
+                apart = pace.next().max(ASK_AGAIN);
+            }
+            if due {
+                if asked_at.is_none() {
+                    for node in &missing {
+                        note_start(ctx, &node.spec.alias, None);
+                        ctx.node(&node.spec.alias, "starting");
+                    }
+                }
+                let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
+                (why, again) = match ctx.until(self.nodes(ctx).ask_start(ctx, &wanted)).await? {
+                    Asked::Taken => {
+                        taken += 1;
+                        ("; it took the order".to_owned(), apart)
+                    }
+                    Asked::NotTaken(text) => {
+                        let pause = growing;
+                        growing = (growing * 2).min(ASK_AGAIN);
+                        (format!("; it did not take the order: {text}"), pause)
+                    }
+                    Asked::Unknown(text) => {
+                        (format!("; it is unknown what it did: {text}"), ASK_AGAIN)
+                    }
+                };
+                asked_at = Some(ctx.now());
+                pauses = Pauses::default();
+            }
+            still.tell(ctx, missing.iter().map(|node| (node, "it has no process yet")));
+            pauses.pause(ctx).await?;
+        }
+    }
+
+    async fn all_answer(&self, ctx: &Context, nodes: &[NodeHere]) -> Result<bool, StepError> {
+        let marks = self.marks(ctx)?;
+        for node in nodes {
+            let look = ctx.until(self.nodes(ctx).look(ctx, node, &marks)).await?;
+            if !matches!(look.version, Probe::Known(_)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// What nodes that are not there said last, and whether somebody else has the port of one.
+    async fn words_of_missing(
+        &self,
+        ctx: &Context,
+        missing: &[NodeHere],
+    ) -> Result<(String, bool), StepError> {
+        let (mut said, mut has_port) = (String::new(), false);
+        for node in missing {
+            said.push_str(&self.last_words(ctx, &node.spec).await);
+            if let Some(whose) = who_has(ctx, &node.spec).await? {
+                said.push_str(&format!("; {whose}"));
+                has_port = true;
+            }
+        }
+        Ok((said, has_port))
+    }
+
+    pub(super) async fn node(&self, ctx: &Context, spec: &NodeSpec) -> Result<NodeHere, StepError> {
+        let here = self.nodes_here(ctx, |_| true).await?;
+        here.into_iter().find(|node| node.spec.alias == spec.alias).ok_or_else(|| {
+            let text = format!(
+                "`{}` is not configured for this host any more: put it back into the configuration of the cluster, and \
+                 retry",
+                spec.alias
+            );
+            StepError::new(Code::NodesDiffer, text)
+        })
+    }
+
+    async fn process_of(
+        &self,
+        ctx: &Context,
+        spec: &NodeSpec,
+    ) -> Result<Option<ProcessIdentity>, StepError> {
+        alive(&self.node(ctx, spec).await?)
+    }
+
+    async fn mark_logs(&self, ctx: &Context) -> Result<(), StepError> {
+        if ctx.captured::<Value>(MARKS)?.is_none() {
+            let here = self.nodes_here(ctx, |_| true).await?;
+            let marks = ctx.until(self.nodes(ctx).mark_logs(ctx, &here)).await?;
+            // A log that cannot be looked at keeps no node down: that it answers has to do.
+            let marks = marks.unwrap_or_else(|error| {
+                tracing::warn!(%error, "the start marker is not looked for");
+                Value::Null
+            });
+            ctx.capture(MARKS, &marks)?;
+        }
+        Ok(())
+    }
+
+    /// Where the logs ended before the first start; null if nothing was started yet.
+    pub(super) fn marks(&self, ctx: &Context) -> Result<Value, StepError> {
+        Ok(ctx.captured(MARKS)?.unwrap_or(Value::Null))
+    }
+
+    /// After an undo: every node of the host answers with the version that it had, and is ready.
+    pub(super) async fn old_version_answers(&self, ctx: &Context) -> Result<Seen, StepError> {
+        let (mut pauses, mut still) = (Pauses::default(), Still::new(ctx, ctx.remaining()));
+        loop {
+            let mut waiting = Vec::new();
+            let here = self.nodes_here(ctx, |_| true).await?;
+            if here.iter().any(|node| node.process.is_none() && works_on_data(node.spec.role)) {
+                // One that was still on its way down when it was counted as up.
+                self.start_working_nodes(ctx).await?;
+            }
+            for node in here {
+                let look = ctx.until(self.nodes(ctx).look(ctx, &node, &Value::Null)).await?;
+                let alias = &node.spec.alias;
+                match (&look.version, &look.ready) {
+                    (Probe::Known(version), _)
+                        if ctx
+                            .host_plan()
+                            .from
+                            .as_ref()
+                            .is_some_and(|from| !may_be(version, from)) =>
+                    {
+                        let text = format!("`{alias}` answers with {version} after the undo");
+                        return Err(StepError::new(Code::UndoFailed, text));
+                    }
+                    (Probe::Known(_), Probe::Known(true)) => {}
+                    (Probe::Known(_), Probe::Known(false)) => {
+                        waiting.push((node, "it is not ready".to_owned()));
+                    }
+                    (Probe::Unknown(why), _) | (_, Probe::Unknown(why)) => {
+                        waiting.push((node, why.clone()));
+                    }
+                }
+            }
+            if waiting.is_empty() {
+                return Ok("every node of this host answers with its old version".into());
+            }
+            still.tell(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
+            if ctx.check().is_err() {
+                let text = format!("not up again: {}", self.what_is_missing(ctx, &waiting).await);
+                return Err(StepError::new(Code::UndoFailed, text));
+            }
+            if let Err(stop) = pauses.pause(ctx).await {
+                let missing = self.what_is_missing(ctx, &waiting).await;
+                let text = format!("{}; not up again: {missing}", stop.message);
+                return Err(StepError::new(stop.code, text));
+            }
+        }
+    }
+}
+
+/// What starts a controller or a DolphinDB agent.
+pub(super) fn start_command(installation: &Installation, role: NodeRole) -> &[String] {
+    match role {
+        NodeRole::Controller => &installation.start_controller,
+        NodeRole::DdbAgent | NodeRole::DataNode | NodeRole::ComputeNode => {
+            &installation.start_ddb_agent
+        }
+    }
+}
+
+/// The process of a node if it still lives.
+fn alive(node: &NodeHere) -> Result<Option<ProcessIdentity>, StepError> {
+    let Some(identity) = &node.process else { return Ok(None) };
+    let alive = is_alive(identity).map_err(|e| process_error(&e, "look at a process"))?;
+    Ok(alive.then(|| identity.clone()))
+}
+
+// ----
+// How a start goes on: whether its command still lives, and what the node itself says.
+
+/// Between two words about a node that still starts.
+const STILL: Duration = Duration::from_secs(10);
+
+/// What a start command said: its last lines.
+const COMMAND_LINES: usize = 3;
+
+/// When a node was last started in this lock, and by which command, if it was one of ours. Not in the
+/// ledger: a node is not left down because there is no room, and no command outlives a power loss.
+fn note_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
+    ctx.work_dir().join(format!("start-{alias}.json"))
+}
+
+/// Notes that a node is being started.
+fn note_start(ctx: &Context, alias: &NodeAlias, command: Option<&Family>) {
+    let bytes = serde_json::to_vec(&command).unwrap_or_default();
+    if let Err(error) = std::fs::write(note_file(ctx, alias), bytes) {
+        tracing::warn!(%alias, %error, "a later life of this host agent will not know of this start");
+    }
+}
+
+/// The command by which a node was last started in this lock, also by an earlier life of the host agent.
+fn last_command(ctx: &Context, alias: &NodeAlias) -> Option<Family> {
+    let bytes = std::fs::read(note_file(ctx, alias)).ok()?;
+    serde_json::from_slice(&bytes).ok()?
+}
+
+/// Where it is noted that starting was given up.
+fn given_up_file(ctx: &Context) -> PathBuf {
+    ctx.work_dir().join("start-given-up.json")
+}
+
+/// Notes that the nodes had all of their time, and why they did not start.
+fn note_given_up(ctx: &Context, error: &StepError) {
+    let timed_out = matches!(error.code, Code::StartFailed | Code::StepTimeout);
+    if ctx.first_start() && timed_out {
+        let bytes = serde_json::to_vec(&(error.code, &error.message)).unwrap_or_default();
+        if let Err(error) = std::fs::write(given_up_file(ctx), bytes) {
+            tracing::warn!(%error, "the nodes are tried again for as long");
+        }
+    }
+}
+
+/// Returns why starting was given up, until an operator has it tried again. The step is repeated at once, which helps
+/// where a node died later; here it would only keep people waiting.
+fn gave_up(ctx: &Context) -> Option<StepError> {
+    let file = given_up_file(ctx);
+    if ctx.is_ordered() {
+        drop(std::fs::remove_file(file));
+        return None;
+    }
+    let (code, message): (Code, String) =
+        serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
+    Some(StepError::new(code, message))
+}
+
+/// The variables that a node ran with; none if it did not run. It starts even if they cannot be read.
+fn environment_of(ctx: &Context, how: &HowRun) -> Vec<(String, String)> {
+    if how.identity.is_none() {
+        return Vec::new();
+    }
+    let alias = &how.spec.alias;
+    let kept = std::fs::read(environment_file(ctx, alias));
+    kept.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+        ctx.node(alias, &format!("starts without the variables that it had: {error}"));
+        Vec::new()
+    })
+}
+
+/// Tells whether a node without a process wrote an error since it was started: it has come and gone.
+fn has_failed(ctx: &Context, node: &NodeHere) -> bool {
+    let started = logs::written_ms(&note_file(ctx, &node.spec.alias));
+    let log = node.log.as_ref();
+    started.zip(log).is_some_and(|(started, log)| {
+        // If the clock was set back since, an error of its last life may seem to be a new one.
+        logs::written_ms(log).is_some_and(|at| at >= started)
+            && logs::has_failed_since(log, started)
+    })
+}
+
+/// Adds that the host also waits for nodes that an operator accepted as down. That lets its upgrade begin, and not end.
+pub(super) fn with_accepted(ctx: &Context, mut error: StepError) -> StepError {
+    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
+    let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
+    let own = names(nodes.filter(|alias| accepted.contains(alias)));
+    if !own.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
+        error.message.push_str(&format!(
+            "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \
+             repair what does not start, and retry"
+        ));
+    }
+    error
+}
+
+impl HostSteps {
+    /// Runs a start command. What will come of it is noted before it runs.
+    async fn run_command(
+        &self,
+        ctx: &Context,
+        alias: &NodeAlias,
+        program: &Program,
+    ) -> Result<Family, crate::process::Error> {
+        let ready = self.launcher.make_ready()?;
+        let family = ready.family()?;
+        note_start(ctx, alias, Some(&family));
+        ready.start(program, &self.output_file(ctx, alias)).await?;
+        Ok(family)
+    }
+
+    /// Says what still goes on of a node's start, none if its process cannot come of it any more.
+    async fn start_goes_on(
+        &self,
+        ctx: &Context,
+        how: &HowRun,
+        command: Option<&Family>,
+    ) -> Result<Option<String>, StepError> {
+        if !how.unit.is_empty() {
+            // Started twice, a unit is started once: not to know is no danger here.
+            let state = ctx.until(self.systemctl(ctx).show(&how.unit)).await?;
+            let goes_on = state.is_ok_and(|state| state.active == "activating");
+            return Ok(goes_on.then(|| format!("`{}` is activating", how.unit)));
+        }
+        let Some(command) = command else { return Ok(None) };
+        let nodes: Vec<u32> = self.members(ctx)?.iter().map(|it| it.identity.pid).collect();
+        let living = command.living(&nodes);
+        let living = living.map_err(|e| process_error(&e, "look at a start command"))?;
+        Ok(living.map(|pid| format!("its start command goes on, {}", installation::describe(pid))))
+    }
+
+    /// Tells whether a start that does not go on any more has ended with an error.
+    async fn start_has_failed(&self, ctx: &Context, how: &HowRun) -> Result<bool, StepError> {
+        if how.unit.is_empty() {
+            return Ok(ended_badly(&self.output_file(ctx, &how.spec.alias)));
+        }
+        let state = ctx.until(self.systemctl(ctx).show(&how.unit)).await?;
+        Ok(state.is_ok_and(|state| state.active == "failed"))
+    }
+
+    fn output_file(&self, ctx: &Context, alias: &NodeAlias) -> PathBuf {
+        ctx.work_dir().join(format!("start-{alias}.log"))
+    }
+
+    /// The end of every message about a node that ended or does not start: the last error of its log since it
+    /// was started here, or what its start command said. Empty if neither said anything.
+    pub(super) async fn last_words(&self, ctx: &Context, spec: &NodeSpec) -> String {
+        let alias = &spec.alias;
+        let started = logs::written_ms(&note_file(ctx, alias));
+        let here = self.nodes(ctx).here(ctx).await.unwrap_or_default();
+        let log = here.into_iter().find(|node| node.spec.alias == *alias).and_then(|it| it.log);
+        let error = log.and_then(|log| logs::last_error(&log, started));
+        if let Some(said) = error.or_else(|| self.output_of_script(ctx, spec, started?)) {
+            return format!("; {said}");
+        }
+        let text = std::fs::read(self.output_file(ctx, alias)).unwrap_or_default();
+        let text = files::decode_lines(&text);
+        let mut last: Vec<String> =
+            text.lines().rev().take(COMMAND_LINES).map(logs::masked).collect();
+        last.reverse();
+        if last.is_empty() {
+            return String::new();
+        }
+        format!("; its start command said: {}", last.join(" | "))
+    }
+
+    /// Names nodes that are waited for, each with what is missing and its own last words.
+    pub(super) async fn what_is_missing(
+        &self,
+        ctx: &Context,
+        waiting: &[(NodeHere, String)],
+    ) -> String {
+        let mut all = Vec::new();
+        for (node, missing) in waiting {
+            let said = self.last_words(ctx, &node.spec).await;
+            all.push(format!("`{}`: {missing}{said}", node.spec.alias));
+        }
+        all.join("; ")
+    }
+
+    /// The vendor's start scripts put what a node says before it has a log into a file beside them.
+    fn output_of_script(&self, ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<Said> {
+        let name = match spec.role {
+            NodeRole::Controller => "controller.nohup",
+            NodeRole::DdbAgent => "agent.nohup",
+            NodeRole::DataNode | NodeRole::ComputeNode => return None,
+        };
+        let file = ctx.installation().work_dir.join(name);
+        let is_new = logs::written_ms(&file).is_some_and(|at| at >= started_ms);
+        is_new.then(|| logs::last_line(&file, None)).flatten()
+    }
+}
+
+/// Says now and then what nodes that still start are doing.
+#[derive(Debug)]
+pub(crate) struct Still {
+    begun: Instant,
+    last: Instant,
+    limit: Duration,
+}
+
+impl Still {
+    /// Begins now; `limit` is how long it may take.
+    pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
+        Self { begun: ctx.now(), last: ctx.now(), limit }
+    }
+
+    /// Says it of each of these nodes if it is time: what is missing, and the last line of its log.
+    pub(super) fn tell<'a>(
+        &mut self,
+        ctx: &Context,
+        nodes: impl IntoIterator<Item = (&'a NodeHere, &'a str)>,
+    ) {
+        if ctx.now().duration_since(self.last) < STILL {
+            return;
+        }
+        self.last = ctx.now();
+        let passed = duration(millis(ctx.now().duration_since(self.begun)));
+        let limit = duration(millis(self.limit));
+        for (node, missing) in nodes {
+            let alias = &node.spec.alias;
+            let started = logs::written_ms(&note_file(ctx, alias));
+            let line = node.log.as_ref().and_then(|log| logs::last_line(log, started));
+            let line = line.map(|said| format!("; {said}")).unwrap_or_default();
+            ctx.node(alias, &format!("is still starting, {passed} of {limit}: {missing}{line}"));
+        }
+    }
+}
+
+// ----
+// Whether a start that has failed for good changed anything (S12).
+//
+// A shell that may not write its log, a port that is taken, an expired password: often the new version never ran, and
+// the old one could run again. That no process was seen proves nothing, for one may live for milliseconds. The files
+// do: the executable is held again, and every file of the metadata is compared with the backup. Data are in no backup,
+// so it must also be sure that no data or compute node was told to start.
+
+/// Written down before data and compute nodes are told to start in the new version.
+const TOLD: &str = "told-to-start";
+
+impl HostSteps {
+    /// Makes durable that data and compute nodes may start in the new version from here on.
+    async fn note_told_to_start(&self, ctx: &Context) -> Result<(), StepError> {
+        if !ctx.first_start() || ctx.captured::<bool>(TOLD)?.is_some() {
+            return Ok(());
+        }
+        ctx.blocking(|ctx| ctx.capture(TOLD, &true)).await.map(drop)
+    }
+
+    /// Proves that nothing came of a start, and keeps everything held. If that cannot be proven, the executable is back
+    /// in its place: the only way is forward, and people may want to start a node by hand.
+    pub(super) async fn take_start_back(&self, ctx: &Context) -> Result<Seen, StepError> {
+        let may_have_worked = !self.notes_start(ctx)? || ctx.captured::<bool>(TOLD)?.is_some();
+        if !rule("no-data-node-told", !may_have_worked) {
+            let text = "data or compute nodes were told to start in the new version";
+            return Err(StepError::new(Code::UndoImpossible, text));
+        }
+        self.no_data_node_wrote(ctx).await?;
+        let this = self.clone();
+        ctx.blocking(move |ctx| {
+            let proven = this.lock_up(ctx).and_then(|()| this.is_as_in_backup(ctx));
+            let Err(mut error) = proven else {
+                return Ok("the executable is held, and the metadata equal the backup".into());
+            };
+            let lock = this.interlock(ctx);
+            if lock.look() == Lock::On
+                && let Err(stays) = lock.turn_off(&*this.disk)
+            {
+                error.message.push_str(&format!("; {}", stays.message));
+            }
+            Err(error)
+        })
+        .await
+    }
+
+    /// Somebody else may have started one: a unit of the site, or a colleague.
+    async fn no_data_node_wrote(&self, ctx: &Context) -> Result<(), StepError> {
+        let marks = self.marks(ctx)?;
+        let mut wrote = Vec::new();
+        for node in self.nodes_here(ctx, works_on_data).await? {
+            if ctx.until(self.nodes(ctx).has_written(&node, &marks)).await? {
+                wrote.push(node.spec.alias);
+            }
+        }
+        if wrote.is_empty() {
+            return Ok(());
+        }
+        let text = format!("{} wrote to the log: somebody has started it", names(&wrote));
+        Err(StepError::new(Code::UndoImpossible, text))
+    }
+
+    fn is_as_in_backup(&self, ctx: &Context) -> Result<(), StepError> {
+        let Some(backup) = self.own_manifest(ctx)? else {
+            let text = "there is no good backup of this sequence to compare with";
+            return Err(StepError::new(Code::UndoImpossible, text));
+        };
+        let same = self.same_as(ctx, &backup, &Part::is_metadata, Code::UndoImpossible);
+        if rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        collections::BTreeMap,
+        fs::{self, File},
+        sync::Arc,
+        time::SystemTime,
+    };
+
+    use grayfin_types::host_sequence::Step;
+
+    use super::*;
+    use crate::{
+        host::config_files::Site,
+        process::Owner,
+        step_context::{Stop, Work},
+        testing::{Double, installation, work},
+    };
+
+    #[tokio::test]
+    async fn a_node_that_has_written_nothing_since_has_not_come_and_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let work = Work { work_dir: dir.path().to_path_buf(), ..work() };
+        let ctx = Arc::new(Double::default()).context(work, Step::Start);
+        let log = dir.path().join("node43.log");
+        // As one that is hours ahead.
+        let words = "2100-01-01 00:00:00.000001 <ERROR> :The connection was closed.\n";
+        fs::write(&log, words).unwrap();
+        let before = SystemTime::now().checked_sub(Duration::from_secs(60)).unwrap();
+        File::options().append(true).open(&log).unwrap().set_modified(before).unwrap();
+        let spec = NodeSpec {
+            alias: "node43".parse().unwrap(),
+            role: NodeRole::DataNode,
+            address: "127.0.0.1".into(),
+            port: 8922,
+            compute_group: String::new(),
+        };
+        let node = NodeHere { spec, process: None, log: Some(log.clone()) };
+        note_start(&ctx, &node.spec.alias, None);
+        assert!(!has_failed(&ctx, &node), "it may still wait for its DolphinDB agent");
+        fs::write(&log, words).unwrap();
+        assert!(has_failed(&ctx, &node));
+    }
+
+    /// As where its command returns when the node has loaded its metadata.
+    #[tokio::test(start_paused = true)]
+    async fn a_unit_that_starts_for_minutes_has_not_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        // Another process writes it: nobody can start a file that this one has open.
+        let write = "printf '#!/bin/sh\\nexec sleep 60\\n' > systemctl && chmod +x systemctl";
+        let mut writer = std::process::Command::new("sh");
+        let written = writer.args(["-c", write]).current_dir(dir.path()).status().unwrap();
+        assert!(written.success());
+        let mut installation = installation(dir.path());
+        installation.units.systemctl = dir.path().join("systemctl").display().to_string();
+        let work_dir = dir.path().to_path_buf();
+        let work = Work { work_dir, installation: Arc::new(installation), ..work() };
+        let ctx = Arc::new(Double::default()).context(work, Step::Start);
+        let ctx = ctx.for_step(Step::Start, false, Duration::from_secs(1_000), Stop::default());
+        let spec = Site::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
+        let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
+        let unit = "ddbcontroller.service".to_owned();
+        let how = HowRun { unit, ..HowRun::assumed(&spec, owner, "boot") };
+        let steps = HostSteps::new(BTreeMap::new());
+        assert_eq!(steps.start_one(&ctx, &how).await, Ok(None));
+    }
+
+    #[tokio::test]
+    async fn a_node_that_starts_without_the_variables_that_it_had_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let work = Work { work_dir: dir.path().to_path_buf(), ..work() };
+        let double = Arc::new(Double::default());
+        let ctx = double.context(work, Step::Start);
+        let spec = Site::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
+        let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
+        let down = HowRun::assumed(&spec, owner, "boot");
+        assert_eq!((environment_of(&ctx, &down), double.passing()), (Vec::new(), Vec::new()));
+        let identity = crate::process::identify(std::process::id()).unwrap();
+        let runs = HowRun { identity, ..down };
+        assert!(environment_of(&ctx, &runs).is_empty());
+        assert_eq!(double.passing().len(), 1, "the file is gone");
+        fs::write(environment_file(&ctx, &spec.alias), r#"[["TZ","UTC"]]"#).unwrap();
+        assert_eq!(environment_of(&ctx, &runs), [("TZ".to_owned(), "UTC".to_owned())]);
+        assert_eq!(double.passing().len(), 1);
+    }
+}

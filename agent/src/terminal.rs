@@ -1,0 +1,369 @@
+//! What all commands share: how they read `agent.toml`, print and fail, and who sits at the terminal.
+
+use std::{
+    collections::BTreeMap,
+    env,
+    io::{self, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use clap::Args;
+use grayfin_proto::{calling::chain, certificate_files::Misfit, command_line, service::Service};
+use grayfin_types::{ClusterId, Code};
+
+use crate::{
+    config::{DatabaseTls, Error, Installation, Settings},
+    ddb::Tls,
+    probe::{Options, Prober},
+};
+
+/// Answers questions.
+pub(crate) trait Person {
+    /// Tells whether there is anybody to ask.
+    fn is_there(&self) -> bool;
+
+    /// Asks something; an empty answer means what is offered.
+    fn ask(&mut self, question: &str, offered: &str) -> Result<String, Failure>;
+
+    /// Asks for a password.
+    fn secret(&mut self, question: &str) -> Result<String, Failure>;
+
+    /// Says something.
+    fn tell(&mut self, text: &str);
+}
+
+/// The terminal. With `--yes`, or without one, nobody is there; what is told is told all the same.
+#[derive(Debug)]
+pub(crate) struct Terminal {
+    /// Questions may be asked.
+    pub(crate) asks: bool,
+}
+
+impl Person for Terminal {
+    fn is_there(&self) -> bool {
+        self.asks
+    }
+
+    fn ask(&mut self, question: &str, offered: &str) -> Result<String, Failure> {
+        command_line::open(question, offered).map_err(|e| gone(&e))
+    }
+
+    fn secret(&mut self, question: &str) -> Result<String, Failure> {
+        command_line::hidden(question).map_err(|e| gone(&e))
+    }
+
+    fn tell(&mut self, text: &str) {
+        // Nobody can be told that stderr is gone.
+        writeln!(io::stderr(), "{}", command_line::for_stderr(text)).ok();
+    }
+}
+
+fn gone(error: &io::Error) -> Failure {
+    Failure::usage(None, format!("nobody answered: {error}; nothing was changed"))
+}
+
+/// Asks for a yes.
+pub(crate) fn agrees(person: &mut impl Person, question: &str) -> Result<bool, Failure> {
+    Ok(is_yes(&person.ask(question, "yes")?))
+}
+
+/// The same where an empty answer means no.
+pub(crate) fn insists(person: &mut impl Person, question: &str) -> Result<bool, Failure> {
+    Ok(is_yes(&person.ask(question, "no")?))
+}
+
+fn is_yes(answer: &str) -> bool {
+    ["y", "yes"].iter().any(|yes| answer.eq_ignore_ascii_case(yes))
+}
+
+/// Certificate and key that do not belong together.
+pub(crate) fn misfit(file: &Path, error: &Misfit) -> Failure {
+    let words = format!("`[tls]` of `{}`: {}", file.display(), chain(error));
+    Failure::usage(Some(Code::BadIdentity), words)
+}
+
+/// The host agent as a service.
+pub(crate) const SERVICE: Service = Service {
+    unit: "grayfin-agent.service",
+    shipped: include_str!("../../deploy/systemd/grayfin-agent.service"),
+};
+
+/// Where everything goes.
+#[derive(Debug, Clone)]
+pub(crate) struct Places {
+    /// `agent.toml`.
+    pub(crate) config: PathBuf,
+    /// Certificates and accounts.
+    pub(crate) secrets: PathBuf,
+    /// Ledger, packages, backups.
+    pub(crate) data: PathBuf,
+    /// It is to run as a service.
+    pub(crate) service: Option<Service>,
+}
+
+impl Places {
+    /// The machine's own folders for root; for others, and where a folder is named, all in one.
+    pub(crate) fn of(dir: Option<&Path>) -> Result<Self, Failure> {
+        let root = rustix::process::geteuid().is_root();
+        let dir = match dir {
+            Some(dir) => dir.to_owned(),
+            None if root => {
+                let service = SERVICE.here();
+                return Ok(Self {
+                    config: PathBuf::from("/etc/grayfin/agent.toml"),
+                    secrets: PathBuf::from("/etc/grayfin/agent"),
+                    data: PathBuf::from("/var/lib/grayfin-agent"),
+                    service,
+                });
+            }
+            None => {
+                let home = env::var_os("HOME").map(PathBuf::from).filter(|it| it.is_absolute());
+                let home = home.ok_or_else(|| {
+                    Failure::usage(None, "`HOME` is not set: name a folder with `--dir`".to_owned())
+                })?;
+                home.join(".grayfin-agent")
+            }
+        };
+        let dir = std::path::absolute(dir).map_err(|e| Failure::usage(None, e.to_string()))?;
+        Ok(Self {
+            config: dir.join("agent.toml"),
+            secrets: dir.join("secrets"),
+            data: dir,
+            service: None,
+        })
+    }
+
+    /// How to start the host agent where there is no service.
+    pub(crate) fn by_hand(&self) -> String {
+        format!("grayfin-agent run --config {}", self.config.display())
+    }
+
+    pub(crate) fn state(&self) -> PathBuf {
+        self.data.join("state")
+    }
+
+    /// The accounts of an installation.
+    pub(crate) fn credentials(&self, cluster: &ClusterId) -> PathBuf {
+        self.secrets.join(format!("credentials-{cluster}.toml"))
+    }
+
+    pub(crate) fn certificate(&self, name: &str) -> PathBuf {
+        self.secrets.join(name)
+    }
+}
+
+/// The configuration that this account's host agent has, if `join` made one.
+fn own_config() -> Option<PathBuf> {
+    Places::of(None).ok().map(|places| places.config)
+}
+
+/// Where the configuration is, unless somebody chooses.
+pub(crate) const CONFIG: &str = "/etc/grayfin/agent.toml";
+
+/// The configuration file.
+#[derive(Debug, Args)]
+pub(crate) struct Config {
+    /// The configuration file
+    #[arg(long, value_name = "FILE", default_value = CONFIG)]
+    pub(crate) config: PathBuf,
+}
+
+impl Config {
+    /// Returns the file; where there is none in the usual place, the one that `join` made without root.
+    pub(crate) fn file(&self) -> PathBuf {
+        let usual = self.config == Path::new(CONFIG) && !self.config.exists();
+        let own = usual.then(own_config).flatten().filter(|file| file.exists());
+        own.unwrap_or_else(|| self.config.clone())
+    }
+}
+
+/// The configuration file, and which installation of it.
+#[derive(Debug, Args)]
+pub(crate) struct Chosen {
+    #[command(flatten)]
+    pub(crate) config: Config,
+    /// The cluster; needed only if this host has installations of several
+    #[arg(long)]
+    pub(crate) cluster: Option<ClusterId>,
+}
+
+/// Why a verb failed: what it exits with and what it says.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) exit: u8,
+    pub(crate) code: Option<Code>,
+    pub(crate) words: String,
+}
+
+impl Failure {
+    /// Refused, or failed for a reason that a person can act on.
+    pub(crate) fn refused(code: Code, error: &(dyn std::error::Error + 'static)) -> Self {
+        Self { exit: 1, code: Some(code), words: chain(error) }
+    }
+
+    /// Bad command line or configuration.
+    pub(crate) fn usage(code: Option<Code>, words: String) -> Self {
+        Self { exit: 2, code, words }
+    }
+
+    /// Our own fault, or the machine's.
+    pub(crate) fn internal(words: String) -> Self {
+        Self { exit: 70, code: None, words }
+    }
+
+    /// Returns what a person reads. The page of a code is printed by the other program, which lies beside this one.
+    pub(crate) fn text(&self) -> String {
+        let words = &self.words;
+        self.code.map_or_else(
+            || format!("error: {words}"),
+            |code| {
+                let title = code.title();
+                format!("error: {code} {words}\nhint: `grayfin help {code}` explains: {title}")
+            },
+        )
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        // Whoever reads has seen enough (`grayfin-agent backup list | head`): an end like any other.
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return Self { exit: 0, code: None, words: String::new() };
+        }
+        Self::internal(format!("write to standard output: {error}"))
+    }
+}
+
+/// Standard output for text that people read: a terminal obeys nothing in it.
+pub(crate) fn plain_output() -> impl Write {
+    command_line::Harmless(io::stdout().lock())
+}
+
+/// Prints text for people, in lines that fit.
+pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), Failure> {
+    let mut text = Vec::new();
+    write(&mut text)?;
+    let text = command_line::for_stdout(&String::from_utf8_lossy(&text));
+    Ok(io::stdout().write_all(text.as_bytes())?)
+}
+
+/// Makes the runtime of a verb that ends again.
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    crate::threads::for_command().map_err(|e| no_runtime(&e))
+}
+
+pub(crate) fn no_runtime(error: &io::Error) -> Failure {
+    Failure::internal(format!("start the runtime: {error}"))
+}
+
+pub(crate) fn load(file: &Path) -> Result<Settings, Failure> {
+    Settings::load(file).map_err(|e| {
+        let is = |wanted: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == wanted);
+        let remedy = match (is(io::ErrorKind::NotFound), is(io::ErrorKind::PermissionDenied)) {
+            (true, _) => ". `grayfin-agent join` makes it; `--config` names another one",
+            (false, true) => ". Only its owner may: use `sudo`",
+            (false, false) => "",
+        };
+        Failure::usage(Some(e.code()), chain(&e) + remedy)
+    })
+}
+
+/// Loads the configuration and picks the installation.
+pub(crate) fn choose(chosen: &Chosen) -> Result<(Settings, Arc<Installation>), Failure> {
+    let settings = load(&chosen.config.file())?;
+    let found = match (&chosen.cluster, settings.installations.as_slice()) {
+        (None, [only]) => Some(Arc::clone(only)),
+        (None, _) => None,
+        (Some(cluster), _) => settings.installation(cluster).map(Arc::clone),
+    };
+    let installation = found.ok_or_else(|| {
+        let known: Vec<_> = settings.installations.iter().map(|i| i.cluster.as_str()).collect();
+        Failure::usage(None, format!("name a cluster with `--cluster`: {}", known.join(", ")))
+    })?;
+    Ok((settings, installation))
+}
+
+/// One prober for each installation.
+pub(crate) fn probers(settings: &Settings) -> Result<BTreeMap<ClusterId, Prober>, Failure> {
+    let make = |installation: &Arc<Installation>| {
+        Ok((installation.cluster.clone(), prober(settings, installation)?))
+    };
+    settings.installations.iter().map(make).collect()
+}
+
+/// What asks an installation's nodes.
+pub(crate) fn prober(
+    settings: &Settings,
+    installation: &Arc<Installation>,
+) -> Result<Prober, Failure> {
+    let tls = installation.database_tls.as_ref().map(database_tls).transpose()?;
+    if tls.as_ref().is_none_or(|tls| tls.controllers_only) {
+        tracing::warn!(
+            cluster = %installation.cluster,
+            "passwords of DolphinDB accounts cross the network in clear text: `[installation.database_tls]` is not set for all nodes"
+        );
+    }
+    Ok(Prober::new(
+        settings.host.clone(),
+        Arc::clone(installation),
+        settings.state_dir.clone(),
+        Options { tls, ..Options::default() },
+    ))
+}
+
+fn database_tls(settings: &DatabaseTls) -> Result<Tls, Failure> {
+    let bad = |why: String| {
+        let text = format!("`ca` of `database_tls`, `{}`: {why}", settings.ca.display());
+        Failure::usage(Some(Code::ConfigUnreadable), text)
+    };
+    let authorities = std::fs::read(&settings.ca).map_err(|e| bad(e.to_string()))?;
+    let mut tls = Tls::new(&authorities, settings.name.as_deref()).map_err(bad)?;
+    tls.controllers_only = settings.controllers_only;
+    Ok(tls)
+}
+
+#[cfg(test)]
+pub(crate) mod played {
+    use super::*;
+
+    /// Gives these answers, and remembers what it was asked and told.
+    #[derive(Debug, Default)]
+    pub(crate) struct Played {
+        pub(crate) answers: Vec<&'static str>,
+        pub(crate) heard: Vec<String>,
+    }
+
+    impl Played {
+        pub(crate) fn with(answers: &[&'static str]) -> Self {
+            Self { answers: answers.iter().rev().copied().collect(), heard: Vec::new() }
+        }
+
+        fn next(&mut self, question: &str, offered: &str) -> Result<String, Failure> {
+            self.heard.push(format!("{question} [{offered}]"));
+            match self.answers.pop() {
+                Some("") => Ok(offered.to_owned()),
+                Some(answer) => Ok(answer.to_owned()),
+                None => Err(gone(&io::ErrorKind::UnexpectedEof.into())),
+            }
+        }
+    }
+
+    impl Person for Played {
+        fn is_there(&self) -> bool {
+            !self.answers.is_empty()
+        }
+
+        fn ask(&mut self, question: &str, offered: &str) -> Result<String, Failure> {
+            self.next(question, offered)
+        }
+
+        fn secret(&mut self, question: &str) -> Result<String, Failure> {
+            self.next(question, "")
+        }
+
+        fn tell(&mut self, text: &str) {
+            self.heard.push(text.to_owned());
+        }
+    }
+}

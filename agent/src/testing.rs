@@ -1,0 +1,792 @@
+//! What tests put in the place of a disk, a ledger's file and the surroundings of a step.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use grayfin_agent_core::entries::Event;
+use grayfin_types::{
+    Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
+    host_sequence::{Happened, Step},
+    plan::{HostPlan, Package, Plan, UpgradeMode},
+};
+use serde_json::Value;
+
+use crate::{
+    config::{Hooks, Installation, StopBy, Units},
+    files::{Attributes, Disk, Folder, New, Owners, RealDisk, Space},
+    ledger::Storage,
+    step_context::{
+        Boxed, Context, Coordination, Denied, Records, Reporting, StepError, Stop, Work,
+    },
+};
+
+// ----
+// A disk that fails on demand, for tests: full, broken, or gone together with its power.
+//
+// It works on real folders. Every operation that changes something has a number; one of them can
+// be made to fail, or the machine can be made to "crash" there, after which nothing works any
+// more. `FaultyDisk::lose_power` then takes back every change of a name that was not made
+// durable and empties every file whose bytes were not: what an unlucky file system may do.
+// `FaultyDisk::revive` is the end of a process alone: nothing is lost, and nothing more is durable.
+
+/// Numbers the disks of this process.
+static BORN: AtomicU64 = AtomicU64::new(0);
+
+/// What goes wrong.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Fault {
+    /// No fault.
+    #[default]
+    None,
+    /// The changing operation of this number, from 0, fails once, half done where it can be.
+    At(u64, io::ErrorKind),
+    /// From this changing operation on, nothing works any more.
+    Crash(u64),
+    /// The disk is full after this many bytes.
+    Full(u64),
+    /// The read of this number fails.
+    Read(u64),
+}
+
+/// A disk with a fault.
+#[derive(Debug)]
+pub struct FaultyDisk {
+    /// Where replaced and removed files wait, on the same file system.
+    trash: PathBuf,
+    /// Its own number, so that several can share a trash.
+    born: u64,
+    /// Where programs that do not come through here list the files that they write.
+    others: Option<PathBuf>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    fault: Fault,
+    operations: u64,
+    syncs: u64,
+    reads: u64,
+    written: u64,
+    crashed: bool,
+    trashed: u64,
+    pending: Vec<Pending>,
+    /// Files with bytes that are not durable.
+    dirty: BTreeSet<PathBuf>,
+}
+
+/// A change of names that is not durable yet.
+#[derive(Debug)]
+struct Pending {
+    undo: Undo,
+    /// The folders that must be synced before it is durable.
+    folders: BTreeSet<PathBuf>,
+}
+
+#[derive(Debug)]
+enum Undo {
+    RemoveFile(PathBuf),
+    RemoveDir(PathBuf),
+    CreateDir(PathBuf),
+    /// Rename back, and restore what was replaced.
+    Rename {
+        from: PathBuf,
+        to: PathBuf,
+        replaced: Option<PathBuf>,
+    },
+    Restore {
+        path: PathBuf,
+        kept: PathBuf,
+    },
+}
+
+impl FaultyDisk {
+    /// Makes one; `trash` must be an existing folder on the same file system, apart from the trees
+    /// under test.
+    pub fn new(trash: &Path, fault: Fault) -> Self {
+        let state = State { fault, ..State::default() };
+        let born = BORN.fetch_add(1, Ordering::Relaxed);
+        Self { trash: trash.to_path_buf(), born, others: None, state: Mutex::new(state) }
+    }
+
+    /// Also loses the bytes of files that others write: they append each one's path to `list`, a line
+    /// each.
+    #[must_use]
+    pub fn with_others(self, list: &Path) -> Self {
+        Self { others: Some(list.to_path_buf()), ..self }
+    }
+
+    /// Chooses what goes wrong next, counting from here.
+    pub fn set(&self, fault: Fault) {
+        let mut state = self.state();
+        (state.fault, state.operations, state.syncs) = (fault, 0, 0);
+    }
+
+    /// Returns the number of changing operations so far.
+    pub fn operations(&self) -> u64 {
+        self.state().operations
+    }
+
+    /// Returns how many of them did more than to make durable what was there.
+    pub fn changes(&self) -> u64 {
+        let state = self.state();
+        state.operations - state.syncs
+    }
+
+    /// Tells whether a crash happened.
+    pub fn crashed(&self) -> bool {
+        self.state().crashed
+    }
+
+    /// The process that met the fault is gone and the machine goes on: the disk works again, without
+    /// a fault.
+    pub fn revive(&self) {
+        let mut state = self.state();
+        state.crashed = false;
+        state.fault = Fault::None;
+    }
+
+    /// Takes back what was not durable. Afterwards the disk works again, without a fault.
+    pub fn lose_power(&self) -> io::Result<()> {
+        let mut state = self.state();
+        self.hear_of_others(&mut state)?;
+        for path in std::mem::take(&mut state.dirty) {
+            if path.exists() {
+                File::options().write(true).open(&path)?.set_len(0)?;
+            }
+        }
+        while let Some(pending) = state.pending.pop() {
+            match pending.undo {
+                // Others may have removed it.
+                Undo::RemoveFile(path) => match fs::remove_file(path) {
+                    Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+                    other => other?,
+                },
+                Undo::RemoveDir(path) => fs::remove_dir_all(path)?,
+                Undo::CreateDir(path) => fs::create_dir(path)?,
+                Undo::Rename { from, to, replaced } => {
+                    fs::rename(&to, &from)?;
+                    if let Some(kept) = replaced {
+                        fs::rename(kept, &to)?;
+                    }
+                }
+                Undo::Restore { path, kept } => fs::rename(kept, path)?,
+            }
+        }
+        state.crashed = false;
+        state.fault = Fault::None;
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes what others have written since the last time.
+    fn hear_of_others(&self, state: &mut State) -> io::Result<()> {
+        let Some(list) = self.others.as_ref().filter(|list| list.exists()) else { return Ok(()) };
+        state.dirty.extend(fs::read_to_string(list)?.lines().map(PathBuf::from));
+        fs::remove_file(list)
+    }
+
+    /// Counts an operation that changes something and decides whether it may happen.
+    fn change(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.state();
+        self.hear_of_others(&mut state)?;
+        let number = state.operations;
+        state.operations += 1;
+        if matches!(state.fault, Fault::Crash(at) if number >= at) {
+            state.crashed = true;
+        }
+        if state.crashed {
+            return Err(io::Error::other("the machine is off"));
+        }
+        match state.fault {
+            Fault::At(at, kind) if at == number => Err(kind.into()),
+            Fault::At(..) | Fault::None | Fault::Crash(_) | Fault::Full(_) | Fault::Read(_) => {
+                Ok(state)
+            }
+        }
+    }
+
+    /// The same for one that makes durable what is there.
+    fn sync(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.change()?;
+        state.syncs += 1;
+        Ok(state)
+    }
+
+    /// Keeps a file's inode under another name and returns that name.
+    fn keep(&self, state: &mut State, path: &Path) -> io::Result<PathBuf> {
+        let kept = self.trash.join(format!("{}-{}", self.born, state.trashed));
+        state.trashed += 1;
+        fs::hard_link(path, &kept)?;
+        Ok(kept)
+    }
+}
+
+impl State {
+    fn pend(&mut self, undo: Undo, names: &[&Path]) {
+        let folders = names.iter().filter_map(|p| p.parent()).map(Path::to_path_buf).collect();
+        self.pending.push(Pending { undo, folders });
+    }
+
+    fn settle(&mut self, is_synced: impl Fn(&Path) -> bool) {
+        for pending in &mut self.pending {
+            pending.folders.retain(|folder| !is_synced(folder));
+        }
+        self.pending.retain(|pending| !pending.folders.is_empty());
+    }
+
+    fn moved(&mut self, from: &Path, to: &Path) {
+        let moved: Vec<PathBuf> =
+            self.dirty.iter().filter(|p| p.starts_with(from)).cloned().collect();
+        for path in moved {
+            self.dirty.remove(&path);
+            if let Ok(rest) = path.strip_prefix(from) {
+                let new = if rest.as_os_str().is_empty() { to.into() } else { to.join(rest) };
+                self.dirty.insert(new);
+            }
+        }
+    }
+}
+
+impl Disk for FaultyDisk {
+    fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
+        RealDisk.open_read_in(folder, path)
+    }
+
+    fn read(&self, file: &File, path: &Path, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut state = self.state();
+        let number = state.reads;
+        state.reads += 1;
+        if state.fault == Fault::Read(number) {
+            return Err(io::Error::other("input/output error"));
+        }
+        drop(state);
+        RealDisk.read(file, path, buffer)
+    }
+
+    fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
+        let mut state = self.change()?;
+        let file = RealDisk.create_file_in(folder, path, mode)?;
+        state.pend(Undo::RemoveFile(path.into()), &[path]);
+        Ok(file)
+    }
+
+    /// It has no such thing: whatever is copied is written, and counted.
+    fn share_blocks(&self, _: &File, _: &File, _: &Path) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    fn write_all(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let half = bytes.get(..bytes.len() / 2).unwrap_or_default();
+        match self.change() {
+            Ok(mut state) => {
+                state.dirty.insert(path.into());
+                state.written += bytes.len() as u64;
+                let full = matches!(state.fault, Fault::Full(limit) if state.written > limit);
+                if full {
+                    RealDisk.write_all(file, path, half)?;
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                RealDisk.write_all(file, path, bytes)
+            }
+            Err(e) if e.kind() == io::ErrorKind::StorageFull => {
+                self.state().dirty.insert(path.into());
+                RealDisk.write_all(file, path, half)?;
+                Err(e)
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    fn set_len(&self, file: &File, path: &Path, length: u64) -> io::Result<()> {
+        let mut state = self.change()?;
+        state.dirty.insert(path.into());
+        RealDisk.set_len(file, path, length)
+    }
+
+    fn sync_file(&self, _: &File, path: &Path) -> io::Result<()> {
+        self.sync()?.dirty.remove(path);
+        Ok(())
+    }
+
+    fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()> {
+        let mut state = self.change()?;
+        RealDisk.create_dir(path, mode)?;
+        state.pend(Undo::RemoveDir(path.into()), &[path]);
+        Ok(())
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.sync()?.settle(|folder| folder == path);
+        Ok(())
+    }
+
+    fn sync_volume(&self, _: &Path) -> io::Result<()> {
+        let mut state = self.sync()?;
+        state.settle(|_| true);
+        state.dirty.clear();
+        Ok(())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.change()?;
+        RealDisk.rename(from, to)?;
+        state.moved(from, to);
+        let undo = Undo::Rename { from: from.into(), to: to.into(), replaced: None };
+        state.pend(undo, &[from, to]);
+        Ok(())
+    }
+
+    fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.change()?;
+        let replaced = if to.exists() { Some(self.keep(&mut state, to)?) } else { None };
+        RealDisk.rename_over(from, to)?;
+        state.moved(from, to);
+        state.pend(Undo::Rename { from: from.into(), to: to.into(), replaced }, &[from, to]);
+        Ok(())
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.change()?;
+        let kept = self.keep(&mut state, path)?;
+        RealDisk.remove_file(path)?;
+        state.dirty.remove(path);
+        state.pend(Undo::Restore { path: path.into(), kept }, &[path]);
+        Ok(())
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.change()?;
+        RealDisk.remove_dir(path)?;
+        // What happened in a folder that is gone for good is settled with the folder.
+        let above = path.parent().unwrap_or(path);
+        for pending in &mut state.pending {
+            if pending.folders.remove(path) {
+                pending.folders.insert(above.into());
+            }
+        }
+        state.pend(Undo::CreateDir(path.into()), &[path]);
+        Ok(())
+    }
+
+    fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
+        let mut state = self.change()?;
+        RealDisk.symlink(target, path)?;
+        state.pend(Undo::RemoveFile(path.into()), &[path]);
+        Ok(())
+    }
+
+    fn make(&self, new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+        let mut state = self.change()?;
+        RealDisk.make(new, path, to, owners)?;
+        let undo = match new {
+            New::Folder => Undo::RemoveDir(path.into()),
+            New::Link(_) => Undo::RemoveFile(path.into()),
+        };
+        state.pend(undo, &[path]);
+        Ok(())
+    }
+
+    fn set_attributes(&self, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+        drop(self.change()?);
+        RealDisk.set_attributes(path, to, owners)
+    }
+
+    fn set_attributes_of(
+        &self,
+        file: &File,
+        path: &Path,
+        to: &Attributes,
+        owners: Owners,
+    ) -> io::Result<()> {
+        drop(self.change()?);
+        RealDisk.set_attributes_of(file, path, to, owners)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        let mut space = RealDisk.space(path)?;
+        let state = self.state();
+        if let Fault::Full(limit) = state.fault {
+            space.free_bytes = limit.saturating_sub(state.written);
+        }
+        Ok(space)
+    }
+}
+
+// ----
+// A disk that forgets: what was not synced is lost, in whole or in part, when the test says so.
+
+/// A file whose unsynced writes can be dropped. Clones are the same file.
+#[derive(Debug, Clone, Default)]
+pub struct ForgetfulFile(Arc<Mutex<Content>>);
+
+#[derive(Debug, Default)]
+struct Content {
+    /// What survives.
+    durable: Vec<u8>,
+    /// What a reader sees.
+    seen: Vec<u8>,
+    /// Writes since the last sync: offset and bytes.
+    pending: Vec<(usize, Vec<u8>)>,
+    /// Bytes that the file may grow to.
+    room: Option<usize>,
+    /// The next sync fails.
+    sync_fails: bool,
+    /// Reads fail.
+    unreadable: bool,
+}
+
+impl ForgetfulFile {
+    /// Power is lost: unsynced writes are gone.
+    pub fn lose_power(&self) {
+        let mut content = self.content();
+        content.seen = content.durable.clone();
+        content.pending.clear();
+    }
+
+    /// Power is lost while the last write was on its way: only the bytes that `kept` says, by
+    /// their place in the file, have arrived.
+    pub fn lose_power_keeping(&self, kept: impl Fn(usize) -> bool) {
+        let mut content = self.content();
+        let mut durable = std::mem::take(&mut content.durable);
+        for (offset, bytes) in std::mem::take(&mut content.pending) {
+            for (at, byte) in (offset..).zip(bytes) {
+                if kept(at) {
+                    if durable.len() <= at {
+                        durable.resize(at + 1, 0);
+                    }
+                    if let Some(place) = durable.get_mut(at) {
+                        *place = byte;
+                    }
+                }
+            }
+        }
+        content.seen.clone_from(&durable);
+        content.durable = durable;
+    }
+
+    /// Limits the file's length, as a full disk does.
+    pub fn set_room(&self, room: Option<usize>) {
+        self.content().room = room;
+    }
+
+    /// Makes the next sync fail.
+    pub fn fail_sync(&self) {
+        self.content().sync_fails = true;
+    }
+
+    /// Makes reads fail, or succeed again.
+    pub fn set_unreadable(&self, unreadable: bool) {
+        self.content().unreadable = unreadable;
+    }
+
+    /// Returns the durable bytes.
+    pub fn bytes(&self) -> Vec<u8> {
+        self.content().durable.clone()
+    }
+
+    /// Makes a file of these bytes.
+    pub fn of(bytes: Vec<u8>) -> Self {
+        let seen = bytes.clone();
+        Self(Arc::new(Mutex::new(Content { durable: bytes, seen, ..Content::default() })))
+    }
+
+    fn content(&self) -> MutexGuard<'_, Content> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn index(offset: u64) -> io::Result<usize> {
+    usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge.into())
+}
+
+impl Content {
+    fn grow(&mut self, length: usize) -> io::Result<()> {
+        if self.room.is_some_and(|room| length > room && length > self.seen.len()) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        if self.seen.len() < length {
+            self.seen.resize(length, 0);
+        }
+        Ok(())
+    }
+}
+
+impl Storage for ForgetfulFile {
+    fn read(&mut self) -> io::Result<Vec<u8>> {
+        let content = self.content();
+        if content.unreadable {
+            return Err(io::Error::other("the disk is gone"));
+        }
+        Ok(content.seen.clone())
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let offset = index(offset)?;
+        let mut content = self.content();
+        content.grow(offset + bytes.len())?;
+        content.pending.push((offset, bytes.to_vec()));
+        if let Some(place) = content.seen.get_mut(offset..offset + bytes.len()) {
+            place.copy_from_slice(bytes);
+        }
+        Ok(())
+    }
+
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
+        let length = index(length)?;
+        self.content().seen.truncate(length);
+        Ok(())
+    }
+
+    fn allocate(&mut self, offset: u64, length: u64) -> io::Result<()> {
+        let length = index(offset.saturating_add(length))?;
+        self.content().grow(length)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let mut content = self.content();
+        if std::mem::take(&mut content.sync_fails) {
+            return Err(io::Error::other("the disk lost a write"));
+        }
+        content.durable = content.seen.clone();
+        content.pending.clear();
+        Ok(())
+    }
+}
+
+// ----
+// Doubles for the tests of steps: a ledger in memory, coordinators that say what the test wants.
+
+/// An installation of cluster `trade` with everything below `dir`, and nothing there yet.
+pub fn installation(dir: &Path) -> Installation {
+    let server_dir = dir.join("server");
+    let work_dir = server_dir.join("clusterDemo");
+    Installation {
+        cluster: "trade".parse().expect("a good id"),
+        // Not `node`: without root, another account's Node.js could not be told from it.
+        executable: "testnode".to_owned(),
+        package_dir: dir.join("packages"),
+        backup_dir: dir.join("backups"),
+        credentials_file: dir.join("credentials.toml"),
+        upgrade_mode: UpgradeMode::Native,
+        upgrade_script: work_dir.join("upgrade.sh"),
+        path: "/usr/local/bin:/usr/bin:/bin".to_owned(),
+        start_controller: vec!["bash".to_owned(), "startController.sh".to_owned()],
+        start_ddb_agent: vec!["bash".to_owned(), "startAgent.sh".to_owned()],
+        user: None,
+        stop: StopBy::Signal,
+        units: Units { systemctl: "/no/such/systemctl".to_owned(), names: BTreeMap::new() },
+        database_tls: None,
+        hooks: Hooks::default(),
+        server_dir,
+        work_dir,
+    }
+}
+
+/// Makes work for host `host43` of cluster `trade`, whose plan is empty: tests change what they need.
+pub fn work() -> Work {
+    let host: HostId = "host43".parse().expect("a good id");
+    let installation = installation(Path::new("/s"));
+    let host_plan = HostPlan::bare(host.clone());
+    let target: DdbVersion = "2.00.8.12".parse().expect("a good version");
+    let plan = Plan::bare(installation.cluster.clone(), target, vec![host_plan.clone()]);
+    let rollout: RolloutId = "r1".parse().expect("a good id");
+    Work {
+        host,
+        installation: Arc::new(installation),
+        rollout,
+        token: Token(5),
+        plan: Arc::new(plan),
+        host_plan,
+        state_dir: PathBuf::from("/state"),
+        work_dir: PathBuf::from("/state/hold-5"),
+    }
+}
+
+/// A ledger, coordinator and listener in one.
+#[derive(Debug, Default)]
+pub struct Double {
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    records: Vec<Event>,
+    passing: Vec<(Step, bool, Happened)>,
+    first_start: bool,
+    left_down: Option<Vec<NodeAlias>>,
+    repeats: bool,
+    backup_may_be_old: bool,
+    asked: Vec<Vec<NodeAlias>>,
+    denied: Option<Denied>,
+    broken: Option<StepError>,
+    package: Option<Vec<u8>>,
+}
+
+impl Double {
+    /// Makes a context for one step of `work`, with a limit of one minute.
+    pub fn context(self: &Arc<Self>, work: Work, step: Step) -> Context {
+        let whole = Context::new(
+            Arc::new(work),
+            Arc::clone(self) as Arc<dyn Records>,
+            Arc::clone(self) as Arc<dyn Coordination>,
+            Arc::clone(self) as Arc<dyn Reporting>,
+        );
+        whole.for_step(step, false, Duration::from_secs(60), Stop::default())
+    }
+
+    /// Everything that was recorded.
+    pub fn records(&self) -> Vec<Event> {
+        self.with(|inner| inner.records.clone())
+    }
+
+    /// Every passing report: step, undo, what.
+    pub fn passing(&self) -> Vec<(Step, bool, Happened)> {
+        self.with(|inner| inner.passing.clone())
+    }
+
+    /// Which nodes a permit was asked for, in order.
+    pub fn asked(&self) -> Vec<Vec<NodeAlias>> {
+        self.with(|inner| inner.asked.clone())
+    }
+
+    /// Says no to every permit from now on.
+    pub fn deny(&self, denied: Denied) {
+        self.with(|inner| inner.denied = Some(denied));
+    }
+
+    /// Fails every durable write from now on, as a full disk does; `None` mends it.
+    pub fn break_ledger(&self, error: Option<StepError>) {
+        self.with(|inner| inner.broken = error);
+    }
+
+    /// Says whether the first-start intent is durable.
+    pub fn set_first_start(&self, on: bool) {
+        self.with(|inner| inner.first_start = on);
+    }
+
+    /// Says which nodes this lock has stopped whose undoing failed.
+    pub fn set_left_down(&self, nodes: Option<Vec<NodeAlias>>) {
+        self.with(|inner| inner.left_down = nodes);
+    }
+
+    /// Says whether start and join are repeated without an operator's order.
+    pub fn set_repeats(&self, on: bool) {
+        self.with(|inner| inner.repeats = on);
+    }
+
+    /// Says whether an operator retries although undoing has failed.
+    pub fn set_backup_may_be_old(&self, on: bool) {
+        self.with(|inner| inner.backup_may_be_old = on);
+    }
+
+    /// Serves these bytes as the package.
+    pub fn serve_package(&self, bytes: Vec<u8>) {
+        self.with(|inner| inner.package = Some(bytes));
+    }
+
+    /// Empties a step's journal, as its finished undo does.
+    pub fn undone(&self, undone: Step) {
+        self.with(|inner| {
+            inner.records.retain(|r| !matches!(r, Event::Journal { step, .. } if *step == undone));
+        });
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&mut Inner) -> T) -> T {
+        act(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Records for Double {
+    fn append(&self, event: Event) -> Result<(), StepError> {
+        self.with(|inner| match &inner.broken {
+            Some(error) => Err(error.clone()),
+            None => {
+                inner.records.push(event);
+                Ok(())
+            }
+        })
+    }
+
+    fn captured(&self, wanted: &str) -> Option<Value> {
+        self.with(|inner| {
+            inner.records.iter().find_map(|event| {
+                let Event::Captured { key, value } = event else { return None };
+                (key == wanted).then(|| value.clone())
+            })
+        })
+    }
+
+    fn journal(&self, of: Step, wanted: &str) -> Vec<Value> {
+        self.with(|inner| {
+            let lines = inner.records.iter().filter_map(|event| {
+                let Event::Journal { step, key, value } = event else { return None };
+                (*step == of && key == wanted).then(|| value.clone())
+            });
+            lines.collect()
+        })
+    }
+
+    fn first_start(&self) -> bool {
+        self.with(|inner| inner.first_start)
+    }
+
+    fn left_down(&self) -> Option<Vec<NodeAlias>> {
+        self.with(|inner| inner.left_down.clone())
+    }
+
+    fn repeats(&self) -> bool {
+        self.with(|inner| inner.repeats)
+    }
+
+    fn backup_may_be_old(&self) -> bool {
+        self.with(|inner| inner.backup_may_be_old)
+    }
+}
+
+impl Coordination for Double {
+    fn ask_permit<'a>(
+        &'a self,
+        _: &'a Work,
+        nodes: &'a [NodeAlias],
+        _: Duration,
+    ) -> Boxed<'a, Result<(), Denied>> {
+        let answer = self.with(|inner| {
+            inner.asked.push(nodes.to_vec());
+            inner.denied.clone().map_or(Ok(()), Err)
+        });
+        Box::pin(std::future::ready(answer))
+    }
+
+    fn fetch_package<'a>(
+        &'a self,
+        _: &'a Work,
+        package: &'a Package,
+        target: &'a Path,
+    ) -> Boxed<'a, Result<(), StepError>> {
+        let missing = || StepError::new(Code::PackageMissing, package.file.clone());
+        let bytes = self.with(|inner| inner.package.clone()).ok_or_else(missing);
+        let written = bytes.and_then(|bytes| {
+            fs::write(target, bytes)
+                .map_err(|e| StepError::new(Code::PackageMissing, e.to_string()))
+        });
+        Box::pin(std::future::ready(written))
+    }
+}
+
+impl Reporting for Double {
+    fn passing(&self, step: Step, undo: bool, happened: Happened) {
+        self.with(|inner| inner.passing.push((step, undo, happened)));
+    }
+}

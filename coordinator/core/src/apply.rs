@@ -1,0 +1,563 @@
+//! The one place where the state changes: deterministic and total.
+//!
+//! No command is trusted to fit: it was decided on an older state, or comes twice. What no longer
+//! fits is answered [`Response::Ignored`] and changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, HostId, Incarnation, OrderNumber, RolloutId, Token,
+    events::{Body, Event},
+    rollout::{HostPhase, RolloutState},
+    rule::broken,
+    why::Reason,
+};
+
+use crate::{
+    Hasher,
+    state::{
+        CanaryPhase, HostLock, LockStage, OrderKind, REQUESTS_KEPT, State,
+        commands::{Cmd, Response, Stamped},
+    },
+};
+
+/// What came of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Applied {
+    /// The answer.
+    pub response: Response,
+    /// Events to append to the logs of their rollouts, in the same transaction as the state.
+    pub events: Vec<Event>,
+    /// Rollouts that were forgotten: their events may be deleted.
+    pub forgotten: Vec<RolloutId>,
+    /// Invariants that no longer hold: a fault of ours. The driver reports them and stops.
+    pub violations: Vec<Violation>,
+}
+
+/// Applies a command.
+pub fn apply(state: &mut State, command: &Stamped, hasher: Hasher<'_>) -> Applied {
+    change(state, command.at_ms, hasher, |applier| {
+        applier.signed_with.clone_from(&command.signed_with);
+        applier.dispatch(&command.cmd)
+    })
+}
+
+/// Changes the state, numbers and chains what is emitted, and checks what must hold afterwards.
+fn change(
+    state: &mut State,
+    at_ms: u64,
+    hasher: Hasher<'_>,
+    work: impl FnOnce(&mut Applier<'_>) -> Response,
+) -> Applied {
+    let last_token = state.last_token;
+    let mut applier = Applier {
+        state,
+        at_ms,
+        signed_with: String::new(),
+        hasher,
+        events: Vec::new(),
+        forgotten: Vec::new(),
+    };
+    let response = work(&mut applier);
+    let (events, forgotten) = (applier.events, applier.forgotten);
+    let mut violations = check(state);
+    violations.extend(check_step(last_token, state));
+    Applied { response, events, forgotten, violations }
+}
+
+/// A command on its way into the state.
+pub(crate) struct Applier<'a> {
+    pub(crate) state: &'a mut State,
+    pub(crate) at_ms: u64,
+    /// Serial number of the certificate of the person who wishes it.
+    pub(crate) signed_with: String,
+    hasher: Hasher<'a>,
+    events: Vec<Event>,
+    pub(crate) forgotten: Vec<RolloutId>,
+}
+
+impl Applier<'_> {
+    fn dispatch(&mut self, cmd: &Cmd) -> Response {
+        match cmd {
+            Cmd::Found { group, incarnation } => self.found(group, *incarnation),
+            Cmd::Lease { coordinator, term } => self.lease(*coordinator, *term),
+            Cmd::Coordinators(wish) => {
+                self.once(&wish.request_id, |applier| applier.coordinators(wish))
+            }
+            Cmd::Admission(wish) => self.admission(wish),
+            Cmd::Package(wish) => self.once(&wish.request_id, |applier| applier.package(wish)),
+            Cmd::Notice(act) => self.notice(act),
+            Cmd::Fleet(cmd) => self.fleet(cmd),
+            Cmd::Enrol(enrol) => self.enrol(enrol),
+            Cmd::Start(start) => self.once(&start.request_id, |applier| applier.start(start)),
+            Cmd::Control(control) => {
+                self.once(&control.request_id, |applier| applier.control(control))
+            }
+            Cmd::Trial(seen) => self.trial_seen(seen),
+            Cmd::Stage { rollout, hosts, watched } => self.stage(rollout, hosts, watched.as_ref()),
+            Cmd::StagingDisturbed { rollout, watched, reason } => {
+                self.staging_disturbed(rollout, watched, reason)
+            }
+            Cmd::AllotToken { rollout, host } => self.allot(rollout, host),
+            Cmd::AbandonToken { rollout, token } => self.abandon(rollout, *token),
+            Cmd::RecordPromise(answer) => self.promise(answer),
+            Cmd::Grant { rollout, host, token, reason, findings } => {
+                self.grant(rollout, host, *token, reason, findings)
+            }
+            Cmd::OrderAnswered(answer) => self.order_answered(answer),
+            Cmd::Reported { report } => self.reported(report),
+            Cmd::Go(decided) => self.go(decided),
+            Cmd::Close { rollout, host, token, soaked_ms } => {
+                self.close(rollout, host, *token, *soaked_ms)
+            }
+            Cmd::CloseBroken { token } => self.close_broken(*token),
+            Cmd::SkipDone { rollout, host, reason } => self.skip_done(rollout, host, reason),
+            Cmd::SetBaseline { rollout, chunks, lists } => {
+                self.set_baseline(rollout, chunks, lists)
+            }
+            Cmd::CanaryStart { rollout, host } => self.canary_start(rollout, host),
+            Cmd::CanaryStop { rollout, end } => self.canary_stop(rollout, *end),
+            Cmd::CanaryGiveUp { rollout } => self.canary_give_up(rollout),
+            Cmd::CanaryCheck { rollout, purpose } => self.canary_check(rollout, purpose),
+            Cmd::CanaryReported(report) => self.canary_reported(report),
+            Cmd::Temporary { cluster, asked, copies } => {
+                self.set_temporary(cluster, asked, *copies)
+            }
+            Cmd::Former {} => Response::ignored("debts are not made any more"),
+            Cmd::LeaderSeen { rollout, leader } => self.leader_seen(rollout, leader),
+            Cmd::Waiting { rollout, reasons } => {
+                if broken("no-release-by-time") {
+                    self.release_overdue(rollout);
+                }
+                self.waiting(rollout, reasons)
+            }
+            Cmd::Halt { rollout, reason } => self.halt_by_decision(rollout, reason),
+            Cmd::Verify { rollout } => self.verify(rollout),
+            Cmd::Finish { rollout, versions, ok } => self.finish(rollout, versions, *ok),
+            Cmd::FinishAbort { rollout } => self.finish_abort(rollout),
+        }
+    }
+
+    /// Runs an operator's request once; a repeat gets the same answer.
+    pub(crate) fn once(
+        &mut self,
+        request_id: &str,
+        run: impl FnOnce(&mut Self) -> Response,
+    ) -> Response {
+        if let Some(answer) = self.state.requests.get(request_id) {
+            return answer.clone();
+        }
+        let answer = run(self);
+        self.state.requests.insert(request_id.to_owned(), answer.clone());
+        self.state.request_order.push_back(request_id.to_owned());
+        while self.state.request_order.len() > REQUESTS_KEPT {
+            if let Some(oldest) = self.state.request_order.pop_front() {
+                self.state.requests.remove(&oldest);
+            }
+        }
+        answer
+    }
+
+    /// Emits an operator's act in the log of every rollout that is not final.
+    pub(crate) fn emit_act_everywhere(&mut self, by: &str, body: &Body) {
+        for rollout in self.active() {
+            self.emit_act(&rollout, by, body.clone());
+        }
+    }
+
+    /// Returns the rollouts that are not final.
+    pub(crate) fn active(&self) -> Vec<RolloutId> {
+        self.state.unfinished().map(|rollout| rollout.id.clone()).collect()
+    }
+
+    /// Appends what the person who wishes this command has done, with the certificate that was used.
+    pub(crate) fn emit_act(&mut self, rollout: &RolloutId, by: &str, body: Body) {
+        self.append(rollout, by, self.signed_with.clone(), body);
+    }
+
+    /// Appends an event to a rollout's log.
+    pub(crate) fn emit(&mut self, rollout: &RolloutId, by: &str, body: Body) {
+        self.append(rollout, by, String::new(), body);
+    }
+
+    /// Nothing follows the final state.
+    fn append(&mut self, rollout: &RolloutId, by: &str, signed_with: String, body: Body) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        if entry.ended_ms.is_some() {
+            return;
+        }
+        let mut next = Event {
+            rollout: rollout.clone(),
+            seq: entry.last_seq.next(),
+            at_ms: self.at_ms,
+            by: by.to_owned(),
+            signed_with,
+            body,
+            previous: entry.last_hash.clone(),
+            hash: String::new(),
+        };
+        next.hash = hash(&next, self.hasher);
+        entry.last_seq = next.seq;
+        entry.last_hash.clone_from(&next.hash);
+        self.events.push(next);
+    }
+
+    /// Changes a rollout's state, tells it, and cleans up when nothing follows.
+    pub(crate) fn set_state(&mut self, rollout: &RolloutId, to: RolloutState) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        if entry.state == to || entry.state.is_final() {
+            return;
+        }
+        entry.state = to;
+        // One that failed, or left hosts out, keeps saying why.
+        if !matches!(to, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete) {
+            entry.halted = None;
+        }
+        if to.is_final() {
+            self.clean_up(rollout);
+        }
+        self.emit(rollout, "coordinator", Body::State { state: to });
+        if to.is_final()
+            && let Some(entry) = self.state.rollouts.get_mut(rollout)
+        {
+            entry.ended_ms = Some(self.at_ms);
+        }
+        self.note_state(rollout, to);
+        self.tell_trial(rollout, to);
+        self.tell_campaign(rollout, to);
+    }
+
+    /// Halts: the lock stays and a person decides.
+    pub(crate) fn halt(&mut self, rollout: &RolloutId, reason: Reason) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        if entry.state.is_final() {
+            return;
+        }
+        entry.halted = Some(reason.clone());
+        self.set_waiting(rollout, vec![reason]);
+        self.set_state(rollout, RolloutState::Halted);
+    }
+
+    /// Records what a rollout waits for, and tells it if it changed.
+    pub(crate) fn set_waiting(&mut self, rollout: &RolloutId, reasons: Vec<Reason>) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        if entry.waiting == reasons {
+            return;
+        }
+        entry.waiting.clone_from(&reasons);
+        entry.waiting_since_ms = (!reasons.is_empty()).then_some(self.at_ms);
+        self.emit(rollout, "coordinator", Body::Waiting { reasons });
+    }
+
+    /// Drops orders that nobody needs once a rollout is final, and stops a canary that still runs.
+    fn clean_up(&mut self, rollout: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        entry.waiting.clear();
+        entry.waiting_since_ms = None;
+        let cluster = entry.cluster.clone();
+        let stop = entry.canary_order();
+        let writer = match &entry.canary.phase {
+            CanaryPhase::Starting { host } | CanaryPhase::Writing { host } => Some(host.clone()),
+            CanaryPhase::Off
+            | CanaryPhase::Idle
+            | CanaryPhase::Stopping { .. }
+            | CanaryPhase::Ended => None,
+        };
+        if entry.canary.phase != CanaryPhase::Off {
+            entry.canary.phase = CanaryPhase::Ended;
+        }
+        for run in &mut entry.hosts {
+            if run.phase == HostPhase::Granting {
+                run.phase = HostPhase::Staged;
+            }
+        }
+        let waiting = self.state.hosts.with_orders().map(|e| e.host.clone());
+        for host in waiting.collect::<Vec<HostId>>() {
+            let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
+            enrolment.drop_orders(&cluster, |order| {
+                &order.rollout == rollout
+                    && !matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop)
+            });
+        }
+        if let Some(host) = writer.and_then(|host| self.state.hosts.get_mut(&host)) {
+            host.push(&cluster, Token(0), OrderKind::CanaryStop, rollout, stop);
+        }
+    }
+}
+
+// ----
+// The event log's chain: each event's hash covers the event and the hash of the one before.
+
+/// Computes an event's hash; the event's own `hash` field does not count.
+pub fn hash(event: &Event, hasher: Hasher<'_>) -> String {
+    let bare = Event { hash: String::new(), ..event.clone() };
+    hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
+}
+
+/// Why a sequence of events is no log.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A number is missing or there twice.
+    #[error("event {found} follows event {before}: the log has a gap or a repeat")]
+    Gap {
+        /// The event before.
+        before: u64,
+        /// The event found.
+        found: u64,
+    },
+    /// The hash does not fit.
+    #[error("event {seq} does not fit the one before: the log was changed")]
+    Chain {
+        /// The first event that does not fit.
+        seq: u64,
+    },
+}
+
+/// Checks a run of events that follows an event with number `before` and hash `previous` (0 and
+/// the empty text for the beginning).
+pub fn verify(
+    mut before: u64,
+    mut previous: String,
+    events: &[Event],
+    hasher: Hasher<'_>,
+) -> Result<(), Error> {
+    for event in events {
+        let found = event.seq.0;
+        if found.checked_sub(1) != Some(before) {
+            return Err(Error::Gap { before, found });
+        }
+        if event.previous != previous || event.hash != hash(event, hasher) {
+            return Err(Error::Chain { seq: found });
+        }
+        before = found;
+        previous.clone_from(&event.hash);
+    }
+    Ok(())
+}
+
+// ----
+// A state that is older than what has happened: it was restored from a backup, or is what one
+// coordinator has left of a group's.
+
+/// More tokens than a group allots in its life: one for each host of a rollout.
+pub const TOKEN_LEAP: u64 = 1_000_000;
+
+/// Makes an older state safe to go on with. Not a command: it is done to the files of a coordinator
+/// that does not run, under an incarnation that an operator raised (S2).
+///
+/// - Tokens leap over every one that may have been allotted since.
+/// - Rollouts that were under way are ended: hosts may be further than what is written here, and a lock may have
+///   been closed since, and another host held. Nothing goes down any more under one that was in force; its host
+///   comes up (S2, S3). The next rollout skips hosts that are done.
+/// - What DolphinDB's controllers have set may be newer than these settings: host agents say so (S10).
+pub fn restore(
+    state: &mut State,
+    incarnation: Incarnation,
+    why: &str,
+    at_ms: u64,
+    hasher: Hasher<'_>,
+) -> Applied {
+    change(state, at_ms, hasher, |applier| applier.begin_again(incarnation, why))
+}
+
+impl Applier<'_> {
+    fn begin_again(&mut self, incarnation: Incarnation, why: &str) -> Response {
+        self.state.incarnation = incarnation;
+        self.state.lease = None;
+        self.state.last_token = Token(self.state.last_token.0.saturating_add(TOKEN_LEAP));
+        if broken("lock-ends-with-restore") {
+            return Response::Done;
+        }
+        for held in self.state.locks.values_mut() {
+            held.restored_since |= held.stage != LockStage::Asking;
+        }
+        for id in self.active() {
+            let body = Body::Operator { action: "abort".to_owned(), reason: why.to_owned() };
+            self.emit(&id, "coordinator", body);
+            self.abort(&id);
+        }
+        Response::Done
+    }
+}
+
+// ----
+// What must hold in every state, whatever happened. Checked in tests, in the simulator, and after
+// each command in production (the driver reports a violation and stops deciding).
+//
+// With each host agent that connects a command comes, so a check must not look at all hosts: it costs what is
+// under way, not what there is. Of a rollout that has ended nothing can change any more but that it is forgotten.
+
+/// The invariants, one line each.
+pub const ALL: &[(&str, &str)] = &[
+    ("I1", "no cluster is covered by two locks (S1)"),
+    ("I2", "a lock is in force only when every host agent asked has promised (S2)"),
+    ("I3", "the last token never decreases, and no lock or order carries a larger one (S2)"),
+    (
+        "I4",
+        "a finished rollout has no lock; only closes, canary stops and what ends a broken lock stay",
+    ),
+    ("I5", "a plan names each host once"),
+    ("I6", "order numbers grow within an outbox and never pass the last one given"),
+    ("I7", "a rollout's events are numbered without a gap from 1"),
+    ("I8", "work is ordered under a lock in force, or to bring up the host of a broken one (S3)"),
+    ("I9", "at most one host of a rollout is in turn, and a lock exists exactly then"),
+    ("I10", "a cluster has at most one unfinished rollout"),
+    ("I11", "no host is worked on before the baseline was taken (S7)"),
+    ("I12", "only a disturbed host has a permit, and it keeps its lock (S3)"),
+];
+
+/// An invariant that does not hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// The invariant's number, such as `I4`.
+    pub id: &'static str,
+    /// What was seen.
+    pub detail: String,
+}
+
+struct Checker {
+    found: Vec<Violation>,
+}
+
+impl Checker {
+    fn expect(&mut self, id: &'static str, holds: bool, detail: impl FnOnce() -> String) {
+        if !holds {
+            self.found.push(Violation { id, detail: detail() });
+        }
+    }
+}
+
+/// Checks a state by itself.
+pub fn check(state: &State) -> Vec<Violation> {
+    let mut checker = Checker { found: Vec::new() };
+    check_locks(state, &mut checker);
+    check_outboxes(state, &mut checker);
+    check_rollouts(state, &mut checker);
+    checker.found
+}
+
+/// Checks a step from a state whose last token was `before`.
+pub fn check_step(before: Token, state: &State) -> Vec<Violation> {
+    let mut checker = Checker { found: Vec::new() };
+    checker.expect("I3", state.last_token >= before, || {
+        format!("the last token went from {before} to {}", state.last_token)
+    });
+    checker.found
+}
+
+fn check_locks(state: &State, checker: &mut Checker) {
+    let mut covered: BTreeMap<&ClusterId, &HostLock> = BTreeMap::new();
+    for (cluster, held) in &state.locks {
+        if held.stage != LockStage::Asking {
+            for covers in &held.covers {
+                let other = covered.insert(covers, held);
+                checker.expect("I1", other.is_none(), || {
+                    format!("locks on `{}` and {other:?} cover the same cluster", held.host)
+                });
+            }
+            let all = held.promises.iter().all(|p| p.promised);
+            checker.expect("I2", all, || {
+                format!("token {} is in force without all promises", held.token)
+            });
+        }
+        checker.expect("I3", held.token <= state.last_token, || {
+            format!("lock token {} is beyond {}", held.token, state.last_token)
+        });
+        let rollout = state.rollouts.get(&held.rollout);
+        let fits = rollout.is_some_and(|r| {
+            &r.cluster == cluster
+                && !r.state.is_final()
+                && r.host(&held.host).is_some_and(|run| run.token == Some(held.token))
+        });
+        checker.expect("I9", fits, || {
+            format!("the lock on `{}` belongs to no host in turn", held.host)
+        });
+    }
+}
+
+fn check_outboxes(state: &State, checker: &mut Checker) {
+    for enrolment in state.hosts.with_orders() {
+        for (cluster, outbox) in &enrolment.outboxes {
+            let mut before = OrderNumber(0);
+            for order in &outbox.pending {
+                checker.expect("I6", order.number > before && order.number <= outbox.last, || {
+                    format!("order {} to `{}` is out of turn", order.number, enrolment.host)
+                });
+                before = order.number;
+                let works = matches!(
+                    order.kind,
+                    OrderKind::Run | OrderKind::Retry | OrderKind::Undo | OrderKind::Abort
+                );
+                let in_force = state.locks.get(cluster).is_some_and(|held| {
+                    held.token == order.token
+                        && held.host == enrolment.host
+                        && held.stage != LockStage::Asking
+                });
+                let broken = state.broken.iter().any(|b| {
+                    b.token == order.token
+                        && b.host == enrolment.host
+                        && matches!(order.kind, OrderKind::Abort | OrderKind::Retry)
+                });
+                checker.expect("I8", !works || in_force || broken, || {
+                    format!("order {} to `{}` has no lock in force", order.number, enrolment.host)
+                });
+                let over = state.rollouts.get(&order.rollout).is_none_or(|r| r.state.is_final());
+                let may_stay =
+                    broken || matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop);
+                checker.expect("I4", !over || may_stay, || {
+                    format!("order {} to `{}` outlived its rollout", order.number, enrolment.host)
+                });
+            }
+        }
+    }
+}
+
+fn check_rollouts(state: &State, checker: &mut Checker) {
+    let mut busy = BTreeSet::new();
+    let locks: BTreeMap<&RolloutId, &HostLock> =
+        state.locks.values().map(|held| (&held.rollout, held)).collect();
+    for rollout in state.rollouts.values() {
+        let first = !rollout.last_hash.is_empty() || rollout.last_seq.0 == 0;
+        checker
+            .expect("I7", first, || format!("rollout `{}` has events without a hash", rollout.id));
+        let held = locks.get(&rollout.id).copied();
+        if rollout.state.is_final() {
+            checker.expect("I4", held.is_none(), || {
+                format!("rollout `{}` is {} and holds a host", rollout.id, rollout.state)
+            });
+            continue;
+        }
+        let named: BTreeSet<&HostId> = rollout.plan.hosts.iter().map(|h| &h.host).collect();
+        checker.expect("I5", named.len() == rollout.hosts.len(), || {
+            format!("rollout `{}` names a host twice", rollout.id)
+        });
+        checker.expect("I10", busy.insert(&rollout.cluster), || {
+            format!("`{}` has two unfinished rollouts", rollout.cluster)
+        });
+        let in_turn: Vec<_> = rollout.hosts.iter().filter(|h| h.in_turn()).collect();
+        let fits = match (held, in_turn.as_slice()) {
+            (None, []) => true,
+            (Some(held), [run]) => held.host == run.host && run.token == Some(held.token),
+            (Some(_), _) | (None, [_, ..]) => false,
+        };
+        checker.expect("I9", fits, || {
+            let hosts: Vec<_> = in_turn.iter().map(|h| h.host.as_str()).collect();
+            format!("rollout `{}` has {hosts:?} in turn with lock {held:?}", rollout.id)
+        });
+        let working = rollout.hosts.iter().any(|h| matches!(h.phase, HostPhase::Working { .. }));
+        checker.expect("I11", !working || rollout.baseline.is_some(), || {
+            format!("rollout `{}` works without a baseline", rollout.id)
+        });
+        for run in rollout.hosts.iter().filter(|h| h.disturbed) {
+            let in_force =
+                held.is_some_and(|held| held.host == run.host && held.stage != LockStage::Asking);
+            checker.expect("I12", in_force, || {
+                format!("`{}` is disturbed without a lock in force", run.host)
+            });
+        }
+        let over = rollout.state == RolloutState::Verifying && held.is_some();
+        checker.expect("I4", !over, || {
+            format!("rollout `{}` is at its final check and holds a host", rollout.id)
+        });
+    }
+}

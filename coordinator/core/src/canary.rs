@@ -1,0 +1,263 @@
+//! The canary: one writer at a time, never on the held host; every writer reads its own rows back.
+
+use grayfin_types::{HostId, OrderNumber, RolloutId, Token, events::Body, rollout::RolloutState};
+
+use crate::{
+    apply::Applier,
+    decide::Work,
+    state::{
+        CanaryPhase, Check, OrderKind, WriterStatus,
+        commands::{CanaryReported, Cmd, Response},
+    },
+};
+
+impl Applier<'_> {
+    pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId) -> Response {
+        let held = self.state.in_force(host).is_some();
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        if entry.canary.phase != CanaryPhase::Idle || held {
+            return Response::ignored("the canary is not idle, or the host is held");
+        }
+        let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
+        else {
+            return Response::ignored("the host agent may not work");
+        };
+        entry.canary.epoch = entry.canary.epoch.saturating_add(1);
+        entry.canary.phase = CanaryPhase::Starting { host: host.clone() };
+        entry.canary.wrote.insert(host.clone());
+        let body = entry.canary_order();
+        enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStart, id, body);
+        self.tell_canary(id);
+        Response::Done
+    }
+
+    pub(crate) fn canary_stop(&mut self, id: &RolloutId, end: bool) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        match entry.canary.phase.clone() {
+            CanaryPhase::Starting { host } | CanaryPhase::Writing { host } => {
+                let body = entry.canary_order();
+                if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+                    enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
+                }
+                entry.canary.phase = CanaryPhase::Stopping { host };
+            }
+            CanaryPhase::Idle if end => {
+                entry.canary.phase = CanaryPhase::Ended;
+            }
+            CanaryPhase::Off
+            | CanaryPhase::Idle
+            | CanaryPhase::Stopping { .. }
+            | CanaryPhase::Ended => return Response::ignored("no writer runs"),
+        }
+        self.tell_canary(id);
+        Response::Done
+    }
+
+    pub(crate) fn canary_give_up(&mut self, id: &RolloutId) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        let Some(host) = entry.canary.phase.host().cloned() else {
+            return Response::ignored("no writer runs");
+        };
+        let stopping = matches!(entry.canary.phase, CanaryPhase::Stopping { .. });
+        entry.canary.phase = CanaryPhase::Idle;
+        if !stopping && let Some(enrolment) = self.state.hosts.get_mut(&host) {
+            // When it comes back it must not go on beside the next writer.
+            let body = entry.canary_order();
+            enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
+        }
+        self.tell_canary(id);
+        Response::Done
+    }
+
+    pub(crate) fn canary_check(&mut self, id: &RolloutId, purpose: &str) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        entry.canary.rounds = entry.canary.rounds.saturating_add(1);
+        let mut before = std::mem::take(&mut entry.canary.checks);
+        purpose.clone_into(&mut entry.canary.purpose);
+        for host in entry.canary.wrote.clone() {
+            let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
+            // An older question would only be answered in vain.
+            enrolment.drop_orders(&entry.cluster, |order| {
+                &order.rollout == id && order.kind == OrderKind::CanaryCheck
+            });
+            let body = entry.canary_order();
+            let number = enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryCheck, id, body);
+            let before = before.remove(&host).and_then(|check| check.result.or(check.before));
+            entry.canary.checks.insert(host, Check { number, result: None, before });
+        }
+        Response::Done
+    }
+
+    pub(crate) fn canary_reported(&mut self, report: &CanaryReported) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(&report.rollout) else {
+            return Response::ignored("there is no such rollout");
+        };
+        if entry.state.is_final() || !entry.canary.wrote.contains(&report.host) {
+            return Response::ignored("this rollout has no such canary now");
+        }
+        let answers =
+            entry.canary.checks.get_mut(&report.host).filter(|c| c.number == report.order);
+        if let Some(check) = answers {
+            check.result = Some(report.status.clone());
+            let cluster = entry.cluster.clone();
+            let done = entry.canary.checked();
+            if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
+                enrolment.drop_orders(&cluster, |order| order.number == report.order);
+            }
+            if done {
+                self.tell_canary(&report.rollout);
+            }
+            return Response::Done;
+        }
+        let stop = self
+            .state
+            .hosts
+            .get(&report.host)
+            .and_then(|e| e.pending(&entry.cluster, report.order))
+            .is_some_and(|order| order.kind == OrderKind::CanaryStop);
+        if stop {
+            if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
+                enrolment.drop_orders(&entry.cluster, |order| order.number == report.order);
+            }
+            if entry.canary.phase == (CanaryPhase::Stopping { host: report.host.clone() }) {
+                entry.canary.phase = CanaryPhase::Idle;
+            }
+        } else if report.order != OrderNumber(0) {
+            // Said again in a new session. What was read back is the sum of a host's writers, not one.
+            return Response::ignored("this answer was heard before");
+        }
+        let writers = &mut entry.canary.writers;
+        let known = writers.iter_mut().find(|w| w.epoch == report.epoch && w.host == report.host);
+        match known {
+            // A passing report that was overtaken, by the answer to a stop for example.
+            Some(writer) if report.status.sent < writer.status.sent => {
+                return Response::ignored("a newer report of this writer is known");
+            }
+            Some(writer) => writer.status = report.status.clone(),
+            None => {
+                let (host, epoch) = (report.host.clone(), report.epoch);
+                writers.push(WriterStatus { host, epoch, status: report.status.clone() });
+                writers.sort_by_key(|w| w.epoch);
+            }
+        }
+        self.tell_canary(&report.rollout);
+        Response::Done
+    }
+
+    fn tell_canary(&mut self, id: &RolloutId) {
+        if let Some(entry) = self.state.rollouts.get(id) {
+            let canary = entry.canary.total(None);
+            self.emit(id, "coordinator", Body::Canary { canary });
+        }
+    }
+}
+
+// ----
+// Where the canary writes, and when it moves.
+
+impl Work<'_> {
+    /// Keeps a writer running, on a host that is neither held nor about to be.
+    pub(crate) fn canary(&mut self, avoid: Option<&HostId>) {
+        let rollout = self.rollout.id.clone();
+        match &self.rollout.canary.phase {
+            CanaryPhase::Off | CanaryPhase::Ended => {}
+            CanaryPhase::Idle => {
+                let may =
+                    matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused);
+                if may && let Some(host) = self.writer(avoid) {
+                    self.commands.push(Cmd::CanaryStart { rollout, host });
+                }
+            }
+            CanaryPhase::Writing { host } => {
+                if self.lost(host) {
+                    self.commands.push(Cmd::CanaryGiveUp { rollout });
+                } else if Some(host) == avoid || self.state.in_force(host).is_some() {
+                    self.commands.push(Cmd::CanaryStop { rollout, end: false });
+                }
+            }
+            CanaryPhase::Starting { host } | CanaryPhase::Stopping { host } => {
+                if self.lost(host) {
+                    self.commands.push(Cmd::CanaryGiveUp { rollout });
+                }
+            }
+        }
+    }
+
+    /// Brings the canary to its end. True when no writer runs any more.
+    pub(crate) fn canary_ended(&mut self) -> bool {
+        let rollout = self.rollout.id.clone();
+        match &self.rollout.canary.phase {
+            CanaryPhase::Off | CanaryPhase::Ended => return true,
+            CanaryPhase::Idle | CanaryPhase::Writing { .. } => {
+                self.commands.push(Cmd::CanaryStop { rollout, end: true });
+            }
+            CanaryPhase::Starting { host } | CanaryPhase::Stopping { host } => {
+                if self.lost(host) {
+                    self.commands.push(Cmd::CanaryGiveUp { rollout });
+                } else if matches!(self.rollout.canary.phase, CanaryPhase::Starting { .. }) {
+                    self.commands.push(Cmd::CanaryStop { rollout, end: true });
+                }
+            }
+        }
+        false
+    }
+
+    /// Chooses a writer: a host that is done first, for it need not move again; else the one whose
+    /// turn comes last.
+    fn writer(&self, avoid: Option<&HostId>) -> Option<HostId> {
+        let fit = |host: &HostId| {
+            Some(host) != avoid
+                && self.view.is_connected(host)
+                && self.state.in_force(host).is_none()
+                && !self.rollout.canary.refused.contains_key(host)
+                && self.state.hosts.get(host).is_some_and(|e| e.stale_ledger.is_none())
+        };
+        let hosts = &self.rollout.hosts;
+        hosts
+            .iter()
+            .filter(|run| run.ended())
+            .chain(hosts.iter().rev().filter(|run| !run.ended()))
+            .map(|run| &run.host)
+            .find(|host| fit(host))
+            .cloned()
+    }
+
+    /// Tells whether a writer was not heard of for so long that another one must take over: its
+    /// host agent is away, is there and says nothing, or will never be told: one with a stale ledger gets no
+    /// orders, and one that enrolled anew has none of those that were given before.
+    fn lost(&self, host: &HostId) -> bool {
+        let patience_ms = self.rollout.plan.policy.fact_age_max_ms.saturating_mul(2);
+        let phase = self.view.canary_phases.get(&self.rollout.id);
+        let since = phase.map_or(self.now_ms, |seen| seen.at_ms);
+        let heard = self
+            .view
+            .canaries
+            .get(&self.rollout.id)
+            .filter(|seen| seen.value.epoch == self.rollout.canary.epoch)
+            .map_or(since, |seen| seen.at_ms.max(since));
+        let enrolment = self.state.hosts.get(host);
+        let stale_ledger = enrolment.is_none_or(|e| e.stale_ledger.is_some());
+        // What one with a stale ledger still says of its writing does not mean that it can be told to stop.
+        let heard = if stale_ledger { since } else { heard };
+        let away = self.view.hosts.get(host).is_none_or(|h| h.connection.is_none());
+        let awaits = |kind| {
+            let (cluster, id) = (&self.rollout.cluster, &self.rollout.id);
+            enrolment.is_some_and(|e| e.awaits(cluster, id, kind))
+        };
+        let silent = match self.rollout.canary.phase {
+            CanaryPhase::Writing { .. } => true,
+            CanaryPhase::Starting { .. } => !awaits(OrderKind::CanaryStart),
+            CanaryPhase::Stopping { .. } => !awaits(OrderKind::CanaryStop),
+            CanaryPhase::Off | CanaryPhase::Idle | CanaryPhase::Ended => false,
+        };
+        (away || stale_ledger || silent) && self.now_ms.saturating_sub(heard) > patience_ms
+    }
+}

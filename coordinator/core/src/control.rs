@@ -1,0 +1,372 @@
+//! What operators' commands do to a rollout.
+
+use grayfin_types::{
+    Code, HostId, RolloutId, Token,
+    events::Body,
+    host_sequence::{SequenceState, Step},
+    rollout::{HostPhase, RolloutState},
+};
+
+use crate::{
+    apply::Applier,
+    locks::is_untrusted,
+    operator_actions,
+    state::{
+        CloseAs, HostRun, LockStage, OrderBody, OrderKind, Staging,
+        commands::{Action, Control, Response, wrong},
+    },
+};
+
+impl Applier<'_> {
+    pub(crate) fn control(&mut self, control: &Control) -> Response {
+        if let Action::AttestPoweredOff { host, token } = &control.action {
+            return self.declare_dead(control, host, *token);
+        }
+        if let Action::Readmit { host, ledger, floor, closes } = &control.action {
+            return self.readmit(control, host, ledger, *floor, *closes);
+        }
+        let id = &control.rollout;
+        let Some(entry) = self.state.rollouts.get(id) else {
+            return no_rollout(id);
+        };
+        if entry.state.is_final() {
+            let ended = entry.state;
+            let again = format!(
+                "`grayfin rollout start {} --to {}` begins another one and skips the hosts that are done",
+                entry.cluster, entry.plan.target
+            );
+            if matches!(control.action, Action::Abort | Action::Retry)
+                && let Some(answer) = self.bring_up_broken(id, &control.action)
+            {
+                return answer;
+            }
+            let next = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
+                "Grayfin closes its broken lock by itself when the host and its agent are back"
+            } else {
+                &again
+            };
+            return wrong(format!("rollout `{id}` has ended ({ended}): {next}"));
+        }
+        let answer = match &control.action {
+            Action::Pause => self.pause(id),
+            Action::Resume => self.resume(id),
+            Action::Abort => self.abort(id),
+            Action::Retry => self.retry(id),
+            Action::Skip { host } => self.skip(id, host.as_ref(), control),
+            Action::RollbackHost => self.rollback_host(id),
+            Action::BreakLock { token } => return self.break_lock(id, *token, control),
+            Action::AttestPoweredOff { .. } | Action::Readmit { .. } => Response::Done,
+        };
+        if answer == Response::Done {
+            self.tell(control);
+        }
+        answer
+    }
+
+    fn tell(&mut self, control: &Control) {
+        let action = control.action.word().to_owned();
+        let body = Body::Operator { action, reason: control.reason.clone() };
+        self.emit_act(&control.rollout, &control.by, body);
+    }
+
+    fn pause(&mut self, id: &RolloutId) -> Response {
+        match self.state_of(id) {
+            Some(RolloutState::Staging | RolloutState::Running | RolloutState::Paused) => {
+                self.set_state(id, RolloutState::Paused);
+                Response::Done
+            }
+            other => {
+                wrong(format!("only a running rollout can be paused; this one is {}", word(other)))
+            }
+        }
+    }
+
+    fn resume(&mut self, id: &RolloutId) -> Response {
+        match self.state_of(id) {
+            Some(RolloutState::Paused) => {
+                self.go_on(id);
+                Response::Done
+            }
+            Some(RolloutState::Halted) => match self.held_sequence(id) {
+                Some(Some(SequenceState::Up)) | None => self.retry(id),
+                Some(_) => wrong(format!(
+                    "say first what becomes of the host that failed: `grayfin explain {id}` names the commands"
+                )),
+            },
+            other => wrong(format!("the rollout is not paused but {}", word(other))),
+        }
+    }
+
+    /// Goes back to work after a pause or a halt.
+    fn go_on(&mut self, id: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        entry.canary.refused.clear();
+        entry.canary.checks.clear();
+        entry.canary.purpose.clear();
+        for run in &mut entry.hosts {
+            if run.in_turn() {
+                run.attempt = run.attempt.saturating_add(1);
+            }
+        }
+        let to = if entry.all_staged() { RolloutState::Running } else { RolloutState::Staging };
+        self.set_waiting(id, Vec::new());
+        self.set_state(id, to);
+    }
+
+    fn retry(&mut self, id: &RolloutId) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return no_rollout(id);
+        };
+        if entry.state != RolloutState::Halted {
+            return wrong(format!("nothing failed: the rollout is {}", entry.state));
+        }
+        if let Some(run) = entry.hosts.iter().find(|h| h.in_turn() && operator_actions::is_busy(h))
+        {
+            return still_busy(&run.host);
+        }
+        let cluster = entry.cluster.clone();
+        let held = self.state.locks.get(&cluster).filter(|h| h.stage == LockStage::Held);
+        if held.is_some_and(|held| held.restored_since) {
+            // The rollout was ended then: what is tried again is bringing this host up.
+            return self.end(id, &Action::Retry);
+        }
+        let held = held.map(|h| (h.host.clone(), h.token));
+        for run in &mut entry.hosts {
+            if matches!(run.staging, Staging::Failed { .. }) && !run.ended() {
+                run.staging = Staging::Ordered;
+                if let Some(enrolment) = self.state.hosts.get_mut(&run.host) {
+                    enrolment.push(&cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
+                }
+            }
+        }
+        if let Some((host, token)) = held
+            && let Some(run) = entry.host_mut(&host)
+            && run.phase == HostPhase::Failed
+        {
+            // Its temporary settings may have been given up meanwhile: they are confirmed again before more stops.
+            run.last_go = None;
+            run.disturbed &= !operator_actions::is_as_before(run);
+            run.phase = HostPhase::Working { step: failed_step(run.sequence.as_ref()) };
+            if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+                enrolment.push(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
+            }
+        }
+        self.go_on(id);
+        Response::Done
+    }
+
+    pub(crate) fn abort(&mut self, id: &RolloutId) -> Response {
+        self.end(id, &Action::Abort)
+    }
+
+    /// Ends a rollout, once its locked host is up.
+    fn end(&mut self, id: &RolloutId, action: &Action) -> Response {
+        if self.state_of(id) == Some(RolloutState::Aborting) {
+            return Response::Done;
+        }
+        self.drop_asking(id);
+        self.set_state(id, RolloutState::Aborting);
+        self.set_waiting(id, Vec::new());
+        let held = self.state.lock_of(id).filter(|h| h.stage == LockStage::Held);
+        let Some((host, token)) = held.map(|h| (h.host.clone(), h.token)) else {
+            return Response::Done;
+        };
+        let untrusted = is_untrusted(self.state, &host);
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return Response::Done };
+        let cluster = entry.cluster.clone();
+        let Some(run) = entry.host_mut(&host) else { return Response::Done };
+        match &run.sequence {
+            Some(
+                SequenceState::Up
+                | SequenceState::Refused { .. }
+                | SequenceState::Undone { .. }
+                | SequenceState::Closed,
+            ) if !untrusted => self.order_close(id, &host, CloseAs::Aborted),
+            // What an untrusted agent said last does not count: this waits until it may be told again, and
+            // its answer says where it stands then.
+            None | Some(_) => {
+                let (kind, body) = order_up(run, action);
+                run.phase = HostPhase::Working { step: failed_step(run.sequence.as_ref()) };
+                if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+                    enrolment.push(&cluster, token, kind, id, body);
+                }
+            }
+        }
+        Response::Done
+    }
+
+    fn skip(&mut self, id: &RolloutId, named: Option<&HostId>, control: &Control) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return no_rollout(id);
+        };
+        if entry.state == RolloutState::Aborting || entry.state == RolloutState::Verifying {
+            return wrong(format!("the rollout is {}: there is no host to leave out", entry.state));
+        }
+        let chosen = named.cloned().or_else(|| {
+            let failed = |h: &&HostRun| matches!(h.staging, Staging::Failed { .. });
+            let in_turn = entry.host_in_turn();
+            in_turn.or_else(|| entry.hosts.iter().find(failed)).map(|h| h.host.clone())
+        });
+        let Some(host) = chosen else {
+            return wrong("no host failed: name the one to leave out with `--host`".to_owned());
+        };
+        let reason = format!("{} (`{}`)", control.reason, control.by);
+        let cluster = entry.cluster.clone();
+        let against = is_untrusted(self.state, &host)
+            .then(|| operator_actions::why_read_only(self.state, &cluster, &host, true))
+            .flatten();
+        let entry = self.state.rollouts.get_mut(id);
+        let Some(run) = entry.and_then(|entry| entry.host_mut(&host)) else {
+            return Response::refused(
+                Code::NoSuchObject,
+                format!("`{host}` is not part of rollout `{id}`"),
+            );
+        };
+        match (&run.phase, &run.sequence) {
+            (HostPhase::Waiting | HostPhase::Staged, _) => self.leave_out(id, &host, reason),
+            (HostPhase::Granting, _) => {
+                self.drop_asking(id);
+                self.leave_out(id, &host, reason);
+            }
+            (HostPhase::Failed, _) if against.is_some() => {
+                let why = against.map(|why| format!("{}: {}", why.evidence, why.remedy));
+                return Response::refused(Code::StaleLedger, why.unwrap_or_default());
+            }
+            (
+                HostPhase::Failed,
+                Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }),
+            ) => {
+                self.order_close(id, &host, CloseAs::Skipped { reason });
+                self.go_on(id);
+            }
+            (HostPhase::Recovering | HostPhase::Closing, _) => {
+                return wrong(format!(
+                    "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it waits for"
+                ));
+            }
+            (HostPhase::Failed | HostPhase::Working { .. }, _) => {
+                return wrong(format!(
+                    "nodes of `{host}` may be down, so it cannot be left out: bring it up first with `grayfin rollout rollback-host {id}` or `grayfin rollout abort {id}`"
+                ));
+            }
+            (HostPhase::Done | HostPhase::Skipped, _) => {
+                return wrong(format!("`{host}` is done or left out already"));
+            }
+        }
+        Response::Done
+    }
+
+    fn leave_out(&mut self, id: &RolloutId, host: &HostId, reason: String) {
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        let cluster = entry.cluster.clone();
+        let failed = |run: &HostRun| matches!(run.staging, Staging::Failed { .. });
+        let mut was_why = false;
+        if let Some(run) = entry.host_mut(host) {
+            run.phase = HostPhase::Skipped;
+            was_why = failed(run);
+        }
+        let others_failed = entry.hosts.iter().any(|run| !run.ended() && failed(run));
+        let halted = entry.state == RolloutState::Halted;
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            enrolment.drop_orders(&cluster, |o| &o.rollout == id && o.kind == OrderKind::Stage);
+        }
+        self.emit(id, "coordinator", Body::Skipped { host: host.clone(), reason });
+        // What else halted it is not over because a host is left out.
+        if halted && was_why && !others_failed && self.state.lock_of(id).is_none() {
+            self.go_on(id);
+        }
+        self.staging_over(id);
+    }
+
+    fn rollback_host(&mut self, id: &RolloutId) -> Response {
+        if self.state_of(id) != Some(RolloutState::Halted) {
+            return wrong(
+                "no host failed: only one that did can go back to the old version".to_owned(),
+            );
+        }
+        let held = self.state.lock_of(id).filter(|h| h.stage == LockStage::Held);
+        let Some((host, token)) = held.map(|h| (h.host.clone(), h.token)) else {
+            return wrong("no host is locked, so none can go back".to_owned());
+        };
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return no_rollout(id);
+        };
+        let cluster = entry.cluster.clone();
+        let remains = entry
+            .host(&host)
+            .map(|run| operator_actions::forward(entry, run).join("; "))
+            .unwrap_or_default();
+        let Some(run) = entry.host_mut(&host) else { return no_rollout(id) };
+        if operator_actions::is_busy(run) {
+            return still_busy(&host);
+        }
+        let step = match &run.sequence {
+            Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
+            Some(SequenceState::Failed { .. } | SequenceState::Up) => {
+                return Response::refused(
+                    Code::UndoImpossible,
+                    format!(
+                        "`{host}` cannot go back: the new version may have started there, and it rewrites the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout abort {id}`, which brings the host up and ends the rollout; {remains}"
+                    ),
+                );
+            }
+            Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
+                return wrong(format!("`{host}` runs the old version already"));
+            }
+            Some(SequenceState::Running { .. } | SequenceState::Closed) | None => {
+                return still_busy(&host);
+            }
+        };
+        run.phase = HostPhase::Working { step };
+        if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+            enrolment.push(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
+        }
+        Response::Done
+    }
+
+    pub(crate) fn state_of(&self, id: &RolloutId) -> Option<RolloutState> {
+        self.state.rollouts.get(id).map(|r| r.state)
+    }
+
+    /// The held host's sequence; none where no lock is in force.
+    fn held_sequence(&self, id: &RolloutId) -> Option<Option<SequenceState>> {
+        let held = self.state.lock_of(id).filter(|h| h.stage != LockStage::Asking)?;
+        let run = self.state.rollouts.get(id)?.host(&held.host)?;
+        Some(run.sequence.clone())
+    }
+}
+
+fn no_rollout(id: &RolloutId) -> Response {
+    Response::refused(Code::NoSuchObject, format!("there is no rollout `{id}`"))
+}
+
+fn still_busy(host: &HostId) -> Response {
+    wrong(format!("the host agent still works on `{host}`: wait until it has finished or failed"))
+}
+
+fn word(state: Option<RolloutState>) -> String {
+    state.map_or_else(|| "gone".to_owned(), |s| s.to_string())
+}
+
+/// Returns the order that brings a host up whose rollout ends, or has ended. An abort goes back where the new version
+/// was not started, also after a person has opened that way again. Only a retry goes on without it.
+pub(crate) fn order_up(run: &HostRun, action: &Action) -> (OrderKind, OrderBody) {
+    if matches!(action, Action::Retry) && operator_actions::is_left_down(run) {
+        (OrderKind::Retry, OrderBody::Plan)
+    } else {
+        (OrderKind::Abort, OrderBody::Nothing)
+    }
+}
+
+/// Returns the step at which a sequence stands or failed.
+fn failed_step(sequence: Option<&SequenceState>) -> Step {
+    match sequence {
+        Some(
+            SequenceState::Running { step }
+            | SequenceState::Refused { step, .. }
+            | SequenceState::Undone { step, .. }
+            | SequenceState::Failed { step, .. },
+        ) => *step,
+        Some(SequenceState::Up | SequenceState::Closed) | None => Step::Guard,
+    }
+}

@@ -1,0 +1,275 @@
+//! Choosing the next host, and granting its lock.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    Code, HostId, NodeAlias, Token, rollout::RolloutState, rule::rule, why::Reason,
+};
+
+use crate::{
+    decide::{REASONS_MAX, Work},
+    gates::{self, Gate, Input, Moment},
+    locks,
+    operator_actions::{self, reason, start_agent},
+    state::{HostLock, LockStage, Rollout, Staging, State, commands::Cmd},
+    temporary_settings::unprotected,
+    view::{View, are_too_many, cluster::Topology, short_of_replicas},
+    windows::is_for_later,
+};
+
+impl Work<'_> {
+    /// No host is in turn: verifies those that are done already, then chooses one.
+    pub(super) fn next_host(&mut self) {
+        if self.skip_those_done() {
+            return;
+        }
+        let choice = match next(self.state, self.view, self.rollout, self.now_ms) {
+            Ok(Some(choice)) => choice,
+            Ok(None) => {
+                self.commands.push(Cmd::Verify { rollout: self.rollout.id.clone() });
+                return;
+            }
+            Err(reasons) => {
+                self.waiting.extend(reasons);
+                self.canary(None);
+                return;
+            }
+        };
+        if self.rollout.baseline.is_none() {
+            self.take_baseline();
+            return;
+        }
+        if self.wait_to_leave_out(&choice.host) {
+            self.canary(None);
+            return;
+        }
+        self.canary(Some(&choice.host));
+        if !self.commands.is_empty() {
+            return;
+        }
+        let findings =
+            gates::before(self.state, self.view, self.rollout, &choice.host, self.now_ms);
+        self.waiting = gates::against(&findings);
+        if self.waiting.is_empty() {
+            let rollout = self.rollout.id.clone();
+            self.commands.push(Cmd::AllotToken { rollout, host: choice.host });
+        }
+    }
+
+    /// Hosts that were on the target when the rollout was planned are verified and skipped.
+    fn skip_those_done(&mut self) -> bool {
+        let rollout = self.rollout;
+        for run in &rollout.hosts {
+            if run.staging != Staging::NotNeeded || run.ended() {
+                continue;
+            }
+            if self.wait_to_leave_out(&run.host) {
+                continue;
+            }
+            let input = self.input(Moment::After, Some(&run.host));
+            let findings = gates::ask([Gate::Versions], &input);
+            let against = gates::against(&findings);
+            if against.is_empty() {
+                self.commands.push(Cmd::SkipDone {
+                    rollout: rollout.id.clone(),
+                    host: run.host.clone(),
+                    reason: format!("every node answers with {} already", rollout.plan.target),
+                });
+            } else {
+                self.waiting.extend(against);
+            }
+        }
+        !self.commands.is_empty() || !self.waiting.is_empty()
+    }
+
+    /// Before anything is written, so that it shows what was there without us.
+    pub(crate) fn take_baseline(&mut self) {
+        let input = self.input(Moment::Grant, None);
+        let against = gates::against(&gates::ask([Gate::ReplicasWhole], &input));
+        if !against.is_empty() {
+            self.waiting.extend(against);
+            return;
+        }
+        let factor = input
+            .cluster_facts()
+            .and_then(|facts| input.known(&facts.replication_factor, "dfsReplicationFactor"));
+        match (factor, input.chunks()) {
+            (Ok(factor), Ok(chunks)) => {
+                let mut short = short_of_replicas(chunks, *factor);
+                let mut lists = BTreeMap::new();
+                if input.replicas_given_up() {
+                    // What only lacks the replicas of a host that is down has all of them afterwards.
+                    short.clear();
+                } else if !short.is_empty() {
+                    // One that is being recovered is not on the list, though it may have too few afterwards as well.
+                    let unsettled = gates::against(&gates::ask([Gate::ChunksSettled], &input));
+                    if !unsettled.is_empty() {
+                        self.waiting.extend(unsettled);
+                        return;
+                    }
+                    if are_too_many(chunks, *factor, input.policy.baseline_max) {
+                        short.clear();
+                        match self.view.lists(self.state, self.rollout) {
+                            Ok(made) => lists = made,
+                            Err(why) => {
+                                self.wait(why);
+                                return;
+                            }
+                        }
+                    }
+                }
+                let rollout = self.rollout.id.clone();
+                let chunks = short.into_iter().cloned().collect();
+                self.commands.push(Cmd::SetBaseline { rollout, chunks, lists });
+            }
+            (Err(why), _) | (_, Err(why)) => self.wait(why),
+        }
+    }
+
+    /// A token is allotted: waits for promises, looks again, grants.
+    pub(super) fn granting(&mut self, host: &HostId, token: Token) {
+        let Some(held) = self.state.lock_of(&self.rollout.id) else { return };
+        let rollout = self.rollout.id.clone();
+        if !rule("pause-between-hosts", self.rollout.state == RolloutState::Running) {
+            self.commands.push(Cmd::AbandonToken { rollout, token });
+            return;
+        }
+        // A machine may have come to serve both clusters since: two that wait for each other would do so
+        // for ever, so the later one gives way.
+        let earlier = locks::conflict(self.state, &self.rollout.cluster, &held.covers)
+            .filter(|other| other.stage == LockStage::Asking && other.token < token);
+        if earlier.is_some() {
+            self.commands.push(Cmd::AbandonToken { rollout, token });
+            return;
+        }
+        let choice = match next(self.state, self.view, self.rollout, self.now_ms) {
+            Ok(Some(choice)) if &choice.host == host => choice,
+            // The leader moved onto the host meanwhile, or away from another one.
+            Ok(_) => {
+                self.commands.push(Cmd::AbandonToken { rollout, token });
+                return;
+            }
+            Err(reasons) => {
+                self.waiting.extend(reasons);
+                return;
+            }
+        };
+        self.canary(Some(host));
+        if !self.commands.is_empty() {
+            return;
+        }
+        self.missing_promises(held);
+        let findings = gates::before(self.state, self.view, self.rollout, host, self.now_ms);
+        let against = gates::against(&findings);
+        // Nothing is to stay changed for days.
+        let later = against.iter().any(|why| is_for_later(why.code));
+        if later || self.recovery_is_waited_for(token, &against) {
+            self.commands.push(Cmd::AbandonToken { rollout, token });
+            return;
+        }
+        self.waiting.extend(against);
+        let lacking = unprotected(self.state, self.view, self.rollout, token, self.now_ms);
+        if self.waiting.is_empty() && !lacking.is_empty() && self.settings_are_given_up(token) {
+            self.commands.push(Cmd::AbandonToken { rollout, token });
+            return;
+        }
+        self.waiting.extend(lacking);
+        if self.waiting.is_empty() {
+            let (host, reason) = (choice.host, choice.reason);
+            self.commands.push(Cmd::Grant { rollout, host, token, reason, findings });
+        }
+    }
+
+    fn missing_promises(&mut self, held: &HostLock) {
+        let mut missing = locks::missing(self.state, held);
+        // Those that a person has to bring back come first.
+        missing.sort_by_key(|(other, _)| self.view.is_connected(other));
+        for (other, cluster) in missing.into_iter().take(REASONS_MAX) {
+            let refusal = held
+                .promises
+                .iter()
+                .find(|p| p.host == other && p.cluster == cluster)
+                .and_then(|p| p.refusal.clone());
+            let (code, evidence) = match refusal {
+                Some((code, why)) => (
+                    code,
+                    format!("its host agent does not agree that another host goes down: {why}"),
+                ),
+                None if self.view.is_connected(&other) => (
+                    Code::PromiseMissing,
+                    format!("it has not agreed yet that {} goes down", held.host),
+                ),
+                None => (
+                    Code::PromiseMissing,
+                    format!(
+                        "it must agree that {} goes down, and its host agent is not connected",
+                        held.host
+                    ),
+                ),
+            };
+            self.wait(reason(
+                code,
+                other.to_string(),
+                evidence,
+                format!(
+                    "{}; only if the host is switched off for good: `{}`",
+                    start_agent(&other),
+                    operator_actions::declare_dead(self.state, &other)
+                ),
+            ));
+        }
+    }
+}
+
+// ----
+// Which host is next: first those without the leading DolphinDB controller, last the one that has it. If
+// nodes of a host are down and an operator wants it upgraded as it is, it comes before all others, for
+// beside it no other host may go down.
+//
+// The leader moves, so it is read again before each choice. Then a rollout changes the leadership once at
+// most, if nothing else goes wrong.
+
+/// Why a host comes before all others.
+pub(crate) const DOWN: &str =
+    "some of its nodes are down, and an operator accepted that with `--override nodes-up`";
+
+/// A host and why it is chosen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Choice {
+    /// The host that is next.
+    pub host: HostId,
+    /// Why, in a person's words.
+    pub reason: String,
+}
+
+/// Chooses among the hosts that are left. None when none is left.
+pub fn next(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+    now_ms: u64,
+) -> Result<Option<Choice>, Vec<Reason>> {
+    let left: Vec<&HostId> = rollout.hosts.iter().filter(|h| !h.ended()).map(|h| &h.host).collect();
+    let Some(first) = left.first() else { return Ok(None) };
+    let input = Input::of_rollout(state, view, rollout, Moment::Grant, None, now_ms);
+    let leader = input.leader().map_err(|reason| vec![reason])?;
+    let topology = Topology::read(state, view, &rollout.cluster);
+    let leads = topology.host_of(leader);
+    if let Some(host) = left.iter().find(|host| !input.given_up(host).is_empty()) {
+        return Ok(Some(Choice { host: (*host).clone(), reason: DOWN.to_owned() }));
+    }
+    let reason = |host: &HostId| why(Some(host) == leads, leader, left.len());
+    let choice = left.iter().find(|host| Some(**host) != leads).unwrap_or(first);
+    Ok(Some(Choice { host: (*choice).clone(), reason: reason(choice) }))
+}
+
+/// Says why a host stands where it stands.
+pub fn why(leads: bool, leader: &NodeAlias, left: usize) -> String {
+    match (leads, left) {
+        (true, 1) => format!("last, because it has the leading DolphinDB controller, {leader}"),
+        (true, _) => format!("it has the leading DolphinDB controller, {leader}"),
+        (false, _) => {
+            format!("before the host of the leading DolphinDB controller, {leader}")
+        }
+    }
+}

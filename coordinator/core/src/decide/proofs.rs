@@ -1,0 +1,190 @@
+//! What is seen of upgrades that may prove that two versions work side by side ([`crate::gates::proofs`]).
+//!
+//! A process that is still the same after a day has not restarted, however long its host agent was away.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, HostId, NodeAlias,
+    host::{HostFacts, ProcessState},
+    rule::rule,
+};
+
+use crate::{
+    gates::{is_target, proofs::WATCHED_MS},
+    state::{
+        Enrolment, Processes, Rollout, State, Trial, TrialStage,
+        commands::Cmd,
+        proofs::{TrialFact, TrialSeen},
+    },
+    view::{OBSERVER_SILENT_MS, Seen, View},
+};
+
+/// Time side by side is recorded in such parts.
+const SIDE_BY_SIDE_PART_MS: u64 = 60 * 1_000;
+
+/// Time of the day afterwards is recorded in such parts: a leader that dies loses no more.
+const WATCHED_PART_MS: u64 = 10 * 60 * 1_000;
+
+impl View {
+    /// Notes since when time counts for a trial: since the last part was recorded, and, while its rollout is under
+    /// way, as long as both versions run.
+    pub(crate) fn note_trials(&mut self, state: &State, now_ms: u64) {
+        let mut known = BTreeMap::new();
+        for (cluster, trial) in state.proofs.trials.iter().filter(|(_, trial)| trial.is_open()) {
+            let counts = trial.stage == TrialStage::Watched
+                || is_side_by_side(state, self, cluster, trial, now_ms);
+            let value = (trial.side_by_side_ms, trial.watched_ms, counts);
+            let before = self.trials.remove(&trial.rollout).filter(|seen| seen.value == value);
+            let seen = before.unwrap_or(Seen { at_ms: now_ms, value });
+            known.insert(trial.rollout.clone(), seen);
+        }
+        self.trials = known;
+    }
+}
+
+/// Tells whether nodes of both versions run.
+fn is_side_by_side(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    trial: &Trial,
+    now_ms: u64,
+) -> bool {
+    let hosts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
+    let fresh = hosts.filter(|seen| now_ms.saturating_sub(seen.at_ms) < OBSERVER_SILENT_MS);
+    let (mut old, mut new) = (false, false);
+    for node in fresh.flat_map(|seen| &seen.value.nodes) {
+        if let (ProcessState::Running(_), Some(version)) = (&node.process, node.version.known()) {
+            old |= is_target(version, &trial.pair.from);
+            new |= is_target(version, &trial.pair.to);
+        }
+    }
+    old && new
+}
+
+/// Says what is to be recorded of every trial.
+pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
+    let trials = state.proofs.trials.iter();
+    let said = trials.filter_map(|(cluster, trial)| {
+        let counts = view.trials.get(&trial.rollout)?;
+        let fact = match trial.stage {
+            TrialStage::Upgrading => side_by_side(view, cluster, counts, now_ms),
+            TrialStage::Watched => watched(state, view, cluster, trial, counts.at_ms, now_ms),
+            TrialStage::Void { .. } => None,
+        };
+        Some(Cmd::Trial(TrialSeen { rollout: trial.rollout.clone(), fact: fact? }))
+    });
+    said.collect()
+}
+
+fn side_by_side(
+    view: &View,
+    cluster: &ClusterId,
+    counts: &Seen<(u64, u64, bool)>,
+    now_ms: u64,
+) -> Option<TrialFact> {
+    let ms = now_ms.saturating_sub(counts.at_ms);
+    let (_, _, both) = counts.value;
+    let facts = view.clusters.get(cluster).and_then(|it| it.facts.as_ref());
+    let uses = facts.and_then(|seen| seen.value.uses.known()).cloned();
+    (both && ms >= SIDE_BY_SIDE_PART_MS).then_some(TrialFact::SideBySide { ms, uses })
+}
+
+/// What is seen of a host whose nodes are watched.
+enum Nodes {
+    /// Every process is the one of before.
+    Same,
+    /// Not everything is seen.
+    Unseen,
+    /// The machine was rebooted, and these run now.
+    Rebooted(Processes),
+    /// One ended or was restarted, and the machine was not.
+    Restarted(String),
+}
+
+fn watched(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    trial: &Trial,
+    since_ms: u64,
+    now_ms: u64,
+) -> Option<TrialFact> {
+    let (mut rebooted, mut all_same) = (BTreeMap::new(), true);
+    for (host, before) in &trial.processes {
+        let belongs = |it: &Enrolment| it.gone.is_none() && it.clusters.contains(cluster);
+        if !state.hosts.get(host).is_some_and(belongs) {
+            return Some(TrialFact::Void { why: format!("{host} left the cluster") });
+        }
+        let seen = view.facts(host, cluster);
+        match seen.map_or(Nodes::Unseen, |seen| compare(host, before, &seen.value)) {
+            Nodes::Same => all_same &= seen.is_some_and(|seen| seen.at_ms > since_ms),
+            Nodes::Unseen => all_same = false,
+            Nodes::Rebooted(now) => drop(rebooted.insert(host.clone(), now)),
+            Nodes::Restarted(why) => return Some(TrialFact::Void { why }),
+        }
+    }
+    if !rebooted.is_empty() {
+        return Some(TrialFact::Run { processes: rebooted });
+    }
+    if trial.watched_ms >= WATCHED_MS {
+        return all_same.then_some(TrialFact::Same);
+    }
+    let ms = now_ms.saturating_sub(since_ms);
+    let part_ms = WATCHED_PART_MS.min(WATCHED_MS.saturating_sub(trial.watched_ms));
+    (ms >= part_ms).then_some(TrialFact::Watched { ms })
+}
+
+fn compare(host: &HostId, before: &Processes, facts: &HostFacts) -> Nodes {
+    if facts.boot_id != before.boot_id {
+        return processes(facts).map_or(Nodes::Unseen, Nodes::Rebooted);
+    }
+    let mut same = true;
+    for (alias, process) in &before.nodes {
+        let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
+        let how = match node.map(|node| &node.process) {
+            Some(ProcessState::Running(id)) => {
+                let is_same = View::process(&facts.boot_id, id) == *process;
+                if rule("restart-ends-proof", is_same) {
+                    continue;
+                }
+                "restarted by itself"
+            }
+            Some(ProcessState::Unknown(_)) => {
+                same = false;
+                continue;
+            }
+            Some(ProcessState::Absent) => "ended by itself",
+            None => "was taken out of the cluster",
+        };
+        return Nodes::Restarted(format!("`{alias}` on {host} {how}"));
+    }
+    if same { Nodes::Same } else { Nodes::Unseen }
+}
+
+/// Returns the processes of a host's nodes if all run.
+fn processes(facts: &HostFacts) -> Option<Processes> {
+    let nodes = facts.nodes.iter().map(|node| match &node.process {
+        ProcessState::Running(id) => {
+            Some((node.spec.alias.clone(), View::process(&facts.boot_id, id)))
+        }
+        ProcessState::Absent | ProcessState::Unknown(_) => None,
+    });
+    let nodes: BTreeMap<NodeAlias, String> = nodes.collect::<Option<_>>()?;
+    Some(Processes { boot_id: facts.boot_id.clone(), nodes })
+}
+
+/// Names the processes of a rollout's hosts at its end, if it may prove something.
+pub(super) fn at_the_end(state: &State, view: &View, rollout: &Rollout) -> Option<Cmd> {
+    let trial = state.proofs.trials.get(&rollout.cluster)?;
+    if trial.rollout != rollout.id || !trial.is_open() {
+        return None;
+    }
+    let hosts = rollout.hosts.iter().filter_map(|run| {
+        let seen = view.facts(&run.host, &rollout.cluster)?;
+        Some((run.host.clone(), processes(&seen.value)?))
+    });
+    let fact = TrialFact::Run { processes: hosts.collect() };
+    Some(Cmd::Trial(TrialSeen { rollout: rollout.id.clone(), fact }))
+}

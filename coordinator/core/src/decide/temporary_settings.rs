@@ -1,0 +1,140 @@
+//! Temporary settings of DolphinDB's controllers (S10).
+//!
+//! - No host goes down before the host agents have confirmed that every controller has them.
+//! - No next host follows, and no rollout succeeds, before every controller is restored.
+//! - What host agents know that these coordinators do not, because their state was restored, is taken over.
+
+use grayfin_types::{
+    ClusterId, Code, Token,
+    host_sequence::SequenceState,
+    plan::Policy,
+    rule::{broken, rule},
+    temporary_settings::{Effect, TemporaryFacts, add},
+    why::Reason,
+};
+
+use crate::{
+    decide::Work,
+    state::{HostLock, LockStage, Rollout, State, commands::Cmd},
+    temporary_settings::{copies_elsewhere, fills_others, is_up, needed, open},
+    view::View,
+};
+
+impl Work<'_> {
+    /// Tells whether chunks must recover before a host may go down for which recovery is suspended already:
+    /// another one was away for a moment since. They never will, unless the token is given up.
+    pub(super) fn recovery_is_waited_for(&self, token: Token, against: &[Reason]) -> bool {
+        let asked = self.state.asked(&self.rollout.cluster);
+        let suspended = asked.changes.iter().any(|it| it.is_alike(Effect::SuspendedRecovery));
+        let recovers = |reason: &Reason| {
+            matches!(
+                reason.code,
+                Code::ChunksRecovering | Code::ReplicasMissing | Code::RecoveryRunning
+            )
+        };
+        asked.lock == Some(token) && suspended && against.iter().any(recovers)
+    }
+
+    /// Tells whether the settings of a token were given up, and only another token has them made again. That one
+    /// comes after as long a time again: what kept this one back may keep it back too, and nothing is to stay
+    /// changed all the time.
+    pub(super) fn settings_are_given_up(&self, token: Token) -> bool {
+        let pause_ms = longest_ms(&self.rollout.plan.policy).saturating_mul(2);
+        self.state.asked(&self.rollout.cluster).lock != Some(token)
+            && idle_ms(self.view, self.rollout, self.now_ms) >= pause_ms
+    }
+}
+
+/// Says what is due for every cluster, whatever became of its rollout.
+pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
+    let known = state.temporary.keys().chain(state.locks.keys()).cloned();
+    let heard = view.hosts.values().flat_map(|host| &host.facts).filter(|(_, facts)| {
+        facts.value.temporary.as_ref().is_some_and(|it| it.version > 0 || !it.changed.is_empty())
+    });
+    let clusters: std::collections::BTreeSet<ClusterId> =
+        known.chain(heard.map(|(cluster, _)| cluster.clone())).collect();
+    clusters.into_iter().filter_map(|cluster| next(state, view, cluster, now_ms)).collect()
+}
+
+fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
+    let asked = state.asked(&cluster);
+    let deaf = broken("host-agents-know-settings");
+    let trusted = state.hosts_of(&cluster).filter(|host| host.stale_ledger.is_none() && !deaf);
+    let facts = trusted.filter_map(|host| view.facts(&host.host, &cluster));
+    let said: Vec<&TemporaryFacts> =
+        facts.filter_map(|seen| seen.value.temporary.as_ref()).collect();
+    let held = state.locks.get(&cluster).filter(|held| needs(state, view, held, now_ms));
+    let held = held.map(|held| held.token);
+    let mut next = asked.clone();
+    add(&mut next.changes, said.iter().flat_map(|it| it.changed.iter().copied()));
+    if asked.lock.is_some() && !broken("settings-restored") {
+        next.lock = asked.lock.filter(|token| held == Some(*token));
+    } else if next.changes.is_empty() {
+        next.lock = held;
+    } else if next == asked
+        && rule("restored-everywhere", open(state, view, &cluster, None, now_ms).is_empty())
+    {
+        next.changes.clear();
+    }
+    if let Some(rollout) = state.locks.get(&cluster).and_then(|it| state.rollouts.get(&it.rollout))
+        && next.lock.is_some()
+    {
+        add(&mut next.changes, needed(state, view, rollout));
+        next.lock = next.lock.filter(|_| !next.changes.is_empty());
+    }
+    // Host agents know of settings that these coordinators never made: their state was restored, or copied.
+    let newest = said.iter().map(|it| it.version).max().unwrap_or_default();
+    let other = |it: &&TemporaryFacts| it.version == asked.version && it.lock != asked.lock;
+    let foreign = newest > asked.version || said.iter().any(other);
+    next.version = newest.max(asked.version).saturating_add(1);
+    let same = (next.lock, &next.changes) == (asked.lock, &asked.changes);
+    let goes_on = asked.lock.is_some() && next.lock.is_none();
+    let held = state.locks.get(&cluster).filter(|_| goes_on);
+    let copies = held.map(|held| copies_elsewhere(view, &cluster, &held.host)).unwrap_or_default();
+    (foreign || !same).then_some(Cmd::Temporary { cluster, asked: next, copies })
+}
+
+/// Tells whether the host of a lock needs the settings: it is about to go down, or is down. One that is up or was
+/// not touched does not, even if it failed; nor one of which nothing came for so long that its replicas are better copied, if the
+/// others have room for them.
+fn needs(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
+    let Some(rollout) = state.rollouts.get(&held.rollout) else { return false };
+    let sequence = rollout.host(&held.host).and_then(|run| run.sequence.as_ref());
+    let over = matches!(
+        sequence,
+        Some(
+            SequenceState::Up
+                | SequenceState::Refused { .. }
+                | SequenceState::Undone { .. }
+                | SequenceState::Closed
+        )
+    );
+    // Somebody looks for the cause, perhaps until the morning: its replicas catch up meanwhile.
+    let runs_again = matches!(sequence, Some(SequenceState::Failed { .. }))
+        && is_up(view, &rollout.cluster, &held.host, now_ms);
+    let works = match held.stage {
+        LockStage::Asking => true,
+        LockStage::Held => !over && !runs_again,
+        LockStage::Closing => false,
+    };
+    let is_recent = idle_ms(view, rollout, now_ms) < longest_ms(&rollout.plan.policy);
+    works && (is_recent || fills_others(state, view, &rollout.cluster, &held.host))
+}
+
+/// Returns how long taking a host down and up again may last.
+fn longest_ms(policy: &Policy) -> u64 {
+    let steps_ms = [
+        policy.stop_timeout_ms,
+        policy.backup_timeout_ms,
+        policy.upgrade_timeout_ms,
+        policy.start_timeout_ms,
+        policy.join_timeout_ms,
+    ];
+    steps_ms.into_iter().fold(0, u64::saturating_add)
+}
+
+/// Returns for how long nothing has come of a rollout's lock.
+fn idle_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
+    let since_ms = view.held.get(&rollout.id).map_or(now_ms, |seen| seen.at_ms);
+    now_ms.saturating_sub(since_ms)
+}

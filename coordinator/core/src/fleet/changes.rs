@@ -1,0 +1,557 @@
+//! What changes the state of a fleet: operators' commands, and campaigns that go on.
+
+use grayfin_types::{
+    CampaignId, ClusterId, Code, RolloutId,
+    events::Body,
+    fleet::{Act, ClusterState, Settings},
+    rollout::RolloutState,
+    why::{Probe, Reason},
+    windows::{CalendarFacts, Freeze, Selector},
+};
+
+use crate::{
+    apply::Applier,
+    fleet::{self, Speaks, speaks, still_wants},
+    gates::software,
+    operator_actions::started_new,
+    state::{
+        Against, CAMPAIGNS_KEPT, Campaign, Declared, FREEZES_MAX, HostRun, MarketCalendar, Member,
+        Stage,
+        commands::{Action, Control, Response, wrong},
+        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
+        rollout::Start,
+    },
+};
+
+// ----
+// What operators do with fleets.
+
+/// What is recorded of operators in one campaign: a year of daily acts.
+const ACTS_KEPT: usize = 400;
+
+impl Applier<'_> {
+    fn fleet_wish(&mut self, wish: &FleetWish) -> Response {
+        let (word, done) = match &wish.act {
+            FleetAct::Declare { settings } => {
+                ("fleet apply".to_owned(), self.declare(settings, wish))
+            }
+            FleetAct::Freeze { from_ms, until_ms, select } => {
+                ("freeze add".to_owned(), self.freeze((*from_ms, *until_ms), select, wish))
+            }
+            FleetAct::Unfreeze { id } => (format!("freeze end {id}"), self.unfreeze(*id)),
+            FleetAct::Launch(launch) => return self.launch(launch, wish),
+            FleetAct::Steer { campaign, steer } => {
+                return self.steer_campaign(campaign.as_ref(), steer, wish);
+            }
+        };
+        if done == Response::Done {
+            self.record(&word, wish);
+            let body = Body::Operator { action: word, reason: wish.reason.clone() };
+            self.emit_act_everywhere(&wish.by, &body);
+        }
+        done
+    }
+
+    /// Writes an act into the campaign that is under way.
+    fn record(&mut self, what: &str, wish: &FleetWish) {
+        let id = self.state.fleet.active().map(|campaign| campaign.id.clone());
+        let act = self.act(what, wish);
+        if let Some(campaign) = id.and_then(|id| self.state.fleet.campaigns.get_mut(&id)) {
+            campaign.acts.push(act);
+            let surplus = campaign.acts.len().saturating_sub(ACTS_KEPT);
+            campaign.acts.drain(..surplus);
+        }
+    }
+
+    fn act(&self, what: &str, wish: &FleetWish) -> Act {
+        Act {
+            at_ms: self.at_ms,
+            by: wish.by.clone(),
+            signed_with: self.signed_with.clone(),
+            what: what.to_owned(),
+            reason: wish.reason.clone(),
+        }
+    }
+
+    fn declare(&mut self, settings: &Settings, wish: &FleetWish) -> Response {
+        if let Err(wrong) = settings.check() {
+            return Response::refused(Code::BadRequest, wrong.to_string());
+        }
+        let (settings, by) = (settings.clone().with_mutual_partners(), wish.by.clone());
+        let declared = Declared { settings, by, at_ms: self.at_ms };
+        let fleet = &mut self.state.fleet;
+        fleet.declared = Some(declared.into());
+        fleet.changes = fleet.changes.saturating_add(1);
+        fleet.calendars = fleet.calendars_anew();
+        Response::Done
+    }
+
+    /// Takes a market's calendar, or why DolphinDB does not tell it: then the one of before stays good.
+    fn calendar(&mut self, said: &CalendarFacts) -> Response {
+        let (asked_ms, fleet) = (self.at_ms, &mut self.state.fleet);
+        if fleet.market(&said.cluster) != Some(said.market.as_str()) {
+            return Response::ignored("the cluster has another calendar by now");
+        }
+        let known = fleet.market_calendar(&said.cluster).map(|known| known.trading_days.clone());
+        let known = known.unwrap_or_default();
+        let (trading_days, problem) = match &said.trading_days {
+            Probe::Known(days) => (days.clone(), None),
+            Probe::Unknown(why) => (known.clone(), Some(why.clone())),
+        };
+        if trading_days != known {
+            fleet.changes = fleet.changes.saturating_add(1);
+        }
+        let market = said.market.clone();
+        let calendar = MarketCalendar { market, asked_ms, problem, trading_days };
+        fleet.calendars.insert(said.cluster.clone(), calendar);
+        Response::Done
+    }
+
+    fn freeze(
+        &mut self,
+        (from_ms, until_ms): (u64, u64),
+        select: &Selector,
+        wish: &FleetWish,
+    ) -> Response {
+        if until_ms <= from_ms || until_ms <= self.at_ms {
+            return Response::refused(
+                Code::BadRequest,
+                "a freeze ends after it begins, and not in the past",
+            );
+        }
+        if wish.reason.trim().is_empty() {
+            return Response::refused(Code::BadRequest, "a freeze needs a reason");
+        }
+        let (at_ms, fleet) = (self.at_ms, &mut self.state.fleet);
+        fleet.freezes.retain(|freeze| at_ms < freeze.until_ms);
+        if fleet.freezes.len() >= FREEZES_MAX {
+            return wrong(format!("there are {FREEZES_MAX} freezes already: end some"));
+        }
+        fleet.changes = fleet.changes.saturating_add(1);
+        let freeze = Freeze {
+            id: fleet.changes,
+            from_ms,
+            until_ms,
+            reason: wish.reason.clone(),
+            select: select.clone(),
+            by: wish.by.clone(),
+            at_ms,
+        };
+        fleet.freezes.push(freeze);
+        fleet.freezes.sort_by_key(|freeze| (freeze.from_ms, freeze.id));
+        Response::Done
+    }
+
+    fn unfreeze(&mut self, id: u64) -> Response {
+        let fleet = &mut self.state.fleet;
+        let before = fleet.freezes.len();
+        fleet.freezes.retain(|freeze| freeze.id != id);
+        if fleet.freezes.len() == before {
+            let why = format!("there is no freeze {id}; `grayfin freeze list` shows them");
+            return Response::refused(Code::NoSuchObject, why);
+        }
+        fleet.changes = fleet.changes.saturating_add(1);
+        Response::Done
+    }
+
+    fn launch(&mut self, launch: &Launch, wish: &FleetWish) -> Response {
+        let fleet = &self.state.fleet;
+        if let Some(active) = fleet.active() {
+            return wrong(format!(
+                "campaign `{}` to {} has not ended: `grayfin fleet status` shows it, `grayfin fleet stop` ends it",
+                active.id, active.target
+            ));
+        }
+        if fleet.campaigns.contains_key(&launch.campaign) {
+            return Response::refused(Code::BadRequest, "there is a campaign with this id");
+        }
+        let strategy = match fleet::strategy(fleet.settings(), &launch.strategy) {
+            Ok(strategy) => strategy,
+            Err(why) => return Response::refused(Code::NoSuchObject, why),
+        };
+        let waves = fleet::waves(self.state, &strategy);
+        if waves.of.is_empty() {
+            let why = "no wave selects a cluster that has host agents";
+            return Response::refused(Code::NoSuchObject, why);
+        }
+        let added = software::of_version(self.state, &launch.target);
+        let packages = added.map(|(file, added)| (file.clone(), added.sha256.clone())).collect();
+        let members = waves.of.into_iter().map(|(cluster, wave)| (cluster, Member::new(wave)));
+        let campaign = Campaign {
+            id: launch.campaign.clone(),
+            target: launch.target.clone(),
+            strategy_name: launch.strategy.clone(),
+            strategy,
+            terms: launch.terms.clone(),
+            packages,
+            by: wish.by.clone(),
+            started_ms: self.at_ms,
+            ended_ms: None,
+            stage: Stage::Checking,
+            stage_ms: self.at_ms,
+            paused: false,
+            stopped: false,
+            against: None,
+            approved: std::collections::BTreeSet::new(),
+            members: members.collect(),
+            acts: vec![self.act("start", wish)],
+        };
+        self.state.fleet.campaigns.insert(launch.campaign.clone(), campaign);
+        self.forget_campaigns();
+        Response::Done
+    }
+
+    fn forget_campaigns(&mut self) {
+        let campaigns = &mut self.state.fleet.campaigns;
+        let ended = campaigns.values().filter(|campaign| campaign.ended_ms.is_some());
+        let mut ended: Vec<(u64, CampaignId)> =
+            ended.map(|campaign| (campaign.started_ms, campaign.id.clone())).collect();
+        ended.sort();
+        let surplus = ended.len().saturating_sub(CAMPAIGNS_KEPT);
+        for (_, id) in ended.into_iter().take(surplus) {
+            campaigns.remove(&id);
+        }
+    }
+
+    fn steer_campaign(
+        &mut self,
+        named: Option<&CampaignId>,
+        steer: &Steer,
+        wish: &FleetWish,
+    ) -> Response {
+        let active = self.state.fleet.active();
+        let Some(id) = active.map(|campaign| campaign.id.clone()) else {
+            return wrong("no campaign is under way".to_owned());
+        };
+        if named.is_some_and(|named| named != &id) {
+            return wrong(format!("the campaign that is under way is `{id}`"));
+        }
+        let done = match steer {
+            Steer::Pause => self.change(&id, |campaign| campaign.paused = true),
+            Steer::Resume => self.resume_campaign(&id),
+            Steer::Approve => self.approve(&id),
+            Steer::Skip { cluster } => self.skip_cluster(&id, cluster, wish),
+            Steer::Retry { cluster } => self.retry_cluster(&id, cluster, wish),
+            Steer::Stop => {
+                // Recorded first: nothing is written into a campaign that has ended.
+                self.record(&steer.words(), wish);
+                return self.stop_campaign(&id, wish);
+            }
+        };
+        if done == Response::Done {
+            self.record(&steer.words(), wish);
+        }
+        done
+    }
+
+    fn change(&mut self, id: &CampaignId, change: impl FnOnce(&mut Campaign)) -> Response {
+        if let Some(campaign) = self.state.fleet.campaigns.get_mut(id) {
+            change(campaign);
+        }
+        Response::Done
+    }
+
+    fn resume_campaign(&mut self, id: &CampaignId) -> Response {
+        let stands = |campaign: &Campaign| campaign.paused || campaign.against.is_some();
+        if !self.state.fleet.campaigns.get(id).is_some_and(stands) {
+            return wrong(
+                "the campaign is not paused, and nothing speaks against the new version; `grayfin fleet status` says what it waits for"
+                    .to_owned(),
+            );
+        }
+        let at_ms = self.at_ms;
+        self.change(id, |campaign| {
+            campaign.paused = false;
+            campaign.against = None;
+            // Whatever is watched is watched from the beginning.
+            campaign.stage_ms = at_ms;
+        })
+    }
+
+    fn approve(&mut self, id: &CampaignId) -> Response {
+        let wave = self.state.fleet.campaigns.get(id).and_then(Campaign::to_approve);
+        let Some(wave) = wave else {
+            return wrong(
+                "no wave waits for an approval now; `grayfin fleet status` shows the waves"
+                    .to_owned(),
+            );
+        };
+        self.change(id, |campaign| {
+            campaign.approved.insert(wave);
+        })
+    }
+
+    fn skip_cluster(&mut self, id: &CampaignId, cluster: &ClusterId, wish: &FleetWish) -> Response {
+        let member = match self.member(id, cluster) {
+            Ok(member) => member,
+            Err(refused) => return refused,
+        };
+        if member.is_under_way() {
+            let rollout = member.rollout.clone().map(String::from).unwrap_or_default();
+            return wrong(format!(
+                "`{cluster}` is being upgraded: `grayfin rollout abort {rollout}` first"
+            ));
+        }
+        if member.is_settled() {
+            return wrong(format!("`{cluster}` runs the target, or was left out already"));
+        }
+        member.state = ClusterState::Skipped;
+        member.found.blocked = false;
+        member.found.reason = None;
+        let why = if wish.reason.is_empty() { String::new() } else { format!(": {}", wish.reason) };
+        member.skipped = Some(format!("{}{why}", wish.by));
+        Response::Done
+    }
+
+    fn retry_cluster(
+        &mut self,
+        id: &CampaignId,
+        cluster: &ClusterId,
+        wish: &FleetWish,
+    ) -> Response {
+        let member = match self.member(id, cluster) {
+            Ok(member) => member,
+            Err(refused) => return refused,
+        };
+        match (member.state, member.rollout.clone()) {
+            (ClusterState::Halted, Some(rollout)) => {
+                self.control_for(&rollout, Action::Retry, wish, "the campaign takes it up again")
+            }
+            (ClusterState::Waiting | ClusterState::Failed | ClusterState::Skipped, _) => {
+                let found = std::mem::take(&mut member.found);
+                let found = Found { reason: None, blocked: false, ..found };
+                *member = Member { found, ..Member::new(member.wave) };
+                Response::Done
+            }
+            (
+                ClusterState::Halted
+                | ClusterState::Running
+                | ClusterState::Soaking
+                | ClusterState::Succeeded
+                | ClusterState::Other,
+                _,
+            ) => wrong(format!("nothing failed at `{cluster}`")),
+        }
+    }
+
+    fn member(&mut self, id: &CampaignId, cluster: &ClusterId) -> Result<&mut Member, Response> {
+        let campaign = self.state.fleet.campaigns.get_mut(id);
+        campaign.and_then(|campaign| campaign.members.get_mut(cluster)).ok_or_else(|| {
+            let why = format!("`{cluster}` is not part of the campaign");
+            Response::refused(Code::NoSuchObject, why)
+        })
+    }
+
+    /// Ends a campaign. What it has begun stays in people's hands.
+    fn stop_campaign(&mut self, id: &CampaignId, wish: &FleetWish) -> Response {
+        let at_ms = self.at_ms;
+        self.change(id, |campaign| {
+            campaign.stopped = true;
+            campaign.ended_ms = Some(at_ms);
+            campaign.stage = Stage::Over;
+        });
+        let campaign = self.state.fleet.campaigns.get(id);
+        let under_way = campaign.into_iter().flat_map(|it| it.members.values());
+        let rollouts: Vec<_> =
+            under_way.filter(|it| it.is_under_way()).filter_map(|it| it.rollout.clone()).collect();
+        for rollout in rollouts {
+            // One that has halted, or is at its end, stays as it is.
+            self.control_for(&rollout, Action::Pause, wish, "its campaign was stopped");
+        }
+        Response::Done
+    }
+
+    /// Does with a rollout what an operator could do, in that person's name.
+    fn control_for(
+        &mut self,
+        rollout: &RolloutId,
+        action: Action,
+        wish: &FleetWish,
+        why: &str,
+    ) -> Response {
+        let reason =
+            if wish.reason.is_empty() { why.to_owned() } else { format!("{why}: {}", wish.reason) };
+        self.control(&Control {
+            request_id: String::new(),
+            rollout: rollout.clone(),
+            action,
+            reason,
+            by: wish.by.clone(),
+        })
+    }
+}
+
+// ----
+// How campaigns go on: their clusters' checks and rollouts.
+
+/// What may clear by itself is looked at again after this time.
+const AGAIN_MS: u64 = 60_000;
+
+/// What a person has to mend, after this one.
+const BLOCKED_AGAIN_MS: u64 = 300_000;
+
+impl Applier<'_> {
+    pub(crate) fn fleet(&mut self, cmd: &FleetCmd) -> Response {
+        match cmd {
+            FleetCmd::Wish(wish) => self.once(&wish.request_id, |applier| applier.fleet_wish(wish)),
+            FleetCmd::Checked { campaign, cluster, found } => {
+                self.checked(campaign, cluster, found)
+            }
+            FleetCmd::Begin { campaign, start, hosts_ms } => self.begin(campaign, start, hosts_ms),
+            FleetCmd::Against { campaign, cluster, reason } => {
+                let Some(campaign) = self.under_way(campaign) else { return gone() };
+                speak_against(campaign, cluster, reason);
+                Response::Done
+            }
+            FleetCmd::Advance { campaign, from, to } => self.advance(campaign, *from, *to),
+            FleetCmd::Calendar(said) => self.calendar(said),
+        }
+    }
+
+    fn under_way(&mut self, id: &CampaignId) -> Option<&mut Campaign> {
+        self.state.fleet.campaigns.get_mut(id).filter(|campaign| campaign.ended_ms.is_none())
+    }
+
+    fn checked(&mut self, id: &CampaignId, cluster: &ClusterId, found: &Found) -> Response {
+        let at_ms = self.at_ms;
+        let member = self.under_way(id).and_then(|campaign| campaign.members.get_mut(cluster));
+        let Some(member) = member.filter(|it| it.state == ClusterState::Waiting) else {
+            return Response::ignored("the cluster does not wait any more");
+        };
+        let known_ms = std::mem::take(&mut member.found.hosts_ms);
+        // That it is done is its state.
+        member.found = Found { done: false, ..found.clone() };
+        if found.hosts_ms.is_empty() {
+            member.found.hosts_ms = known_ms;
+        }
+        let rest_ms = match (&found.reason, found.blocked) {
+            (None, _) => 0,
+            (Some(_), false) => AGAIN_MS,
+            (Some(_), true) => BLOCKED_AGAIN_MS,
+        };
+        member.again_ms = at_ms.saturating_add(rest_ms);
+        if found.done {
+            member.state = ClusterState::Succeeded;
+            member.ended_ms = Some(at_ms);
+        }
+        Response::Done
+    }
+
+    /// A cluster's turn: its rollout starts, if the campaign still wants that.
+    fn begin(&mut self, id: &CampaignId, start: &Start, hosts_ms: &[u64]) -> Response {
+        let cluster = &start.plan.cluster;
+        let campaign = self.state.fleet.campaigns.get(id);
+        let Some(campaign) = campaign.filter(|it| it.ended_ms.is_none()) else { return gone() };
+        if let Err(why) = still_wants(campaign, self.state, cluster) {
+            return Response::ignored(why);
+        }
+        let package = start.plan.package.clone();
+        if let Some(other) = campaign.packages.get(&package.file)
+            && other != &package.sha256
+        {
+            let why = format!(
+                "`{}` is not the same package as in the other clusters: SHA-256 {} instead of {other}",
+                package.file, package.sha256
+            );
+            return Response::refused(Code::PackageDiffers, why);
+        }
+        let answer = self.start(start);
+        if let Response::Started { rollout } = &answer {
+            let at_ms = self.at_ms;
+            let Some(campaign) = self.under_way(id) else { return gone() };
+            campaign.packages.insert(package.file, package.sha256);
+            if let Some(member) = campaign.members.get_mut(cluster) {
+                let hosts_ms = hosts_ms.to_vec();
+                *member = Member {
+                    state: ClusterState::Running,
+                    found: Found { supplied: true, hosts_ms, ..Found::default() },
+                    rollout: Some(rollout.clone()),
+                    started_ms: Some(at_ms),
+                    ..Member::new(member.wave)
+                };
+            }
+        }
+        answer
+    }
+
+    fn advance(&mut self, id: &CampaignId, from: Stage, to: Stage) -> Response {
+        let at_ms = self.at_ms;
+        let Some(campaign) = self.under_way(id) else { return gone() };
+        if campaign.stage != from || campaign.paused || campaign.against.is_some() {
+            return Response::ignored("the campaign is not there any more");
+        }
+        // One that came after its own wave was over is watched until the end.
+        let let_go = |it: &&mut Member| {
+            it.state == ClusterState::Soaking
+                && (to == Stage::Over || from == Stage::Soaking { wave: it.wave })
+        };
+        campaign
+            .members
+            .values_mut()
+            .filter(let_go)
+            .for_each(|it| it.state = ClusterState::Succeeded);
+        campaign.stage = to;
+        campaign.stage_ms = at_ms;
+        campaign.ended_ms = (to == Stage::Over).then_some(at_ms);
+        Response::Done
+    }
+
+    /// A rollout has just come to a state: its campaign takes note.
+    pub(crate) fn tell_campaign(&mut self, id: &RolloutId, to: RolloutState) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let Some(campaign) = self.state.fleet.active().map(|campaign| campaign.id.clone()) else {
+            return;
+        };
+        let cluster = rollout.cluster.clone();
+        let reason = rollout.halted.clone();
+        let started = rollout.hosts.iter().any(|run| run.in_turn() && started_new(run));
+        let took = |run: &HostRun| Some(run.ended_ms?.saturating_sub(run.started_ms?));
+        let took_ms = rollout.hosts.iter().filter_map(took).fold(0, u64::saturating_add);
+        let at_ms = self.at_ms;
+        let Some(campaign) = self.under_way(&campaign) else { return };
+        let member = campaign.members.get_mut(&cluster);
+        let Some(member) = member.filter(|member| member.rollout.as_ref() == Some(id)) else {
+            return;
+        };
+        if to.is_final() {
+            member.ended_ms = Some(at_ms);
+            member.took_ms = Some(took_ms);
+        }
+        member.found.reason.clone_from(&reason);
+        member.state = match to {
+            RolloutState::Staging
+            | RolloutState::Running
+            | RolloutState::Paused
+            | RolloutState::Aborting
+            | RolloutState::Verifying => ClusterState::Running,
+            RolloutState::Halted => ClusterState::Halted,
+            RolloutState::Succeeded => {
+                let planned = campaign.strategy.waves.get(member.wave);
+                if planned.is_some_and(|wave| wave.soak_ms > 0) {
+                    ClusterState::Soaking
+                } else {
+                    ClusterState::Succeeded
+                }
+            }
+            RolloutState::Incomplete | RolloutState::Aborted | RolloutState::Failed => {
+                ClusterState::Failed
+            }
+        };
+        let failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
+        if let Some(reason) = reason.filter(|_| failed)
+            && speaks(reason.code, started) == Speaks::AgainstVersion
+        {
+            speak_against(campaign, &cluster, &reason);
+        }
+    }
+}
+
+/// The first word counts: what follows is often the same.
+fn speak_against(campaign: &mut Campaign, cluster: &ClusterId, reason: &Reason) {
+    let against = || Against { cluster: cluster.clone(), reason: reason.clone() };
+    campaign.against.get_or_insert_with(against);
+}
+
+fn gone() -> Response {
+    Response::ignored("there is no such campaign any more")
+}

@@ -1,0 +1,227 @@
+//! The gates of S7: the cluster is whole again before the next host.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    Code, DdbVersion, HostId, NodeAlias,
+    cluster::{DEFAULT_ELECTION_TICK, UnsettledChunk},
+    host::{HostFacts, ProcessState},
+    ids::NodeRole,
+    text::{duration, time},
+    why::{Probe, Reason},
+};
+
+use crate::{
+    gates::{Answer, Input, Moment, Verdict, each_host},
+    operator_actions::reason,
+    temporary_settings::{CANCEL, copies_elsewhere},
+};
+
+/// Tells whether a version is the target.
+pub(crate) fn is_target(version: &DdbVersion, target: &DdbVersion) -> bool {
+    version.same_numbers(target) && version.same_variant(target)
+}
+
+/// Returns for how long every controller must have named the same leader. The policy is for the default
+/// election tick; elections of a slower one take longer in proportion.
+fn settled_after_ms(input: &Input<'_>) -> Result<u64, Reason> {
+    let facts = input.cluster_facts()?;
+    let tick = input.known(&facts.election_tick, "the controllers' raftElectionTick")?;
+    let settled_ms = input.policy.leader_settled_ms;
+    Ok(settled_ms.saturating_mul((*tick).max(DEFAULT_ELECTION_TICK)) / DEFAULT_ELECTION_TICK)
+}
+
+/// Returns for how long controllers have named the leader that have not done so for long enough, and how
+/// long that is.
+pub(crate) fn settling(input: &Input<'_>) -> Result<(Vec<u64>, u64), Reason> {
+    let (leader, controllers) = (input.leader()?, input.controllers()?);
+    let needed_ms = settled_after_ms(input)?;
+    let votes = input.view.clusters.get(input.cluster).map(|cluster| &cluster.votes);
+    let times = votes
+        .into_iter()
+        .flatten()
+        .filter(|(alias, (named, _))| named == leader && controllers.contains(*alias))
+        .map(|(_, (_, since_ms))| input.now_ms.saturating_sub(*since_ms))
+        .filter(|settled_ms| *settled_ms < needed_ms);
+    Ok((times.collect(), needed_ms))
+}
+
+/// Every DolphinDB controller runs, wrote its start marker, and has named the same leader for two
+/// election ticks. Evidence, not proof.
+pub(super) fn controllers_caught_up(input: &Input<'_>) -> Answer {
+    let (leader, controllers) = (input.leader()?, input.controllers()?);
+    let needed_ms = settled_after_ms(input)?;
+    let mut verdict = Verdict::default();
+    let not = |alias: &NodeAlias, evidence: String| {
+        reason(
+            Code::NotCaughtUp,
+            alias.to_string(),
+            evidence,
+            "it catches up by itself; if this stays, see the log of this DolphinDB controller",
+        )
+    };
+    let empty = BTreeMap::new();
+    let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
+    let mut gone = input.state.nodes_gone(input.cluster);
+    if let Some(host) = input.host().filter(|_| input.moment == Moment::Grant) {
+        gone.extend(input.given_up(host).into_keys());
+    }
+    for alias in controllers.difference(&gone) {
+        match votes.get(alias) {
+            None => verdict.wait(not(alias, "it does not say who leads".to_owned())),
+            Some((named, _)) if named != leader => verdict.wait(not(
+                alias,
+                format!("it names `{named}` as the leader, the majority names `{leader}`"),
+            )),
+            Some((_, since)) => {
+                let settled_ms = input.now_ms.saturating_sub(*since);
+                if settled_ms < needed_ms {
+                    verdict.wait(not(
+                        alias,
+                        format!("it has followed `{leader}` for {}", time(settled_ms, needed_ms)),
+                    ));
+                }
+            }
+        }
+    }
+    for enrolment in input.state.hosts_of(input.cluster) {
+        let Some(seen) = input.view.facts(&enrolment.host, input.cluster) else { continue };
+        let own = seen.value.nodes.iter().filter(|n| n.spec.role == NodeRole::Controller);
+        for node in own.filter(|node| !gone.contains(&node.spec.alias)) {
+            match &node.start_marker {
+                Some(Probe::Known(true)) | None => {}
+                Some(Probe::Known(false)) => verdict.wait(not(
+                    &node.spec.alias,
+                    "its log does not say yet that its start is complete".to_owned(),
+                )),
+                Some(Probe::Unknown(why)) => verdict.wait(not(
+                    &node.spec.alias,
+                    format!(
+                        "its log, which says whether its start is complete, cannot be read: {why}"
+                    ),
+                )),
+            }
+        }
+    }
+    Ok(verdict)
+}
+
+/// No chunk is RECOVERING: the state of each one is counted. CONSTRUCTING is normal under load, in whatever number; it
+/// counts only if the same chunk and version are seen in two scans far enough apart. Of very many only some are looked at.
+pub(super) fn chunks_settled(input: &Input<'_>) -> Answer {
+    let chunks = input.chunks()?;
+    let mut verdict = Verdict::default();
+    let wait = "it ends by itself; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
+    let listed: Vec<&UnsettledChunk> =
+        chunks.unsettled.iter().filter(|c| c.state == "RECOVERING").collect();
+    for chunk in &listed {
+        let evidence = format!("chunk {} is RECOVERING at version {}", chunk.id, chunk.version);
+        verdict.wait(reason(Code::ChunksRecovering, chunk.path.clone(), evidence, wait));
+    }
+    if listed.is_empty() {
+        for (_, count, example) in chunks.alike().filter(|(state, ..)| *state == "RECOVERING") {
+            let evidence = format!("{count} chunk(s) like this one are RECOVERING");
+            verdict.wait(reason(Code::ChunksRecovering, example, evidence, wait));
+        }
+    }
+    let stuck = input.view.clusters.get(input.cluster).map_or(&[][..], |c| &c.stuck);
+    for chunk in chunks.unsettled.iter().filter(|c| stuck.contains(&c.id)) {
+        verdict.wait(reason(
+            Code::ChunksRecovering,
+            chunk.path.clone(),
+            format!(
+                "chunk {} is CONSTRUCTING at version {} for {} at least",
+                chunk.id,
+                chunk.version,
+                duration(input.policy.constructing_look_ms)
+            ),
+            "a transaction does not end: see DolphinDB's getTransactionStatus() on the data nodes",
+        ));
+    }
+    for (state, _, example) in chunks.alike() {
+        if !matches!(state, "COMPLETE" | "CONSTRUCTING" | "RECOVERING") {
+            let evidence = format!("its state is `{state}`, which Grayfin does not know");
+            verdict.wait(reason(Code::FactUnknown, example, evidence, wait));
+        }
+    }
+    let placed = chunks.placed();
+    if placed != chunks.total {
+        let why = format!("{} chunks were counted, and the states of {placed}", chunks.total);
+        verdict.wait(input.unknown("whether every chunk is settled", &why));
+    }
+    Ok(verdict)
+}
+
+pub(super) fn recovery_idle(input: &Input<'_>) -> Answer {
+    let facts = input.cluster_facts()?;
+    let tasks = *input.known(&facts.recovery_tasks, "the number of recovery tasks")?;
+    if tasks == 0 {
+        return Ok(Verdict::default());
+    }
+    let elsewhere = input.host().filter(|_| input.moment == Moment::After);
+    let elsewhere = elsewhere.map_or(0, |host| copies_elsewhere(input.view, input.cluster, host));
+    let mut evidence = format!("DolphinDB still copies chunks, {tasks} to go");
+    let mut remedy = "it ends by itself; getRecoveryTaskStatus() on the leading DolphinDB controller shows the copies".to_owned();
+    if elsewhere > 0 {
+        evidence =
+            format!("{evidence}; {elsewhere} of them to other hosts, though this one is up again");
+        remedy = format!("it ends by itself; {CANCEL}");
+    }
+    Err(reason(Code::RecoveryRunning, input.cluster.to_string(), evidence, remedy))
+}
+
+/// Every node of the hosts answers with the target version, by its own host agent.
+pub(super) fn versions(input: &Input<'_>) -> Answer {
+    Ok(each_host(input, |host, facts, verdict| host_versions(input, host, facts, verdict)))
+}
+
+fn host_versions(
+    input: &Input<'_>,
+    host: &HostId,
+    facts: &HostFacts,
+    verdict: &mut Verdict,
+) -> Result<(), Reason> {
+    let target = input.target;
+    let not = |alias: &NodeAlias, evidence: String| {
+        reason(
+            Code::VersionNotReached,
+            alias.to_string(),
+            evidence,
+            "Grayfin asks it again by itself; if this stays, see the node's log",
+        )
+    };
+    // It would need a rollout of its own.
+    let late = input.rollout.is_some_and(|rollout| rollout.host(host).is_none());
+    let joined = if late { ", and its host joined after the rollout began" } else { "" };
+    for alias in input.nodes_of(host)? {
+        let Some(node) = facts.nodes.iter().find(|n| n.spec.alias == alias) else {
+            verdict
+                .wait(not(&alias, format!("the host agent of `{host}` does not see it any more")));
+            continue;
+        };
+        if !matches!(node.process, ProcessState::Running(_)) {
+            verdict.wait(not(&alias, format!("it has {}", node.no_process())));
+        }
+        match &node.version {
+            Probe::Known(version) if is_target(version, target) => {}
+            Probe::Known(version) => {
+                let evidence = format!("it answers with {version}, not {target}{joined}");
+                verdict.wait(not(&alias, evidence));
+            }
+            Probe::Unknown(why) => {
+                verdict.wait(not(&alias, format!("its version is unknown: {why}")));
+            }
+        }
+        match &node.ready {
+            Probe::Known(true) => {}
+            Probe::Known(false) => verdict.wait(not(&alias, "it is not ready yet".to_owned())),
+            Probe::Unknown(why) => {
+                verdict.wait(not(&alias, format!("whether it is ready is unknown: {why}")));
+            }
+        }
+    }
+    if matches!(input.moment, Moment::After | Moment::End) && facts.nodes.is_empty() {
+        verdict.wait(Input::unknown_at(host, "the list of its nodes", "it is empty"));
+    }
+    Ok(())
+}

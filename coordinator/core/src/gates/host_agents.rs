@@ -1,0 +1,383 @@
+//! Gates about who takes part: host agents, their facts, the nodes that they claim.
+
+use std::{cell::LazyCell, collections::BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    host::ProcessState,
+    ids::NodeRole,
+    rollout::HostPhase,
+    rule::broken,
+    text::duration,
+    why::{Probe, Reason},
+};
+
+use crate::{
+    gates::{Answer, Gate, Input, Moment, Verdict, at_stake, copies_are_down},
+    locks,
+    operator_actions::{self, reason, start_agent},
+    state::HostRun,
+    view::cluster::reads_cluster_nodes,
+};
+
+pub(super) fn cluster_free(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    if let Some(active) = input.state.active(input.cluster) {
+        verdict.block(reason(
+            Code::ClusterBusy,
+            input.cluster.to_string(),
+            format!(
+                "rollout `{}` to {}, started by {}, is {}",
+                active.id, active.plan.target, active.by, active.state
+            ),
+            format!(
+                "wait for its end (`grayfin rollout watch {}`), or ask {} before you type `grayfin rollout abort {}`",
+                active.id, active.by, active.id
+            ),
+        ));
+    }
+    Ok(verdict)
+}
+
+pub(super) fn agents_connected(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    let mut any = false;
+    for enrolment in input.state.hosts_of(input.cluster) {
+        any = true;
+        let host = &enrolment.host;
+        if let Some(why) = operator_actions::why_read_only(input.state, input.cluster, host, false)
+        {
+            verdict.block(why);
+        } else if !input.view.is_connected(host) {
+            let lost = input.view.hosts.get(host).and_then(|h| h.lost_ms);
+            let since = lost.map_or_else(
+                || "since this coordinator took the lead".to_owned(),
+                |lost| format!("for {}", duration(input.now_ms.saturating_sub(lost))),
+            );
+            let why = reason(
+                Code::AgentMissing,
+                host.to_string(),
+                format!("its host agent is not connected, {since}"),
+                format!(
+                    "{}; only if the host is switched off for good: `{}`",
+                    start_agent(host),
+                    operator_actions::declare_dead(input.state, host)
+                ),
+            );
+            verdict.block_at_start(input, why);
+        }
+    }
+    if !any {
+        verdict.block(reason(
+            Code::AgentMissing,
+            input.cluster.to_string(),
+            "no host agent has an installation of this cluster",
+            "start a host agent on each of its hosts; `grayfin hosts` shows the clusters that are known",
+        ));
+    }
+    Ok(verdict)
+}
+
+pub(super) fn locks_closed(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    let own = input
+        .rollout
+        .and_then(|r| input.state.lock_of(&r.id))
+        .map(|held| (held.host.clone(), held.token));
+    // Only clusters of the hosts in question count. Other machines may be held for their own clusters.
+    let hosts = input.hosts.iter();
+    let mut covers: BTreeSet<_> =
+        hosts.flat_map(|host| locks::covers(input.state, host, input.cluster)).collect();
+    covers.insert(input.cluster.clone());
+    for cluster in &covers {
+        for enrolment in input.state.hosts_of(cluster) {
+            let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
+            let ours =
+                own.as_ref().is_some_and(|(host, of)| *host == enrolment.host && *of == token);
+            if ours {
+                continue;
+            }
+            let host = &enrolment.host;
+            let known = input.state.knows_lock(host, token);
+            let whose = if known { "" } else { ", which the coordinators do not know" };
+            verdict.wait(reason(
+                Code::LockOpen,
+                host.to_string(),
+                format!("its host agent still works for {cluster} under token {token}{whose}"),
+                if known {
+                    "it ends by itself when the nodes of the host are up; `grayfin lock show` says more".to_owned()
+                } else {
+                    operator_actions::unknown_lock(cluster, host)
+                },
+            ));
+        }
+    }
+    if let Some(other) = locks::conflict(input.state, input.cluster, &covers)
+        && input.moment != Moment::Start
+    {
+        let shared = covers.intersection(&other.covers).next().unwrap_or(input.cluster);
+        verdict.wait(reason(
+            Code::LockOpen,
+            other.host.to_string(),
+            format!(
+                "rollout {} works on this host. It and the next one serve `{shared}`, and two hosts of a cluster are never down at once",
+                other.rollout
+            ),
+            format!("it goes on when that host is done: `grayfin rollout watch {}`", other.rollout),
+        ));
+    }
+    Ok(verdict)
+}
+
+pub(super) fn facts_fresh(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    for enrolment in input.state.hosts_of(input.cluster) {
+        if let Err(why) = input.host_facts(&enrolment.host) {
+            verdict.wait(why);
+        }
+    }
+    if let Err(why) = input.nodes() {
+        verdict.wait(why);
+    }
+    Ok(verdict)
+}
+
+pub(super) fn nodes_claimed(input: &Input<'_>) -> Answer {
+    let nodes = input.nodes()?;
+    let live: BTreeSet<NodeAlias> = nodes
+        .iter()
+        .filter(|n| n.up || n.answers == Probe::Known(true))
+        .map(|n| n.spec.alias.clone())
+        .collect();
+    let mut topology = input.topology();
+    for node in nodes {
+        topology.configured.entry(node.spec.alias.clone()).or_insert_with(|| node.spec.clone());
+    }
+    // Nobody claims the nodes of a host that an operator declared dead. If one of them is alive, it is not.
+    let gone = input.state.nodes_gone(input.cluster);
+    topology.configured.retain(|alias, _| !gone.contains(alias));
+    let mut verdict = Verdict::default();
+    for why in topology.unclaimed(&live) {
+        verdict.block_at_start(input, why);
+    }
+    Ok(verdict)
+}
+
+pub(super) fn config_equal(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    let remedy = "make cluster.nodes the same on all hosts with a controller; in a cluster with several DolphinDB controllers the live configuration is changed in its web page, not by editing files";
+    let mut first: Option<(&HostId, &String)> = None;
+    for enrolment in input.state.hosts_of(input.cluster) {
+        let facts = match input.host_facts(&enrolment.host) {
+            Ok(facts) => facts,
+            Err(why) => {
+                verdict.wait(why);
+                continue;
+            }
+        };
+        if !reads_cluster_nodes(facts) {
+            continue;
+        }
+        match (&facts.nodes_digest, first) {
+            (Probe::Unknown(why), _) => {
+                verdict.wait(Input::unknown_at(&enrolment.host, "cluster.nodes", why));
+            }
+            (Probe::Known(digest), None) => first = Some((&enrolment.host, digest)),
+            (Probe::Known(digest), Some((other, of_other))) if digest != of_other => {
+                verdict.block_at_start(
+                    input,
+                    reason(
+                        Code::NodesDiffer,
+                        enrolment.host.to_string(),
+                        format!("its cluster.nodes is not the same as on `{other}`"),
+                        remedy,
+                    ),
+                );
+            }
+            (Probe::Known(_), Some(_)) => {}
+        }
+    }
+    match input.nodes() {
+        Err(why) => verdict.wait(why),
+        Ok(nodes) => {
+            let live: BTreeSet<_> =
+                nodes.iter().map(|n| (n.spec.alias.clone(), n.spec.role, n.spec.port)).collect();
+            let files: BTreeSet<_> = input
+                .topology()
+                .configured
+                .values()
+                .map(|spec| (spec.alias.clone(), spec.role, spec.port))
+                .collect();
+            for (alias, role, port) in live.symmetric_difference(&files) {
+                let place = if files.contains(&(alias.clone(), *role, *port)) {
+                    "a host's cluster.nodes names it, the live configuration does not"
+                } else {
+                    "the live configuration names it, no host's cluster.nodes does"
+                };
+                let evidence = format!("{role} on port {port}: {place}");
+                verdict.block_at_start(
+                    input,
+                    reason(Code::NodesDiffer, alias.to_string(), evidence, remedy),
+                );
+            }
+        }
+    }
+    Ok(verdict)
+}
+
+pub(super) fn host_checks(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    for enrolment in input.state.hosts_of(input.cluster) {
+        let Ok(facts) = input.host_facts(&enrolment.host) else {
+            // `facts-fresh` says so.
+            continue;
+        };
+        for problem in &facts.problems {
+            verdict.block(reason(
+                problem.code,
+                format!("{}: {}", enrolment.host, problem.subject),
+                problem.detail.clone(),
+                format!("fix it on {}; `grayfin help {}` says how", enrolment.host, problem.code),
+            ));
+        }
+    }
+    Ok(verdict)
+}
+
+/// Says how a host is upgraded whose nodes do not start any more, for example because those that are new
+/// already refuse them. None where it is not to be upgraded, or its turn has begun.
+fn upgrade_next(input: &Input<'_>, host: &HostId) -> Option<String> {
+    let start = format!(
+        "`grayfin rollout start {} --to {} --override {}=REASON`",
+        input.cluster,
+        input.target,
+        Gate::NodesUp.name()
+    );
+    let to_come = |run: &HostRun| {
+        matches!(run.phase, HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)
+    };
+    let way = match input.rollout {
+        None if input.hosts.contains(host) => start,
+        Some(rollout) if rollout.host(host).is_some_and(to_come) => {
+            format!("`grayfin rollout abort {}`, then {start}", rollout.id)
+        }
+        None | Some(_) => return None,
+    };
+    Some(format!(
+        "if it cannot start before `{host}` is upgraded, have that host upgraded next: {way}"
+    ))
+}
+
+/// A node that is not up.
+pub(crate) struct Down {
+    pub(crate) alias: NodeAlias,
+    role: NodeRole,
+    /// What was seen.
+    evidence: String,
+    /// It runs, and the leading controller does not see it.
+    apart: bool,
+}
+
+/// Every node is up: the leader counts it as alive, it answers the observer, and its own host
+/// agent sees its process. While a host is down, its own nodes do not count.
+pub(super) fn nodes_up(input: &Input<'_>) -> Answer {
+    let at_work = matches!(input.moment, Moment::FirstGo | Moment::Go);
+    let without = match input.host().filter(|_| at_work) {
+        Some(host) => input.nodes_of(host)?,
+        None => BTreeSet::new(),
+    };
+    let down = nodes_missing(input)?;
+    let owners = input.hosts_of_nodes();
+    // All places of chunks are looked through for it.
+    let copies_down = LazyCell::new(|| copies_are_down(input));
+    let mut verdict = Verdict::default();
+    for Down { alias, role, evidence, apart } in down {
+        if without.contains(&alias) {
+            continue;
+        }
+        let mut remedy = if apart { join_it(&alias) } else { start_it(&alias) };
+        let owner = owners.get(&alias);
+        if let Some((host, way)) = owner.and_then(|host| Some((host, upgrade_next(input, host)?))) {
+            remedy = format!("{remedy}; {way}");
+            if input.has_ended_data_nodes(host) && *copies_down {
+                remedy = format!("{remedy}. {}", at_stake(input, host));
+            }
+        }
+        let (subject, evidence) = (alias.to_string(), format!("this {role} {evidence}"));
+        verdict.block_at_start(input, reason(Code::NodeDown, subject, evidence, remedy));
+    }
+    Ok(verdict)
+}
+
+/// Lists the nodes that are not proven to be up, except those that an operator accepted as down.
+pub(crate) fn nodes_missing(input: &Input<'_>) -> Result<Vec<Down>, Reason> {
+    let mut accepted = input.state.nodes_gone(input.cluster);
+    accepted.extend(input.accepted_down());
+    let mut down = nodes_down(input)?;
+    down.retain(|node| !accepted.contains(&node.alias));
+    Ok(down)
+}
+
+/// Lists the nodes that are not proven to be up.
+pub(crate) fn nodes_down(input: &Input<'_>) -> Result<Vec<Down>, Reason> {
+    let (mut down, mut apart): (Vec<Down>, Vec<Down>) = Default::default();
+    let mut report = |alias: &NodeAlias, role: NodeRole, evidence: String| {
+        down.push(Down { alias: alias.clone(), role, evidence, apart: false });
+    };
+    for node in input.nodes()? {
+        let (alias, role) = (&node.spec.alias, node.spec.role);
+        match &node.answers {
+            _ if node.up && broken("node-answers-itself") => {}
+            Probe::Known(true) if !node.up => apart.push(Down {
+                alias: alias.clone(),
+                role,
+                evidence: "runs and answers, but the leading controller does not see it".to_owned(),
+                apart: true,
+            }),
+            _ if !node.up => report(alias, role, "is down, says the leading controller".to_owned()),
+            Probe::Known(true) => {}
+            Probe::Known(false) => report(alias, role, "does not answer".to_owned()),
+            Probe::Unknown(why) => report(alias, role, format!("may not answer: {why}")),
+        }
+    }
+    for enrolment in input.state.hosts_of(input.cluster) {
+        let Some(seen) = input.view.facts(&enrolment.host, input.cluster) else { continue };
+        if broken("node-answers-itself") {
+            continue;
+        }
+        for node in &seen.value.nodes {
+            let (alias, role) = (&node.spec.alias, node.spec.role);
+            let evidence = match &node.process {
+                ProcessState::Running(_) => continue,
+                ProcessState::Absent => {
+                    // Said instead of what the leading controller sees: it has the end of the node's log.
+                    down.retain(|it| it.alias != *alias);
+                    format!("has {}", node.no_process())
+                }
+                ProcessState::Unknown(_)
+                    if down.iter().chain(&apart).any(|it| it.alias == *alias) =>
+                {
+                    continue;
+                }
+                ProcessState::Unknown(why) => format!("may have no process: {why}"),
+            };
+            down.push(Down { alias: alias.clone(), role, evidence, apart: false });
+        }
+    }
+    apart.retain(|it| down.iter().all(|known| known.alias != it.alias));
+    down.append(&mut apart);
+    Ok(down)
+}
+
+fn start_it(alias: &NodeAlias) -> String {
+    format!("start `{alias}` and see its log; every node must be up before a host is taken down")
+}
+
+/// For a node that runs: starting it would help nobody.
+fn join_it(alias: &NodeAlias) -> String {
+    format!(
+        "find out why `{alias}` and the leading controller do not hear each other: a network or firewall \
+         between their hosts, an address or port in `cluster.nodes` that is not the node's, versions that do \
+         not work together. The logs of both say more"
+    )
+}

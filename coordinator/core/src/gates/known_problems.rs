@@ -1,0 +1,583 @@
+//! What release notes and compatibility levels say against an upgrade path.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, DdbVersion, HostId, NodeAlias,
+    host::NodeSpec,
+    ids::NodeRole,
+    known_problems::{
+        Condition, Entry, Evidence, MEMORY, Outcome, Risk, SettingValue, SettingsFacts, Severity,
+        Standing, Test, has, knowledge,
+    },
+    plan::PlanRequest,
+    proofs::{self, Compatibility, EvidenceKind},
+    why::{Probe, Reason},
+};
+
+use crate::{
+    gates::{Input, version_of},
+    operator_actions::reason,
+};
+
+/// What to do where a cluster cannot be upgraded host by host.
+pub(crate) const WHOLE_CLUSTER: &str = "stop writing, stop every node in good order, back up the metadata of all hosts, replace the software everywhere and start again; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
+
+// ----
+// Which entries concern a pair of versions.
+
+/// Tells whether servers of the two versions refuse to talk to each other: they do if the first
+/// number differs (error S00014).
+pub fn is_other_line(from: &DdbVersion, to: &DdbVersion) -> bool {
+    from.release()[0] != to.release()[0]
+}
+
+/// Returns the newest release of a version's line whose notes were read.
+pub(crate) fn read_of_line(version: &DdbVersion) -> Option<&'static DdbVersion> {
+    let line = |version: &DdbVersion| [version.release()[0], version.release()[1]];
+    knowledge().covers.iter().find(|read| line(read) == line(version))
+}
+
+/// Tells whether the notes of a version were read.
+pub(crate) fn is_read(version: &DdbVersion) -> bool {
+    read_of_line(version).is_some_and(|read| version.release() <= read.release())
+}
+
+/// Tells whether an entry concerns a path.
+fn concerns(entry: &Entry, from: &DdbVersion, to: &DdbVersion) -> Standing {
+    if from.same_numbers(to) {
+        return Standing::Clear;
+    }
+    let variant = entry.variant.as_deref();
+    let crossed = entry.change.is_empty() || (!has(&entry.change, from) && has(&entry.change, to));
+    if !crossed || variant.is_some_and(|variant| variant != from.variant()) {
+        return Standing::Clear;
+    }
+    let mut found = Standing::Affected;
+    let mut all = |standing: Standing| found = both(found, standing);
+    if let Some(range) = &entry.running {
+        all(range.standing(from));
+    }
+    if let Some(range) = &entry.target {
+        all(range.standing(to));
+    }
+    if let Some(range) = &entry.either {
+        all(one(range.standing(from), range.standing(to)));
+    }
+    found
+}
+
+const fn both(a: Standing, b: Standing) -> Standing {
+    match (a, b) {
+        (Standing::Clear, _) | (_, Standing::Clear) => Standing::Clear,
+        (Standing::Unclear, _) | (_, Standing::Unclear) => Standing::Unclear,
+        (Standing::Affected, Standing::Affected) => Standing::Affected,
+    }
+}
+
+const fn one(a: Standing, b: Standing) -> Standing {
+    match (a, b) {
+        (Standing::Affected, _) | (_, Standing::Affected) => Standing::Affected,
+        (Standing::Unclear, _) | (_, Standing::Unclear) => Standing::Unclear,
+        (Standing::Clear, Standing::Clear) => Standing::Clear,
+    }
+}
+
+/// Returns the nearest version after the target that has none of the target's known faults. Only versions
+/// that the notes name are considered, and first those whose own notes were read.
+fn next_clear<'a>(
+    from: impl Iterator<Item = &'a DdbVersion> + Clone,
+    to: &DdbVersion,
+) -> Option<&'static DdbVersion> {
+    let entries = &knowledge().entry;
+    let faults = entries.iter().filter(|entry| entry.target.is_some() || entry.either.is_some());
+    let named = faults
+        .clone()
+        .flat_map(|entry| entry.target.iter().chain(&entry.either).flat_map(|range| &range.fixed));
+    let clear = |candidate: &&DdbVersion| {
+        let fault = |entry: &Entry| {
+            let of = |range: &grayfin_types::known_problems::Range| {
+                range.standing(candidate) != Standing::Clear
+            };
+            let here = entry.target.iter().chain(&entry.either).any(of);
+            here && from.clone().any(|from| concerns(entry, from, candidate) != Standing::Clear)
+        };
+        !is_other_line(to, candidate)
+            && candidate.numbers() > to.numbers()
+            && !faults.clone().any(fault)
+    };
+    named.filter(clear).min_by_key(|version| (!is_read(version), version.numbers()))
+}
+
+// ----
+// What the nodes are configured with, compared with conditions.
+
+/// The settings of every node of the cluster.
+pub(crate) struct Settings<'a> {
+    /// The live `cluster.cfg`, with which data and compute nodes start next time, by node and key. It has the
+    /// settings of every node, and each node is asked for.
+    cluster: BTreeMap<(&'a NodeAlias, &'a str), &'a SettingValue>,
+    nodes: Vec<Node<'a>>,
+    unreported: Vec<Evidence>,
+}
+
+struct Node<'a> {
+    host: &'a HostId,
+    spec: &'a NodeSpec,
+    own: &'a SettingsFacts,
+}
+
+impl Node<'_> {
+    /// Tells whether its host agent looked for a setting: an older one knows fewer.
+    fn reports(&self, condition: &Condition) -> bool {
+        self.own.looked_for.contains(&condition.key)
+    }
+}
+
+/// What the settings say about an entry.
+pub(crate) enum Found {
+    /// It does not concern this cluster.
+    No,
+    /// It does, and this shows it; nothing where it needs no setting.
+    Yes(Vec<Evidence>),
+    /// It may, for these reasons.
+    Unknown(Vec<Evidence>),
+    /// A host agent does not report what is needed.
+    Unreported,
+}
+
+impl<'a> Settings<'a> {
+    fn read(input: &Input<'a>) -> Self {
+        let live = input.cluster_facts().ok().and_then(|facts| facts.settings.known());
+        let live = live.into_iter().flat_map(|facts| &facts.values);
+        let mut settings = Self {
+            cluster: live.map(|it| ((&it.node, it.key.as_str()), it)).collect(),
+            nodes: Vec::new(),
+            unreported: Vec::new(),
+        };
+        for enrolment in input.state.hosts_of(input.cluster) {
+            let host = &enrolment.host;
+            let facts = match input.host_facts(host) {
+                Ok(facts) => facts,
+                Err(why) => {
+                    settings.unreported.push(unreported_by(host, &why.evidence));
+                    continue;
+                }
+            };
+            match &facts.settings {
+                Probe::Known(own) => settings.nodes.extend(facts.nodes.iter().map(|node| Node {
+                    host,
+                    spec: &node.spec,
+                    own,
+                })),
+                Probe::Unknown(why) => settings.unreported.push(unreported_by(host, why)),
+            }
+        }
+        settings
+    }
+
+    /// Why settings are missing that entries need, host by host.
+    fn unreported(&self, entries: &[&Entry]) -> Vec<Evidence> {
+        let mut missing = self.unreported.clone();
+        let mut told = BTreeSet::new();
+        for condition in entries.iter().flat_map(|entry| &entry.when) {
+            for node in self.readers(condition).filter(|node| !node.reports(condition)) {
+                if told.insert((node.host, &condition.key)) {
+                    let why = format!("its host agent does not know {} yet", condition.key);
+                    missing.push(unreported_by(node.host, &why));
+                }
+            }
+        }
+        missing
+    }
+
+    /// The nodes that read a setting.
+    fn readers(&self, condition: &Condition) -> impl Iterator<Item = &Node<'a>> {
+        let roles = knowledge().setting.get(&condition.key).map(|s| s.nodes.as_slice());
+        let roles = roles.unwrap_or_default();
+        self.nodes.iter().filter(move |node| roles.contains(&node.spec.role))
+    }
+
+    /// Checks an entry's conditions on the nodes: each must hold on one of them.
+    pub(crate) fn find(&self, entry: &Entry) -> Found {
+        let (mut shown, mut unknown) = (Vec::new(), Vec::new());
+        for condition in &entry.when {
+            let (yes, open) = self.holds(condition);
+            if yes.is_empty() && open.is_empty() {
+                // A host whose settings are missing may be the one.
+                let whole = self.unreported.is_empty()
+                    && self.readers(condition).all(|node| node.reports(condition));
+                return if whole { Found::No } else { Found::Unreported };
+            }
+            if yes.is_empty() {
+                unknown.extend(open);
+            } else {
+                shown.extend(yes);
+            }
+        }
+        if unknown.is_empty() { Found::Yes(shown) } else { Found::Unknown(unknown) }
+    }
+
+    /// Returns the nodes on which a condition holds, and those on which it may.
+    fn holds(&self, condition: &Condition) -> (Vec<Evidence>, Vec<Evidence>) {
+        let (mut yes, mut open) = (Vec::new(), Vec::new());
+        for node in self.readers(condition).filter(|node| node.reports(condition)) {
+            let get = |key: &str| self.value(node, key).map(|found| found.value.clone());
+            match condition.outcome(&get) {
+                Outcome::No if condition.is == Test::UnsetEverywhere => return Default::default(),
+                Outcome::No => {}
+                Outcome::Yes => yes.push(self.evidence(node, condition)),
+                Outcome::Unknown(why) => open.push(Evidence { value: why, ..at(node, "") }),
+            }
+        }
+        (yes, open)
+    }
+
+    /// What the node starts with next time: the live `cluster.cfg` goes before what it runs with.
+    fn value(&self, node: &Node<'a>, key: &str) -> Option<&'a SettingValue> {
+        let alias = &node.spec.alias;
+        let worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+        if worker && let Some(live) = self.cluster.get(&(alias, key)) {
+            return Some(*live);
+        }
+        node.own.values.iter().find(|found| found.node == *alias && found.key == key)
+    }
+
+    fn evidence(&self, node: &Node<'a>, condition: &Condition) -> Evidence {
+        let Some(found) = condition.names().find_map(|name| self.value(node, name)) else {
+            return Evidence { value: format!("{} is not set", condition.key), ..at(node, "") };
+        };
+        let mut value = format!("{}={}", found.key, found.value);
+        if let (Test::AboveHalfOfMemory, Some(memory)) = (condition.is, self.value(node, MEMORY)) {
+            value.push_str(&format!(", {MEMORY}={}", memory.value));
+        }
+        Evidence { value, ..at(node, &found.place) }
+    }
+}
+
+fn at(node: &Node<'_>, place: &str) -> Evidence {
+    let alias = &node.spec.alias;
+    let subject = if place.is_empty() { alias.to_string() } else { format!("{alias} ({place})") };
+    Evidence { host: Some(node.host.clone()), subject, value: String::new() }
+}
+
+fn unreported_by(host: &HostId, why: &str) -> Evidence {
+    Evidence { host: Some(host.clone()), subject: "settings".to_owned(), value: why.to_owned() }
+}
+
+// ----
+// What DolphinDB publishes about rolling upgrade between two versions, as data.
+//
+// DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling
+// upgrade, 1 to 3 may not. The level of a path is the minimum over its steps. Where a document
+// gives two levels for a release, the lower one counts. A change of the fourth number alone has no
+// published level; it is class `patch`: allowed, and shown as not published.
+//
+// The level is not the vendor's only word: it says "may not", and a tutorial of theirs upgrades one such
+// pair host by host.
+
+/// The level from which on rolling upgrade is supported.
+pub const ROLLING_LEVEL: u8 = 4;
+
+/// The published levels: a release, and its level with the release before it.
+pub const LEVELS: &[([u16; 3], u8)] = &[
+    ([1, 30, 17], 3),
+    ([1, 30, 18], 2),
+    ([1, 30, 19], 1),
+    ([1, 30, 20], 2),
+    ([1, 30, 21], 2),
+    ([1, 30, 22], 1),
+    ([2, 0, 5], 2),
+    ([2, 0, 6], 2),
+    ([2, 0, 7], 1),
+    ([2, 0, 8], 2),
+    ([2, 0, 9], 2),
+    // Two documents differ: one says 2, the other 1.
+    ([2, 0, 10], 1),
+    ([2, 0, 12], 2),
+    ([2, 0, 16], 2),
+    ([3, 0, 0], 2),
+    ([3, 0, 1], 2),
+    ([3, 0, 2], 2),
+    ([3, 0, 3], 2),
+    ([3, 0, 4], 2),
+    ([3, 0, 5], 1),
+];
+
+/// Where the levels are explained; each release's own notes give its level.
+const LEVELS_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_def.html";
+
+/// Where it says that releases of one third number mostly reach level 4 or 5.
+const PATCH_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_lv.html";
+
+/// Releases that a tutorial of the vendor upgrades host by host while clients write, and that tutorial. It
+/// holds for all their fourth numbers.
+const TUTORIALS: &[([u16; 3], [u16; 3], &str)] = &[(
+    [2, 0, 7],
+    [2, 0, 8],
+    "https://github.com/dolphindb/Tutorials_CN/blob/master/gray_scale_upgrade_ha.md",
+)];
+
+/// The level of a step from 1.30 to 2.00: "1, sometimes 2".
+const MAJOR_LEVEL: u8 = 1;
+
+/// The longest path that is looked at: beyond it nothing is published anyway.
+const STEPS_MAX: u16 = 64;
+
+/// Says what is published about the path from one version to another, and whether the vendor's word is
+/// enough for it.
+pub fn between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
+    let found = published(from, to);
+    let evidence = |kind, source: &str| {
+        Some(proofs::Evidence { kind, source: source.to_owned(), first: false })
+    };
+    let tutorial =
+        TUTORIALS.iter().find(|(old, new, _)| *old == from.release() && *new == to.release());
+    let evidence = if found.patch {
+        evidence(EvidenceKind::Patch, PATCH_PAGE)
+    } else if found.level.is_some_and(|level| level >= ROLLING_LEVEL) {
+        evidence(EvidenceKind::Level, LEVELS_PAGE)
+    } else {
+        tutorial.and_then(|(_, _, page)| evidence(EvidenceKind::Tutorial, page))
+    };
+    Compatibility { evidence, ..found }
+}
+
+fn published(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
+    if from.release() == to.release() {
+        let patch = from.patch() != to.patch();
+        let why = if patch {
+            format!(
+                "{from} to {to} changes the fourth number alone: class `patch`; no level is published for this pair"
+            )
+        } else {
+            format!("{from} and {to} are the same release")
+        };
+        return Compatibility { level: None, patch, why, evidence: None };
+    }
+    if to.release() < from.release() {
+        let why = format!("{to} is older than {from}: no level is published for going back");
+        return Compatibility { level: None, patch: false, why, evidence: None };
+    }
+    let steps = path(from.release(), to.release());
+    let mut words = Vec::new();
+    let mut level = Some(5);
+    let mut lowest = None;
+    for (name, step) in &steps {
+        match step {
+            Some(published) => {
+                words.push(format!("{name}: level {published}"));
+                lowest = Some(lowest.map_or(*published, |low: u8| low.min(*published)));
+                level = level.map(|so_far: u8| so_far.min(*published));
+            }
+            None => {
+                words.push(format!("{name}: nothing published"));
+                level = None;
+            }
+        }
+    }
+    // Below 1 there is nothing: one step of level 1 settles the path, whatever the others are.
+    if lowest == Some(1) {
+        level = Some(1);
+    }
+    if steps.is_empty() {
+        level = None;
+        words.push("no path of published releases".to_owned());
+    }
+    Compatibility { level, patch: false, why: words.join(", "), evidence: None }
+}
+
+/// Adds the operator's word where the vendor's is not enough.
+pub(crate) fn accepted(found: Compatibility, request: &PlanRequest) -> Compatibility {
+    let word = request.accept_compat_risk.as_ref().map(|reason| proofs::Evidence {
+        kind: EvidenceKind::Operator,
+        source: format!("{}: {reason}", request.by),
+        first: false,
+    });
+    Compatibility { evidence: found.evidence.or(word), ..found }
+}
+
+/// Returns the steps of a path with their levels, oldest first.
+fn path(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
+    let mut steps = Vec::new();
+    let line = |release: [u16; 3]| [release[0], release[1]];
+    if line(from) == line(to) {
+        for last in (from[2]..to[2]).take(usize::from(STEPS_MAX)) {
+            push(&mut steps, [from[0], from[1], last.saturating_add(1)]);
+        }
+        return steps;
+    }
+    let name = format!("{}.{:02} to {}.{:02}", from[0], from[1], to[0], to[1]);
+    let major = (line(from) == [1, 30] && line(to) == [2, 0]).then_some(MAJOR_LEVEL);
+    steps.push((name, major));
+    // What lies between the last release of the old line and the first of the new one is not
+    // published; the steps within the new line are.
+    for last in (0..=to[2]).take(usize::from(STEPS_MAX)) {
+        push(&mut steps, [to[0], to[1], last]);
+    }
+    steps
+}
+
+fn push(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
+    let level = LEVELS.iter().find(|(of, _)| *of == release).map(|(_, level)| *level);
+    steps.push((format!("{}.{:02}.{}", release[0], release[1], release[2]), level));
+}
+
+// ----
+// Assesses the risk of an upgrade path: what the vendor's notes say about it, held against what this
+// cluster is configured with.
+//
+// What the notes say is data (`grayfin_types::known_problems`). Here it is decided which of it concerns
+// the versions and settings at hand; `blockers` is what a gate makes of it.
+
+/// What was seen and cannot be assessed.
+const UNREPORTED: &str = "settings-unreported";
+
+/// One risk, and whether a rollout must not start with it.
+pub(crate) struct Assessed {
+    pub(crate) risk: Risk,
+    blocks: bool,
+}
+
+/// Returns what keeps a node from starting with the target, or may and cannot be told.
+pub(crate) fn blockers(input: &Input<'_>) -> Vec<Reason> {
+    let (versions, _) = versions(input);
+    let blocking = assessed(input, &versions).into_iter().filter(|found| found.blocks);
+    blocking
+        .map(|Assessed { risk, .. }| {
+            let unknown = risk.severity == Severity::Unknown;
+            let code = if unknown { Code::FactUnknown } else { Code::StartBlocked };
+            let hosts: BTreeSet<&HostId> =
+                risk.evidence.iter().filter_map(|seen| seen.host.as_ref()).collect();
+            let subject = few(hosts.iter().map(|host| host.as_str()), ", ");
+            let seen = few(risk.evidence.iter().map(|seen| seen.value.as_str()), "; ");
+            reason(code, subject, format!("{}: {} ({seen})", risk.what, risk.effect), risk.remedy)
+        })
+        .collect()
+}
+
+/// The first few different ones, and how many more there are.
+fn few<'a>(texts: impl Iterator<Item = &'a str>, between: &str) -> String {
+    const SHOWN: usize = 3;
+    let all: BTreeSet<&str> = texts.collect();
+    let first: Vec<&str> = all.iter().copied().take(SHOWN).collect();
+    let more = all.len().saturating_sub(SHOWN);
+    let end = if more == 0 { String::new() } else { format!("{between}and {more} more") };
+    format!("{}{end}", first.join(between))
+}
+
+/// Returns the versions that the input's hosts run, and a risk for each that is not known.
+pub(crate) fn versions(input: &Input<'_>) -> (BTreeMap<DdbVersion, Vec<HostId>>, Vec<Risk>) {
+    let mut versions: BTreeMap<DdbVersion, Vec<HostId>> = BTreeMap::new();
+    let mut unknown = Vec::new();
+    for host in input.hosts {
+        match input.host_facts(host).and_then(|facts| version_of(host, facts)) {
+            Ok(version) => versions.entry(version).or_default().push(host.clone()),
+            Err(why) => unknown.push(Evidence {
+                host: Some(host.clone()),
+                subject: "version".to_owned(),
+                value: why.evidence,
+            }),
+        }
+    }
+    let risk = (!unknown.is_empty()).then(|| Risk {
+        id: "version-unknown".to_owned(),
+        severity: Severity::Unknown,
+        what: "not every host's version is known".to_owned(),
+        effect: "what is known about its path cannot be told".to_owned(),
+        evidence: unknown,
+        remedy: "start its host agent and nodes, then assess again".to_owned(),
+        source: String::new(),
+    });
+    (versions, risk.into_iter().collect())
+}
+
+/// Shows which hosts run a version.
+pub(crate) fn runs(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
+    let of = |host: &HostId| Evidence {
+        host: Some(host.clone()),
+        subject: String::new(),
+        value: format!("runs {from}"),
+    };
+    hosts.iter().map(of).collect()
+}
+
+/// Compares every entry with the versions and the settings.
+pub(crate) fn assessed(
+    input: &Input<'_>,
+    versions: &BTreeMap<DdbVersion, Vec<HostId>>,
+) -> Vec<Assessed> {
+    let settings = Settings::read(input);
+    let next = match next_clear(versions.keys(), input.target) {
+        None => "a newer version".to_owned(),
+        Some(next) if is_read(next) => next.to_string(),
+        Some(next) => format!("{next} (read its notes first: Grayfin does not know them)"),
+    };
+    let mut all = Vec::new();
+    let mut unassessed: Vec<&Entry> = Vec::new();
+    for entry in &knowledge().entry {
+        let concerned: Vec<_> = versions
+            .iter()
+            .map(|(from, hosts)| (concerns(entry, from, input.target), from, hosts))
+            .filter(|(standing, ..)| *standing != Standing::Clear)
+            .collect();
+        if concerned.is_empty() {
+            continue;
+        }
+        let open = concerned.iter().all(|(standing, ..)| *standing == Standing::Unclear);
+        let (severity, mut evidence) = match settings.find(entry) {
+            Found::No => continue,
+            Found::Unreported => {
+                unassessed.push(entry);
+                continue;
+            }
+            Found::Yes(evidence) => (entry.severity, evidence),
+            Found::Unknown(evidence) => (Severity::Unknown, evidence),
+        };
+        if evidence.is_empty() {
+            evidence = concerned.iter().flat_map(|(_, from, hosts)| runs(from, hosts)).collect();
+        }
+        let mut effect = entry.effect.clone();
+        if open {
+            effect
+                .push_str("; the vendor's notes leave open whether your versions have this fault");
+        }
+        all.push(Assessed {
+            blocks: entry.severity == Severity::Blocks,
+            risk: Risk {
+                id: entry.id.clone(),
+                severity,
+                what: entry.what.clone(),
+                effect,
+                evidence,
+                remedy: entry.remedy.replace("{next}", &next),
+                source: entry.source.clone(),
+            },
+        });
+    }
+    all.extend(unreported(&settings, &unassessed));
+    all
+}
+
+/// One risk for all that cannot be assessed because host agents do not report settings.
+fn unreported(settings: &Settings<'_>, unassessed: &[&Entry]) -> Option<Assessed> {
+    // What is only different afterwards is no reason to hold anybody up.
+    let grave: Vec<&Entry> =
+        unassessed.iter().copied().filter(|e| e.severity != Severity::Note).collect();
+    if grave.is_empty() {
+        return None;
+    }
+    let open: Vec<&str> = grave.iter().map(|entry| entry.what.as_str()).collect();
+    Some(Assessed {
+        blocks: grave.iter().any(|entry| entry.severity == Severity::Blocks),
+        risk: Risk {
+            id: UNREPORTED.to_owned(),
+            severity: Severity::Unknown,
+            what: "not every node's settings are known".to_owned(),
+            effect: format!("it cannot be told whether these concern you: {}", open.join("; ")),
+            evidence: settings.unreported(&grave),
+            remedy: "upgrade the host agents that do not report them, then assess again".to_owned(),
+            source: String::new(),
+        },
+    })
+}

@@ -1,0 +1,221 @@
+//! Whether two versions are known to work side by side: by the vendor's word, or because another cluster of this
+//! site went the same way.
+//!
+//! An upgrade for which an operator has to accept the risk is a [`Trial`]. It proves its pair of versions if
+//!
+//! - its rollout never halted, and took every host of the cluster from the one version to the other,
+//! - nodes of both versions ran at the same time for an hour at least,
+//! - the canary's rows were read back from every storage engine in use, and none was lost,
+//! - no node restarted by itself for a day afterwards,
+//! - and the cluster is no stand-in for tests.
+//!
+//! It counts for clusters that use nothing else. Time is counted by the clocks of coordinators that lead, so one in
+//! which none did does not count; nor do jumps of the time of day.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, DdbVersion,
+    plan::Plan,
+    proofs::{Compatibility, Evidence, EvidenceKind, Uses},
+    rollout::HostPhase,
+    rule::rule,
+    text::{duration, time},
+};
+
+use crate::{
+    gates::{
+        Input, is_target,
+        known_problems::{self, is_other_line},
+        version_of,
+    },
+    state::{Pair, Proven, Rollout, State, Trial, TrialStage},
+    view::View,
+};
+
+/// For so long both versions must have run at the same time.
+pub const SIDE_BY_SIDE_MS: u64 = 60 * 60 * 1_000;
+
+/// For so long no node may restart by itself afterwards.
+pub const WATCHED_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// At most so many clusters are named.
+const NAMED_MAX: usize = 3;
+
+/// What is known of a path on one cluster.
+pub(crate) struct Known<'a> {
+    /// With the evidence that is enough, if some is.
+    pub(crate) compatibility: Compatibility,
+    /// This cluster has proven it, and no operator has agreed yet to rely on that.
+    pub(crate) ask: Option<&'a ClusterId>,
+    /// Other clusters that went this way, and why that is no proof for this one yet.
+    pub(crate) lacking: Vec<(&'a ClusterId, String)>,
+}
+
+/// Says what is known of the path from a version to the target on the input's cluster.
+pub(crate) fn known<'a>(input: &Input<'a>, from: &DdbVersion) -> Known<'a> {
+    let compatibility = known_problems::between(from, input.target);
+    let mut known = Known { compatibility, ask: None, lacking: Vec::new() };
+    let enough = known.compatibility.evidence.is_some();
+    if enough || is_target(from, input.target) || is_other_line(from, input.target) {
+        return known;
+    }
+    let (proofs, pair) = (&input.state.proofs, Pair::new(from, input.target));
+    let uses = input
+        .cluster_facts()
+        .and_then(|facts| input.known(&facts.uses, "what the cluster uses of DolphinDB"));
+    let other = |cluster: &ClusterId| cluster != input.cluster;
+    for proven in proofs.proven.iter().rev().filter(|it| it.pair == pair && other(&it.cluster)) {
+        let lacks = match &uses {
+            Ok(uses) => lacks(proven, uses),
+            Err(why) => {
+                let why = format!("it works there, but {}", why.evidence);
+                known.lacking.push((&proven.cluster, why));
+                continue;
+            }
+        };
+        if lacks.is_empty() {
+            let agreed = proofs.agreed.contains(&pair);
+            if agreed || input.proof_accepted {
+                let source = proven.cluster.to_string();
+                let kind = EvidenceKind::Site;
+                known.compatibility.evidence = Some(Evidence { kind, source, first: !agreed });
+            } else {
+                known.ask = Some(&proven.cluster);
+            }
+            known.lacking.clear();
+            return known;
+        }
+        let why = format!("it works there, but {} also uses {}", input.cluster, lacks.join(", "));
+        known.lacking.push((&proven.cluster, why));
+    }
+    let trials = proofs.trials.iter().filter(|(cluster, it)| it.pair == pair && other(cluster));
+    known.lacking.extend(trials.map(|(cluster, trial)| (cluster, standing(trial))));
+    known.lacking.truncate(NAMED_MAX);
+    known
+}
+
+/// Returns what is known of the input's hosts that is worst: they may run different versions.
+pub(crate) fn worst(input: &Input<'_>) -> Compatibility {
+    let versions = input.hosts.iter().filter_map(|host| {
+        let facts = &input.view.facts(host, input.cluster)?.value;
+        version_of(host, facts).ok()
+    });
+    versions
+        .map(|from| known(input, &from).compatibility)
+        .min_by_key(|it| (it.evidence.is_some(), it.level.is_some(), it.level))
+        .unwrap_or_else(|| known_problems::between(input.target, input.target))
+}
+
+/// Finds a cluster whose proof a campaign over these clusters would rely on, though no operator has agreed yet. Nobody
+/// is to be asked in the middle of the night what could have been asked at its start.
+pub fn unasked<'a>(
+    state: &'a State,
+    view: &View,
+    clusters: impl Iterator<Item = &'a ClusterId>,
+    target: &DdbVersion,
+) -> Option<&'a Proven> {
+    let open = |proven: &&Proven| {
+        is_target(&proven.pair.to, target) && !state.proofs.agreed.contains(&proven.pair)
+    };
+    let open: Vec<&Proven> = state.proofs.proven.iter().filter(open).collect();
+    if open.is_empty() {
+        return None;
+    }
+    clusters.flat_map(|cluster| state.hosts_of(cluster).map(move |it| (cluster, it))).find_map(
+        |(cluster, host)| {
+            let facts = &view.facts(&host.host, cluster)?.value;
+            let from = version_of(&host.host, facts).ok()?;
+            open.iter().copied().find(|it| it.pair.from == from && &it.cluster != cluster)
+        },
+    )
+}
+
+/// Names what a cluster uses and another one did not when it proved its pair.
+fn lacks(proven: &Proven, uses: &Uses) -> Vec<String> {
+    let engines = uses.engines.difference(&proven.engines);
+    let features = uses.features.difference(&proven.features);
+    let lacks: Vec<String> = engines.chain(features).cloned().collect();
+    if rule("proof-covers-all-in-use", lacks.is_empty()) { Vec::new() } else { lacks }
+}
+
+/// Says how far another cluster is on its way to a proof.
+fn standing(trial: &Trial) -> String {
+    match &trial.stage {
+        TrialStage::Upgrading => format!(
+            "it is being upgraded; both versions have run side by side for {}",
+            time(trial.side_by_side_ms, SIDE_BY_SIDE_MS)
+        ),
+        TrialStage::Watched if trial.watched_ms >= WATCHED_MS => {
+            "it is upgraded, but not all its nodes were seen again after a day".to_owned()
+        }
+        TrialStage::Watched => format!(
+            "it is upgraded, and no node has restarted by itself for {}",
+            time(trial.watched_ms, WATCHED_MS)
+        ),
+        TrialStage::Void { why } => format!("it is no proof: {why}"),
+    }
+}
+
+/// Begins a trial.
+pub(crate) fn trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
+    let froms: BTreeSet<&DdbVersion> =
+        plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();
+    let done = plan.hosts.iter().find(|host| host.already_done);
+    let why = match (done, froms.len()) {
+        (Some(done), _) => Some(format!("{} ran {} before its rollout", done.host, plan.target)),
+        (None, 1) => None,
+        (None, _) => Some("its hosts ran different versions".to_owned()),
+    };
+    let todo = plan.hosts.iter().filter(|host| !host.already_done);
+    let from = todo.filter_map(|host| host.from.as_ref()).next().unwrap_or(&plan.target);
+    Trial {
+        pair: Pair::new(from, &plan.target),
+        rollout: rollout.clone(),
+        stage: why.map_or(TrialStage::Upgrading, |why| TrialStage::Void { why }),
+        side_by_side_ms: 0,
+        uses: None,
+        processes: std::collections::BTreeMap::new(),
+        watched_ms: 0,
+    }
+}
+
+/// Says what a rollout that has succeeded lacks to prove its pair after a day.
+pub(crate) fn lacking(trial: &Trial, rollout: &Rollout) -> Option<String> {
+    let Some(uses) = &trial.uses else {
+        return Some("it was not known what it uses of DolphinDB".to_owned());
+    };
+    if uses.stand_in {
+        return Some("its nodes are a stand-in for tests".to_owned());
+    }
+    if let Some(run) = rollout.hosts.iter().find(|run| run.phase != HostPhase::Done) {
+        return Some(format!("{} was left out", run.host));
+    }
+    if trial.side_by_side_ms < SIDE_BY_SIDE_MS {
+        return Some(format!(
+            "both versions ran side by side for {}, not for an hour (`--pause-after first` gives the time)",
+            duration(trial.side_by_side_ms)
+        ));
+    }
+    if let Some(host) = rollout.hosts.iter().find(|run| !trial.processes.contains_key(&run.host)) {
+        return Some(format!("the nodes of {} were not seen at its end", host.host));
+    }
+    let total = rollout.canary.total(None);
+    if total.lost > 0 || total.verified == 0 || !rollout.canary.checked() {
+        return Some("the canary has read no rows back, or not all".to_owned());
+    }
+    let unread = uses.engines.iter().find(|engine| !is_read_back(rollout, engine));
+    unread.map(|engine| format!("the canary has not read back all rows of the engine {engine}"))
+}
+
+/// Tells whether rows were written to an engine, and all of them were read back.
+fn is_read_back(rollout: &Rollout, engine: &str) -> bool {
+    let answers = rollout.canary.checks.values().filter_map(|check| check.result.as_ref());
+    let rows = answers.flat_map(|it| &it.engines).filter(|it| it.engine == engine);
+    let (mut acknowledged, mut whole) = (0_u64, true);
+    for rows in rows {
+        acknowledged = acknowledged.saturating_add(rows.acknowledged);
+        whole &= rows.lost == 0 && rows.problem.is_none() && rows.verified >= rows.acknowledged;
+    }
+    whole && acknowledged > 0
+}

@@ -1,0 +1,570 @@
+//! Gates about the software: versions, package, room, plugins, licence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId,
+    host::{BackupClass, HostFacts, PackageFacts, VolumeFacts},
+    packages::{Arrival, Platform, parse_name},
+    rule::broken,
+    text,
+    why::{Probe, Reason},
+};
+
+use crate::{
+    gates::{
+        Answer, Input, Verdict, each_host, is_target,
+        known_problems::{self, is_other_line},
+        proofs::{self, Known},
+        version_of,
+    },
+    operator_actions::reason,
+    state::{Added, State},
+    view::View,
+};
+
+/// Tells whether an installation could be upgraded to a package. None before anything was seen of it.
+pub(crate) fn is_needed(
+    view: &View,
+    host: &HostId,
+    cluster: &ClusterId,
+    file: &str,
+) -> Option<bool> {
+    let (platform, target) = parse_name(file)?;
+    let facts = &view.facts(host, cluster)?.value;
+    // A package too many does no harm; one too few does.
+    let Ok(from) = version_of(host, facts) else { return Some(true) };
+    Some(
+        from.numbers() < target.numbers()
+            && !is_other_line(&from, &target)
+            && target.continues(&from, platform == Platform::Arm64),
+    )
+}
+
+/// How far a package is at an installation.
+pub(crate) fn arrival(view: &View, host: &HostId, cluster: &ClusterId, file: &str) -> Arrival {
+    let said = view.packages.of(host, cluster, file).cloned().unwrap_or(Arrival::Unknown);
+    let past = is_needed(view, host, cluster, file) == Some(false);
+    if said == Arrival::Unknown && past { Arrival::NotNeeded } else { said }
+}
+
+/// Returns the packages of a version that were added: there is one for each kind of processor.
+pub(crate) fn of_version<'a>(
+    state: &'a State,
+    target: &'a DdbVersion,
+) -> impl Iterator<Item = (&'a String, &'a Added)> {
+    let is_of = |file: &str| parse_name(file).is_some_and(|(_, found)| is_target(&found, target));
+    state.packages.iter().filter(move |(file, _)| is_of(file))
+}
+
+/// Room beside what is known to be needed: logs, the ledger, journals.
+const SPARE_BYTES: u64 = 64 << 20;
+
+pub(super) fn compat(input: &Input<'_>) -> Answer {
+    Ok(each_host(input, |host, facts, verdict| {
+        let from = version_of(host, facts)?;
+        if is_target(&from, input.target) {
+            return Ok(());
+        }
+        if is_other_line(&from, input.target) {
+            verdict.block(reason(
+                Code::MajorLine,
+                host.to_string(),
+                format!(
+                    "{from} and {} do not talk to each other (S00014), so a cluster cannot run both",
+                    input.target
+                ),
+                known_problems::WHOLE_CLUSTER,
+            ));
+            return Ok(());
+        }
+        let Known { compatibility: found, ask, lacking } = proofs::known(input, &from);
+        if found.evidence.is_some() || input.compat_accepted.is_some() {
+            return Ok(());
+        }
+        // No word of the vendor's helps there.
+        if let Some(why) = older(input, host, facts, &from) {
+            verdict.block(why);
+            return Ok(());
+        }
+        let host = host.to_string();
+        if let Some(cluster) = ask {
+            verdict.block(reason(
+                Code::ProofNew,
+                host,
+                format!(
+                    "{from} to {} is proven on {cluster}, and no operator has relied on that yet",
+                    input.target
+                ),
+                "`--accept-proof` relies on it; nobody is asked again for these versions",
+            ));
+            return Ok(());
+        }
+        let target = input.target;
+        let published = found.level.map_or_else(
+            || format!("nothing is published for {from} to {target}"),
+            |level| {
+                let needed = known_problems::ROLLING_LEVEL;
+                format!("{from} to {target} is level {level}, and it takes level {needed}")
+            },
+        );
+        let others: String =
+            lacking.iter().map(|(cluster, why)| format!("; {cluster}: {why}")).collect();
+        verdict.block(reason(
+            Code::CompatRisk,
+            host,
+            format!(
+                "DolphinDB does not promise that old and new nodes work together: {published} ({}){others}",
+                found.why
+            ),
+            "ask the vendor; then `--accept-compat-risk REASON` accepts it",
+        ));
+        Ok(())
+    }))
+}
+
+pub(super) fn downgrade(input: &Input<'_>) -> Answer {
+    Ok(each_host(input, |host, facts, verdict| {
+        if let Some(why) = older(input, host, facts, &version_of(host, facts)?) {
+            verdict.block(why);
+        }
+        Ok(())
+    }))
+}
+
+/// Says that the target is older than what a host runs, if it is.
+fn older(input: &Input<'_>, host: &HostId, facts: &HostFacts, from: &DdbVersion) -> Option<Reason> {
+    let target = input.target;
+    if from.numbers() <= target.numbers() {
+        return None;
+    }
+    let evidence = format!("it runs {from}, and {target} is older");
+    let remedy = if from.release() == target.release() {
+        // Perhaps the fourth number was forgotten.
+        let packages = facts.packages.iter().map(|package| &package.version);
+        let newer = packages.filter(|it| it.release() == from.release() && *it > from).max();
+        newer.map_or_else(
+            || "name a newer version, with all four numbers".to_owned(),
+            |it| format!("did you mean {it}? Its package is on {host}"),
+        )
+    } else {
+        "an older version cannot read the newer one's metadata: choose a newer target".to_owned()
+    };
+    Some(reason(Code::Downgrade, host.to_string(), evidence, remedy))
+}
+
+/// What a licence calls the server for graphics processors. `version()` tells it from no other one.
+const SHARK: &str = "SHARK";
+
+pub(super) fn variant(input: &Input<'_>) -> Answer {
+    Ok(each_host(input, |host, facts, verdict| {
+        let from = version_of(host, facts)?;
+        if facts.licence.known().is_some_and(|it| it.product == SHARK) {
+            verdict.block(reason(
+                Code::VariantMismatch,
+                host.to_string(),
+                "installed is Shark, DolphinDB's build for graphics processors (GPU), which another package would replace",
+                "Grayfin cannot tell packages of Shark from others: ask the vendor for the right one, and upgrade this cluster by hand",
+            ));
+            return Ok(());
+        }
+        // What the machine is stands in the name of its package. Without one `package` stops.
+        let on_arm64 = package_of(facts, input.target)
+            .is_none_or(|found| matches!(parse_name(&found.file), Some((Platform::Arm64, _))));
+        if !input.target.continues(&from, on_arm64) {
+            let word = |v: &DdbVersion| {
+                if v.variant().is_empty() { "plain".to_owned() } else { v.variant().to_owned() }
+            };
+            verdict.block(reason(
+                Code::VariantMismatch,
+                host.to_string(),
+                format!(
+                    "installed is the {} build, the target is {}",
+                    word(&from),
+                    word(input.target)
+                ),
+                "name the target with its build, e.g. `2.00.12.3_JIT`; from 3.00.6 on `_ABI` continues `_JIT`, and on ARM64 every build",
+            ));
+        }
+        Ok(())
+    }))
+}
+
+/// Finds the package for a version; with several files, the first by name.
+pub(crate) fn package_of<'a>(
+    facts: &'a HostFacts,
+    target: &DdbVersion,
+) -> Option<&'a PackageFacts> {
+    facts
+        .packages
+        .iter()
+        .filter(|p| is_target(&p.version, target))
+        .min_by(|a, b| a.file.cmp(&b.file))
+}
+
+pub(super) fn package(input: &Input<'_>) -> Answer {
+    let mut verdict = each_host(input, |host, facts, verdict| {
+        let Some(found) = package_of(facts, input.target) else {
+            missing(input, host, &facts.packages, verdict);
+            return Ok(());
+        };
+        match &found.intact {
+            Probe::Known(true) => {}
+            Probe::Known(false) => {
+                // What is wrong with it: it need not be damaged to be the wrong one.
+                let problem = facts.problems.iter().find(|problem| {
+                    matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
+                        && parse_name(&problem.subject) == parse_name(&found.file)
+                });
+                let (code, seen) = problem.map_or(
+                    (Code::PackageCorrupt, "reading it through failed: the zip is damaged"),
+                    |problem| (problem.code, problem.detail.as_str()),
+                );
+                let file = &found.file;
+                // A copy of another size is not the one that was added.
+                let added = input.state.packages.get(file);
+                let remedy = if added.is_some_and(|added| added.bytes == found.bytes) {
+                    format!(
+                        "`grayfin package remove {file}`; then download it again, compare its checksum with the vendor's, and `grayfin package add` it"
+                    )
+                } else {
+                    format!("copy the package to `{host}` again and compare checksums")
+                };
+                verdict.block(reason(code, format!("{host}: {file}"), seen, remedy));
+                return Ok(());
+            }
+            Probe::Unknown(why) => {
+                verdict.wait(Input::unknown_at(host, "whether the package is intact", why));
+            }
+        }
+        match &found.sha256 {
+            Probe::Unknown(why) => {
+                verdict.wait(Input::unknown_at(host, "the package's checksum", why));
+            }
+            Probe::Known(digest) => {
+                if let Some(why) = another_than_added(input, host, found, digest) {
+                    verdict.block(why);
+                }
+            }
+        }
+        Ok(())
+    });
+    let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
+    for host in input.hosts {
+        let found = input.host_facts(host).ok().and_then(|f| package_of(f, input.target));
+        if let Some(Probe::Known(digest)) = found.map(|p| &p.sha256) {
+            digests.entry(digest).or_insert(host);
+        }
+    }
+    if digests.len() > 1 {
+        let hosts: Vec<_> = digests.values().map(|h| format!("`{h}`")).collect();
+        verdict.block(reason(
+            Code::PackageDiffers,
+            input.target.to_string(),
+            format!("the package is not the same on {}", hosts.join(" and ")),
+            "copy one and the same file to all hosts",
+        ));
+    }
+    Ok(verdict)
+}
+
+/// A package that was put on a host by hand must be the one that was added, if one was.
+fn another_than_added(
+    input: &Input<'_>,
+    host: &HostId,
+    found: &PackageFacts,
+    digest: &str,
+) -> Option<Reason> {
+    let file = &found.file;
+    let added = input.state.packages.get(file).filter(|added| added.sha256 != digest)?;
+    Some(reason(
+        Code::PackageDiffers,
+        format!("{host}: {file}"),
+        format!(
+            "it has SHA-256 {digest}, and the one that was added with `grayfin package add` has {}",
+            added.sha256
+        ),
+        format!(
+            "remove the file on `{host}`, and the right one comes by itself; if it is the right one, `grayfin package remove {file}`"
+        ),
+    ))
+}
+
+/// An override that is no check's name: parts that should be backed up are left out.
+pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
+
+/// Adds up what would be written on each volume: the backup, and the package unpacked beside the
+/// installation.
+pub(super) fn room(input: &Input<'_>) -> Answer {
+    let without = input.overrides.iter().any(|it| it.gate == WITHOUT_SHOULD);
+    let least = if without { BackupClass::Must } else { BackupClass::Should };
+    Ok(each_host(input, |host, facts, verdict| {
+        let found = package_of(facts, input.target);
+        let unpacked = match found.map(|p| &p.unpacked_bytes) {
+            Some(Probe::Known(bytes)) => *bytes,
+            // `package` says that it is no good.
+            Some(Probe::Unknown(_)) if found.is_some_and(|p| p.intact == Probe::Known(false)) => 0,
+            Some(Probe::Unknown(why)) => {
+                return Err(Input::unknown_at(host, "the package's unpacked size", why));
+            }
+            // `package` says that there is none.
+            None => 0,
+        };
+        let (mut backup, mut should) = (0u64, 0u64);
+        for part in facts.backup.iter().filter(|p| p.class <= least) {
+            match &part.bytes {
+                Probe::Known(bytes) => {
+                    let bytes = bytes.unwrap_or(0);
+                    backup = backup.saturating_add(bytes);
+                    if part.class == BackupClass::Should {
+                        should = should.saturating_add(bytes);
+                    }
+                }
+                Probe::Unknown(why) => {
+                    return Err(Input::unknown_at(
+                        host,
+                        &format!("the size of `{}`", part.path),
+                        why,
+                    ));
+                }
+            }
+        }
+        let mut needs: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
+        for volume in facts.volumes.iter().filter(|v| v.purpose != VolumeFacts::DATA) {
+            let bytes = match volume.purpose.as_str() {
+                "backup" => backup,
+                "installation" => unpacked,
+                "ledger" => SPARE_BYTES,
+                _ => 0,
+            };
+            let entry = needs.entry(volume.device).or_insert((0, volume));
+            let apart = broken("room-adds-up");
+            entry.0 = if apart { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
+        }
+        for purpose in ["backup", "installation"] {
+            if !facts.volumes.iter().any(|v| v.purpose == purpose) {
+                let what = format!("the room on the {purpose} volume");
+                verdict.wait(Input::unknown_at(host, &what, "the host agent did not report it"));
+            }
+        }
+        for (bytes, volume) in needs.values() {
+            let floor = input.policy.free_floor_bytes;
+            let wanted = bytes.saturating_add(floor);
+            let missing = wanted.saturating_sub(volume.free_bytes);
+            if missing > 0 {
+                let leaner = if volume.purpose == "backup" && should >= missing {
+                    format!(
+                        ", or leave out persisted streams and redo logs: `--override {WITHOUT_SHOULD}=REASON`"
+                    )
+                } else {
+                    String::new()
+                };
+                verdict.block(reason(
+                    Code::DiskTooSmall,
+                    format!("{host}: {}", volume.path),
+                    format!(
+                        "{} are free; backup and upgrade need {}, and {} must stay free",
+                        text::bytes(volume.free_bytes),
+                        text::bytes(*bytes),
+                        text::bytes(floor)
+                    ),
+                    format!(
+                        "free {} there, or point `backup_dir` to another volume{leaner}",
+                        text::bytes(missing)
+                    ),
+                ));
+            }
+        }
+        Ok(())
+    }))
+}
+
+/// Returns the plugins that neither match a version nor are replaced by its package.
+pub(crate) fn misfits<'a>(
+    plugins: &'a [(String, String)],
+    package: Option<&'a PackageFacts>,
+    target: &DdbVersion,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let wanted = target.release();
+    let fits = move |version: &str| numbers(version).get(..3) == Some(&wanted[..]);
+    let brought = package.map_or(&[][..], |package| &package.plugins);
+    let stays = move |(name, version): &&(String, String)| {
+        // Up to 2.00.8 a package's plugins name no version.
+        !fits(version) && !brought.iter().any(|(n, v)| n == name && (v.is_empty() || fits(v)))
+    };
+    plugins.iter().filter(stays).map(|(name, version)| (name.as_str(), version.as_str()))
+}
+
+pub(super) fn plugins(input: &Input<'_>) -> Answer {
+    Ok(each_host(input, |host, facts, verdict| {
+        let plugins = match &facts.plugins {
+            Probe::Known(plugins) => plugins,
+            Probe::Unknown(why) => {
+                return Err(Input::unknown_at(host, "the list of plugins", why));
+            }
+        };
+        let package = package_of(facts, input.target);
+        if package.is_none() && of_version(input.state, input.target).next().is_some() {
+            // It is on its way, and what it brings is not known before it is there.
+            return Ok(());
+        }
+        // Without a package that was read nobody knows what it brings; that is said where it is missed.
+        let is_read = package.is_some_and(|package| package.sha256.known().is_some());
+        let misfits = misfits(plugins, package, input.target);
+        for (name, version) in misfits.filter(|(_, version)| is_read || !version.is_empty()) {
+            let is = match version {
+                "" => "its description names no version".to_owned(),
+                version => format!("installed is {version}"),
+            };
+            verdict.block(reason(
+                Code::PluginMismatch,
+                format!("{host}: {name}"),
+                format!("{is}; its first three numbers must be those of {}", input.target),
+                "have the matching plugin ready and install it with the new version, then `--override plugins=REASON`; or remove the plugin",
+            ));
+        }
+        Ok(())
+    }))
+}
+
+/// What is known to keep the target from starting with this configuration.
+pub(super) fn start_blockers(input: &Input<'_>) -> Answer {
+    Ok(Verdict { blocks: known_problems::blockers(input), ..Verdict::default() })
+}
+
+pub(super) fn licence(input: &Input<'_>) -> Answer {
+    Ok(each_host(input, |host, facts, verdict| {
+        let licence = match &facts.licence {
+            Probe::Known(licence) => licence,
+            // Nothing runs there that could tell it, or that could fail to come back.
+            Probe::Unknown(_) if !input.given_up(host).is_empty() => return Ok(()),
+            Probe::Unknown(why) => return Err(Input::unknown_at(host, "the licence", why)),
+        };
+        match &licence.days_left {
+            Probe::Known(days) if *days > 0 => {}
+            Probe::Known(days) => verdict.block(reason(
+                Code::LicenceExpired,
+                host.to_string(),
+                format!(
+                    "it expired on {} ({days} days left): a node that is stopped would not start again",
+                    licence.expires.known().map_or("an unknown day", String::as_str)
+                ),
+                "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
+            )),
+            Probe::Unknown(why) => {
+                verdict.wait(Input::unknown_at(host, "the licence's expiry", why));
+            }
+        }
+        match &licence.version_cap {
+            Probe::Known(None) => {}
+            Probe::Known(Some(cap)) => match input.target.is_covered_by(cap) {
+                Some(true) => {}
+                Some(false) => verdict.block(reason(
+                    Code::LicenceCap,
+                    host.to_string(),
+                    format!("it covers versions up to {cap}, the target is {}", input.target),
+                    "ask the vendor for a licence that covers the target",
+                )),
+                None => {
+                    let why = format!("`{cap}` is not a version");
+                    verdict.wait(Input::unknown_at(host, "the licence's highest version", &why));
+                }
+            },
+            Probe::Unknown(why) => {
+                verdict.wait(Input::unknown_at(host, "the licence's highest version", why));
+            }
+        }
+        Ok(())
+    }))
+}
+
+/// Reads the leading numbers of a dotted version.
+fn numbers(text: &str) -> Vec<u16> {
+    let first = text.split(|c: char| c.is_whitespace() || c == '_').next().unwrap_or_default();
+    first.split('.').map_while(|part| part.parse().ok()).collect()
+}
+
+// ----
+// A host without the package: it comes by itself once an operator added it.
+
+/// For people; packages have some hundred of them.
+const MIB: u64 = 1 << 20;
+
+/// So many versions are named.
+const NAMED_MAX: usize = 5;
+
+/// Names the versions of which there is a package: perhaps the target was mistyped.
+fn others(input: &Input<'_>, there: &[PackageFacts]) -> String {
+    let added = input.state.packages.keys().filter_map(|file| parse_name(file));
+    let known = there.iter().map(|package| package.version.clone());
+    let known: BTreeSet<DdbVersion> = known.chain(added.map(|(_, version)| version)).collect();
+    let named: Vec<String> = known.iter().rev().take(NAMED_MAX).map(ToString::to_string).collect();
+    if named.is_empty() { String::new() } else { format!("; there is {}", named.join(", ")) }
+}
+
+/// Says why the package of the target is not on a host yet, and what is to be done.
+fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &mut Verdict) {
+    let arrival = |file: &str| arrival(input.view, host, input.cluster, file);
+    let mut found: Vec<(&String, &Added, Arrival)> = of_version(input.state, input.target)
+        .map(|(file, added)| (file, added, arrival(file)))
+        .collect();
+    // The one for this host's processor, if there is one.
+    found.sort_by_key(|(_, _, arrival)| *arrival == Arrival::OtherPlatform);
+    let Some((file, added, arrival)) = found.into_iter().next() else {
+        let target = input.target;
+        verdict.block(reason(
+            Code::PackageMissing,
+            host.to_string(),
+            format!(
+                "no file for {target} is in its package folder, and none was added{}",
+                others(input, there)
+            ),
+            format!(
+                "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or put it into the package folder of each host, named exactly as the vendor names it"
+            ),
+        ));
+        return;
+    };
+    let subject = format!("{host}: {file}");
+    let travels = |evidence: String, remedy: &str| {
+        reason(Code::PackageTravels, subject.clone(), evidence, remedy)
+    };
+    match arrival {
+        Arrival::Coming { bytes } => verdict.wait(travels(
+            format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
+            "it comes by itself; `grayfin package list` shows how far it is",
+        )),
+        Arrival::There => verdict.wait(travels(
+            "it has just arrived and is read through next".to_owned(),
+            "look again in a moment",
+        )),
+        Arrival::Stuck { why } => verdict.block(reason(
+            Code::PackageMissing,
+            subject,
+            why,
+            "fix that and it comes by itself; or put the file there yourself",
+        )),
+        Arrival::OtherPlatform => verdict.block(reason(
+            Code::PackageMissing,
+            host.to_string(),
+            format!("`{file}` is for another kind of processor than this host has"),
+            "`grayfin package add` the one for this host too",
+        )),
+        Arrival::NotNeeded => verdict.wait(travels(
+            "it is not fetched: this host cannot be upgraded to it".to_owned(),
+            "the other checks say why",
+        )),
+        Arrival::Unknown if input.view.packages.of(host, input.cluster, file).is_none() => {
+            verdict.wait(reason(
+                Code::AgentMissing,
+                subject,
+                "its host agent has not asked for packages: it is not connected, or too old for that",
+                "upgrade the host agent, or put the file into the host's package folder",
+            ));
+        }
+        Arrival::Unknown => verdict.wait(travels(
+            "its host agent has just been told of it".to_owned(),
+            "it comes by itself; `grayfin package list` shows how far it is",
+        )),
+    }
+}

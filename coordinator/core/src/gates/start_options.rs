@@ -1,0 +1,375 @@
+//! Gates about what the rollout was started with: losses, recovery, the canary.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    host::{MemoryObject, VolumeFacts},
+    ids::NodeRole,
+    plan::{CanarySpec, RecoveryPolicy},
+    rule::rule,
+    text::{self, duration, typed},
+    why::{Probe, Reason},
+};
+
+use crate::{
+    forecast::{Forecast, down_ms},
+    gates::{Answer, Input, Moment, Verdict, each_host},
+    locks,
+    operator_actions::reason,
+    state::{CanaryPhase, HostLock, LockStage, Rollout},
+    temporary_settings::open as unrestored,
+    windows::{closed, held, partner_busy},
+};
+
+/// The most rows a second that the canary may write, so that no client of the site notices it.
+const CANARY_RATE_MAX: u32 = 10_000;
+
+pub(super) fn memory_loss(input: &Input<'_>) -> Answer {
+    Ok(each_host(input, |host, facts, verdict| {
+        let memory = match &facts.memory {
+            Probe::Known(memory) => memory,
+            Probe::Unknown(why) => {
+                return Err(Input::unknown_at(host, "what lives only in memory", why));
+            }
+        };
+        if input.moment == Moment::After {
+            missing_after(input, host, memory, verdict);
+        } else {
+            would_vanish(input, memory, verdict);
+        }
+        Ok(())
+    }))
+}
+
+fn would_vanish(input: &Input<'_>, memory: &[MemoryObject], verdict: &mut Verdict) {
+    for object in memory.iter().filter(|o| !o.provided_for) {
+        let name = object.loss_name();
+        if !rule("loss-accepted", input.accepted_losses.contains(&name)) {
+            verdict.block_at_start(
+                input,
+                reason(
+                    Code::MemoryLoss,
+                    name.clone(),
+                    "it exists only in memory, and no startup script creates it again: a restart loses it",
+                    format!(
+                        "have startup.dos create it, or accept the loss with `--accept-loss {}`",
+                        typed(&name)
+                    ),
+                ),
+            );
+        }
+    }
+}
+
+/// After a host, what was provided for must be there again.
+fn missing_after(input: &Input<'_>, host: &HostId, now: &[MemoryObject], verdict: &mut Verdict) {
+    let planned = input.rollout.and_then(|r| r.plan.host(host));
+    let provided = planned.iter().flat_map(|h| &h.memory).filter(|o| o.provided_for);
+    for object in MemoryObject::missing(provided, now) {
+        let name = object.loss_name();
+        if !rule("memory-there-again", input.accepted_losses.contains(&name)) {
+            verdict.wait(reason(
+                Code::MemoryLoss,
+                name,
+                "it was there before the restart, and is missing now",
+                "create it by hand; the node's log has the errors of startup.dos",
+            ));
+        }
+    }
+}
+
+pub(super) fn recovery_wait(input: &Input<'_>) -> Answer {
+    match input.policy.recovery {
+        // It goes on before the host counts as done (S10). Whether DolphinDB then makes copies that it no longer needs is
+        // not known: people should know what that would come to.
+        RecoveryPolicy::Suspend => {
+            let mut verdict = Verdict::default();
+            let room = room_for_copies(input).ok();
+            if let Some(lacking) = room.as_ref().and_then(Verdict::first) {
+                verdict.note(format!(
+                    "recovery is suspended while a host is down. If DolphinDB still makes copies afterwards, they may not fit: {}: {}",
+                    lacking.subject, lacking.evidence
+                ));
+            }
+            Ok(verdict)
+        }
+        RecoveryPolicy::Allow => room_for_copies(input),
+        RecoveryPolicy::Refuse => refused_wait(input),
+    }
+}
+
+/// DolphinDB copies the replicas of a host that stays away to the others, until their volumes are full and
+/// their data nodes end.
+fn room_for_copies(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    let facts = input.cluster_facts()?;
+    if *input.known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")? == 0 {
+        return Ok(verdict);
+    }
+    let volumes = |host: &HostId| {
+        let facts = input.host_facts(host)?;
+        let stores = facts.nodes.iter().any(|node| node.spec.role == NodeRole::DataNode);
+        let found: Vec<&VolumeFacts> =
+            facts.volumes.iter().filter(|volume| volume.purpose == VolumeFacts::DATA).collect();
+        if stores && found.is_empty() {
+            let why = "its host agent does not report it";
+            return Err(Input::unknown_at(host, "the room on the volumes of its data nodes", why));
+        }
+        Ok(found)
+    };
+    let floor = input.policy.free_floor_bytes;
+    let room = |host: &HostId| -> Result<u64, Reason> {
+        let free = volumes(host)?.into_iter().map(|it| it.free_bytes.saturating_sub(floor));
+        Ok(free.fold(0, u64::saturating_add))
+    };
+    let mut everywhere = 0u64;
+    for enrolled in input.state.hosts_of(input.cluster) {
+        everywhere = everywhere.saturating_add(room(&enrolled.host)?);
+    }
+    for host in input.hosts {
+        let used = |volume: &&VolumeFacts| volume.total_bytes.saturating_sub(volume.free_bytes);
+        let needed = volumes(host)?.iter().map(used).fold(0, u64::saturating_add);
+        let free = everywhere.saturating_sub(room(host)?);
+        if free < needed {
+            verdict.block(reason(
+                Code::RecoveryWait,
+                host.to_string(),
+                format!(
+                    "DolphinDB would copy up to {} from it to the other hosts, which have room for {}",
+                    text::bytes(needed),
+                    text::bytes(free)
+                ),
+                "leave `--recovery` out, or `--recovery suspend`: nothing is copied then",
+            ));
+        }
+    }
+    Ok(verdict)
+}
+
+fn refused_wait(input: &Input<'_>) -> Answer {
+    let facts = input.cluster_facts()?;
+    let wait_ms = *input.known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")?;
+    let mut verdict = Verdict::default();
+    if wait_ms == 0 {
+        return Ok(verdict);
+    }
+    for host in input.hosts {
+        let predicted_ms = down_ms(&input.host_facts(host)?.backup);
+        if predicted_ms > wait_ms {
+            verdict.block(reason(
+                Code::RecoveryWait,
+                host.to_string(),
+                format!(
+                    "it would be down for about {}; after {} DolphinDB copies its replicas to other nodes",
+                    duration(predicted_ms),
+                    duration(wait_ms)
+                ),
+                "`--recovery suspend`, and nothing is copied; or `--recovery allow`, and wait for the copies to end; or raise dfsRecoveryWaitTime, which needs a restart",
+            ));
+        }
+    }
+    Ok(verdict)
+}
+
+/// Every DolphinDB controller is restored before the gates after a host count (S10).
+pub(super) fn debts_paid(input: &Input<'_>) -> Answer {
+    let waits = unrestored(input.state, input.view, input.cluster, None, input.now_ms);
+    Ok(Verdict { waits, ..Verdict::default() })
+}
+
+/// Says why a canary that makes partitions would soon halt its own rollout: all replicas of a new
+/// one may come to lie on one host. Without an answer where a fact is unknown, because the gate of
+/// the partitions' capacity needs the same facts and holds for them.
+fn in_its_own_way(input: &Input<'_>) -> Option<Reason> {
+    let facts = input.cluster_facts().ok()?;
+    let (level, factor) = (*facts.reliability_level.known()?, *facts.replication_factor.known()?);
+    if level != 0 && factor > 1 {
+        return None;
+    }
+    let owners = input.hosts_of_nodes();
+    let mut data: BTreeMap<&HostId, BTreeSet<&NodeAlias>> = BTreeMap::new();
+    for node in input.nodes().ok()?.iter().filter(|n| n.spec.role == NodeRole::DataNode) {
+        data.entry(owners.get(&node.spec.alias)?).or_default().insert(&node.spec.alias);
+    }
+    let all = data.values().flatten().copied().collect();
+    let needed = facts.needed_for_partitions(factor, &all);
+    // With zones, a host has all replicas only if it has those of every zone.
+    let takes_all = |own: &BTreeSet<&NodeAlias>| {
+        needed.iter().all(|(_, needed, members)| own.intersection(members).count() >= *needed)
+    };
+    let (host, own) = data.into_iter().find(|(_, own)| takes_all(own))?;
+    let count = own.len();
+    Some(reason(
+        Code::ReplicaAtRisk,
+        "canary",
+        format!(
+            "it makes partitions, and DolphinDB may put every replica of one on `{host}` ({count} data nodes, dfsReplicationFactor {factor}, dfsReplicaReliabilityLevel {level}), which then could not go down"
+        ),
+        "let it write to a table that is there, `--canary table DB.TABLE`, or start with `--canary off`",
+    ))
+}
+
+pub(super) fn canary(input: &Input<'_>) -> Answer {
+    let rate = match input.canary {
+        CanarySpec::Off => return Ok(Verdict::default()),
+        CanarySpec::New { rows_per_second } | CanarySpec::Table { rows_per_second, .. } => {
+            *rows_per_second
+        }
+    };
+    let mut verdict = Verdict::default();
+    let Some(rollout) = input.rollout else {
+        if rate == 0 || rate > CANARY_RATE_MAX {
+            verdict.block(reason(
+                Code::BadRequest,
+                "canary",
+                format!("{rate} rows a second cannot be written"),
+                format!("choose a rate of 1 to {CANARY_RATE_MAX}, or `--canary off`"),
+            ));
+        }
+        if matches!(input.canary, CanarySpec::New { .. })
+            && let Some(why) = in_its_own_way(input)
+        {
+            verdict.block(why);
+        }
+        return Ok(verdict);
+    };
+    let down = |evidence: String| {
+        reason(
+            Code::CanaryDown,
+            rollout.canary.phase.host().map_or_else(|| "canary".to_owned(), HostId::to_string),
+            evidence,
+            "Grayfin starts it again by itself; if this stays, see `journalctl -u grayfin-agent` on that host",
+        )
+    };
+    match &rollout.canary.phase {
+        CanaryPhase::Off => return Ok(verdict),
+        CanaryPhase::Idle | CanaryPhase::Starting { .. } | CanaryPhase::Stopping { .. } => {
+            let refused = rollout.canary.refused.iter();
+            let refused: Vec<_> =
+                refused.map(|(host, why)| format!("`{host}` refused: {why}")).collect();
+            let mut why = down("the canary is about to start or to move".to_owned());
+            if !refused.is_empty() {
+                let id = &rollout.id;
+                why.evidence = refused.join("; ");
+                why.remedy = format!(
+                    "fix what is named there; then `grayfin rollout pause {id}` and `grayfin rollout resume {id}` try it again"
+                );
+            }
+            return Err(why);
+        }
+        CanaryPhase::Ended => return Err(down("the canary has ended".to_owned())),
+        CanaryPhase::Writing { host } => {
+            if input.host() == Some(host) {
+                verdict.wait(down(format!("it writes from `{host}`, which goes down next")));
+            }
+        }
+    }
+    let seen = input.view.canaries.get(&rollout.id);
+    let live = seen.filter(|s| s.value.epoch == rollout.canary.epoch);
+    match live {
+        None => {
+            verdict.wait(down("its host agent has not told yet whether rows arrive".to_owned()));
+        }
+        Some(seen) => {
+            let age_ms = input.now_ms.saturating_sub(seen.at_ms);
+            if age_ms > input.policy.fact_age_max_ms {
+                verdict.wait(down(format!("its last report is {} old", duration(age_ms))));
+            } else if let Some(problem) = &seen.value.status.problem {
+                verdict.wait(down(problem.clone()));
+            } else if seen.value.status.acknowledged == 0 {
+                verdict.wait(down("no row was acknowledged yet".to_owned()));
+            }
+        }
+    }
+    Ok(verdict)
+}
+
+// ----
+// Gates about many clusters: their windows, partners and campaigns.
+
+fn pass_unless(against: Option<Reason>) -> Answer {
+    against.map_or_else(|| Ok(Verdict::default()), Err)
+}
+
+/// A window is open, and what the next host is predicted to take fits into what is left of it.
+pub(super) fn window(input: &Input<'_>) -> Answer {
+    if !input.state.fleet.is_bounded(input.cluster) {
+        // Every rollout asks this all the time, and a prediction looks at all that went before.
+        return Ok(Verdict::default());
+    }
+    // Once the host has its lock, only the window itself must still be open.
+    let begins = input.rollout.filter(|_| input.moment == Moment::Grant);
+    let host_ms = begins.and_then(|rollout| {
+        let host = rollout.plan.host(input.host()?)?;
+        Some(Forecast::new(input.state, &rollout.plan, Some(rollout)).host_ms(host))
+    });
+    let closed = closed(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
+    pass_unless(closed.map(|(why, _)| why))
+}
+
+/// No partner of the cluster is being upgraded, nor left with a host that may be down. Partners may have been declared
+/// when both were upgraded: then the one that began first goes on, as soon as the other one's host is up.
+pub(super) fn partners(input: &Input<'_>) -> Answer {
+    let place = |rollout: &Rollout| (rollout.started_ms, rollout.id.clone());
+    let first = |other: &Rollout| input.rollout.is_none_or(|own| place(other) < place(own));
+    let (state, cluster) = (input.state, input.cluster);
+    let own = input.host().and_then(|host| input.rollout?.host(host));
+    let is_begun = own.is_some_and(|run| run.disturbed);
+    for partner in state.fleet.partners(cluster) {
+        let active = state.active(partner);
+        let lock = active.and_then(|rollout| state.lock_of(&rollout.id));
+        let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Asking);
+        // The partner waits for the lock of a host that was begun, so that host is finished. Undoing it may have
+        // failed: turned back once more, both would wait for ever.
+        let is_finished_first = is_begun && !is_locked;
+        let goes_first = !is_finished_first && active.is_some_and(first);
+        if goes_first || state.left_broken(partner).is_some() {
+            return Err(partner_busy(state, cluster, partner));
+        }
+    }
+    pass_unless(beside_partner(input, first))
+}
+
+/// Says which host must be done first, because a partner is disturbed with it. A machine that serves several clusters
+/// counts for each of them (S1), whichever is upgraded there.
+fn beside_partner(input: &Input<'_>, first: impl Fn(&Rollout) -> bool) -> Option<Reason> {
+    let (state, cluster, host) = (input.state, input.cluster, input.host()?);
+    let own = input.rollout.map(|rollout| &rollout.id);
+    let is_ahead = |lock: &HostLock| {
+        // Of two that ask for their locks at the same time, the one whose rollout began first goes first.
+        let asks_first = || {
+            input.moment == Moment::Grant && state.rollouts.get(&lock.rollout).is_some_and(&first)
+        };
+        own != Some(&lock.rollout) && (lock.stage != LockStage::Asking || asks_first())
+    };
+    for served in locks::covers(state, host, cluster) {
+        for partner in state.fleet.partners(&served) {
+            if state.left_broken(partner).is_some() {
+                return Some(partner_busy(state, &served, partner));
+            }
+            let mut locks = state.locks.values();
+            let ahead = locks.find(|lock| lock.covers.contains(partner) && is_ahead(lock));
+            let Some(HostLock { host: other, rollout, .. }) = ahead else { continue };
+            let never = if served == *cluster {
+                "the two must not be upgraded at the same time (`never_with`)".to_owned()
+            } else {
+                format!(
+                    "`{served}`, which `{host}` serves too, must not be upgraded at the same time (`never_with`)"
+                )
+            };
+            return Some(reason(
+                Code::PartnerBusy,
+                cluster.as_str(),
+                format!("`{other}` of `{partner}` is being upgraded, and {never}"),
+                format!("it goes on when that host is done: `grayfin rollout status {rollout}`"),
+            ));
+        }
+    }
+    None
+}
+
+/// The campaign that the rollout belongs to goes on.
+pub(super) fn campaign(input: &Input<'_>) -> Answer {
+    pass_unless(input.rollout.and_then(|rollout| held(input.state, rollout)))
+}

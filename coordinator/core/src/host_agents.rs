@@ -1,0 +1,519 @@
+//! What it does to the state when a host agent says hello, or answers an order.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, Incarnation, OrderNumber, RolloutId, Term, Token,
+    events::Body,
+    host_sequence::{SequenceState, Step},
+    lost_state::Readmit,
+    rollout::HostPhase,
+    rule::{broken, rule},
+    why::Reason,
+};
+
+use crate::{
+    apply::Applier,
+    locks::{self, is_untrusted},
+    operator_actions::{self, reason},
+    state::{
+        CanaryPhase, CloseAs, Enrolment, Lease, LockStage, OrderEntry, OrderKind, Readmission,
+        Witness,
+        commands::{Enrol, OrderAnswered, Response},
+    },
+};
+
+// ----
+// The group's name, the lease, and host agents that say hello.
+
+impl Applier<'_> {
+    pub(crate) fn found(&mut self, group: &str, incarnation: Incarnation) -> Response {
+        if !self.state.group.is_empty() && incarnation <= self.state.incarnation {
+            return Response::ignored("the group has a name");
+        }
+        group.clone_into(&mut self.state.group);
+        self.state.incarnation = incarnation;
+        Response::Done
+    }
+
+    pub(crate) fn lease(&mut self, coordinator: u64, term: Term) -> Response {
+        if self.state.lease.as_ref().is_some_and(|lease| lease.term >= term) {
+            return Response::ignored("a newer lease is known");
+        }
+        self.state.lease = Some(Lease { coordinator, term });
+        for rollout in self.active() {
+            self.emit(&rollout, "coordinator", Body::Lease { coordinator, term: term.0 });
+        }
+        Response::Done
+    }
+
+    pub(crate) fn enrol(&mut self, hello: &Enrol) -> Response {
+        let refusal = self.refuse_spent(hello).or_else(|| self.refuse_enrolment(hello));
+        if let Some(refusal) = refusal {
+            return refusal;
+        }
+        self.take_witness(hello);
+        let known = self.state.hosts.get(&hello.host);
+        // Every host's floor is looked at, which is for those alone that begin anew.
+        let anew = known.is_none_or(|known| hello.generation > known.generation);
+        let floor = if anew { self.highest_floor(&hello.host) } else { Token(0) };
+        let witness = self.state.witnessed.get(&hello.host).cloned();
+        if self.state.hosts.get(&hello.host).is_some_and(|e| hello.generation > e.generation) {
+            self.forgotten_lock(hello);
+        }
+        let hosts = &mut self.state.hosts;
+        let entry = hosts.get_or_enrol(&hello.host, || {
+            let before = self.state.joining.hosts.get(&hello.host);
+            let allotted = before.map(|it| it.allotted).unwrap_or_default();
+            Enrolment { allotted, ..fresh(hello, floor, BTreeMap::new()) }
+        });
+        entry.clusters.clone_from(&hello.clusters);
+        if hello.generation > entry.generation {
+            // An operator issued a new certificate: the host is enrolled anew, its ledger too.
+            let outboxes = std::mem::take(&mut entry.outboxes);
+            let (allotted, own) = (entry.allotted, entry.own);
+            let given =
+                outboxes.iter().map(|(cluster, sent)| (cluster.clone(), sent.last)).collect();
+            *entry = Enrolment { outboxes, allotted, own, ..fresh(hello, floor, given) };
+            for outbox in entry.outboxes.values_mut() {
+                // They were meant for the ledger that is gone.
+                outbox.pending.clear();
+            }
+        }
+        self.take_up(hello);
+        if anew {
+            self.stage_again(&hello.host);
+        }
+        let Some(entry) = self.state.hosts.get_mut(&hello.host) else {
+            return Response::ignored("the host is not enrolled");
+        };
+        // Not what an earlier copy of its ledger knew.
+        entry.own = hello.ledger.as_ref().map_or(entry.own, |said| said.own);
+        entry.stale_ledger = amnesia(entry, hello).or_else(|| unaccounted(entry, witness.as_ref()));
+        if entry.stale_ledger.is_none() {
+            entry.heard(hello.ledger_position, chain(hello));
+            entry.floor = hello.ledger.as_ref().map_or(entry.floor, |said| said.floor);
+            hello.agent_version.clone_into(&mut entry.agent_version);
+            for (cluster, last) in &hello.last_orders {
+                // Restored coordinators' state may be behind: a number is never used twice.
+                let outbox = entry.outboxes.entry(cluster.clone()).or_default();
+                outbox.last = outbox.last.max(*last);
+            }
+        }
+        let of_this = |r: &&Readmission| r.ledger == hello.ledger_id;
+        let answer = Response::Enrolled {
+            stale_ledger: entry.stale_ledger.clone(),
+            committed_position: entry.committed_position,
+            readmit: entry.readmission.as_ref().filter(of_this).map(|r| r.readmit.clone()),
+        };
+        self.refresh_promises();
+        answer
+    }
+
+    /// Marks the locks of a host that was enrolled anew meanwhile: its new ledger does not know them, so that only an
+    /// operator can end them.
+    fn forgotten_lock(&mut self, hello: &Enrol) {
+        let open = hello.ledger.as_ref().and_then(|said| said.open_lock);
+        for held in self.state.locks.values_mut().filter(|held| held.host == hello.host) {
+            held.forgotten = held.stage != LockStage::Asking && open != Some(held.token);
+        }
+    }
+
+    /// Takes what a host agent has promised away for others, and looks again at those hosts. What an
+    /// old ledger promised was promised all the same.
+    fn take_witness(&mut self, hello: &Enrol) {
+        let Some(said) = &hello.ledger else { return };
+        for (host, token) in said.promised_for.iter().filter(|(host, _)| **host != hello.host) {
+            let word = Witness { token: *token, by: hello.host.clone() };
+            let kept = self.state.witnessed.entry(host.clone()).or_insert_with(|| word.clone());
+            if kept.token < word.token {
+                *kept = word;
+            }
+            if let Some(known) = self.state.hosts.get_mut(host)
+                && known.stale_ledger.is_none()
+            {
+                known.stale_ledger = unaccounted(known, Some(&*kept));
+            }
+        }
+    }
+
+    fn refuse_enrolment(&self, hello: &Enrol) -> Option<Response> {
+        let host = &hello.host;
+        let known = self.state.hosts.get(host)?;
+        if hello.generation < known.generation {
+            let (found, current) = (hello.generation, known.generation);
+            return Some(Response::refused(
+                Code::BadIdentity,
+                format!(
+                    "this certificate of `{host}` has generation {found}, and one with {current} was issued since: use the newer one"
+                ),
+            ));
+        }
+        if let Some(gone) = &known.gone
+            && hello.generation == known.generation
+        {
+            return Some(Response::refused(
+                Code::StaleLedger,
+                format!(
+                    "`{}` declared `{host}` dead ({}): `grayfin-agent join --replace` takes it in again, with a certificate of generation {}",
+                    gone.by,
+                    gone.reason,
+                    known.generation.next()
+                ),
+            ));
+        }
+        let asked = hello.ledger.as_ref().and_then(|said| said.proof.as_ref());
+        if let (Some(asked), Some(mark)) = (asked, &known.mark)
+            && hello.generation == known.generation
+            && asked.position != mark.position
+        {
+            return Some(Response::ignored("more was heard of its ledger meanwhile: hello again"));
+        }
+        // These coordinators may know nothing of a lock that is open there.
+        let open = hello.ledger.as_ref().is_some_and(|said| said.open_lock.is_some());
+        if known.clusters != hello.clusters && (open || self.covering(host)) {
+            return Some(Response::refused(
+                Code::LockOpen,
+                format!(
+                    "the agent.toml of `{host}` names other clusters than before, and a lock covers the host: restore the file, and change it when the lock is closed"
+                ),
+            ));
+        }
+        None
+    }
+
+    fn covering(&self, host: &HostId) -> bool {
+        self.state.in_force(host).is_some() || self.state.broken.iter().any(|b| &b.host == host)
+    }
+
+    /// Brings locks that are still being asked for in line with who is enrolled.
+    pub(crate) fn refresh_promises(&mut self) {
+        let mut wanted: BTreeMap<ClusterId, _> = BTreeMap::new();
+        let asking = self.state.locks.iter().filter(|(_, held)| held.stage == LockStage::Asking);
+        for (cluster, held) in asking {
+            let covers = locks::covers(self.state, &held.host, cluster);
+            let required = locks::required(self.state, &held.host, &covers);
+            wanted.insert(cluster.clone(), (covers, required));
+        }
+        for (cluster, (covers, required)) in wanted {
+            if let Some(held) = self.state.locks.get_mut(&cluster) {
+                held.covers = covers;
+                locks::refresh(held, required);
+            }
+        }
+    }
+}
+
+/// A host that is enrolled. One that comes with a new ledger takes the floor of the others first, and the
+/// numbers up to which it was `given` orders: those of an earlier life may still be on their way.
+fn fresh(hello: &Enrol, floor: Token, given: BTreeMap<ClusterId, OrderNumber>) -> Enrolment {
+    let known = |cluster| hello.last_orders.get(cluster).copied().unwrap_or_default();
+    let behind = given.iter().any(|(cluster, last)| known(cluster) < *last);
+    let takes_floor = hello.ledger.as_ref().is_some_and(|said| behind || said.floor < floor)
+        && !broken("new-ledger-takes-floor");
+    let readmit = Readmit {
+        act: format!("enrolment {}", hello.generation),
+        floor,
+        closes: None,
+        orders: given,
+        forget: false,
+    };
+    let readmission = Readmission { ledger: hello.ledger_id.clone(), readmit };
+    Enrolment {
+        host: hello.host.clone(),
+        clusters: hello.clusters.clone(),
+        generation: hello.generation,
+        ledger_id: hello.ledger_id.clone(),
+        ledger_position: hello.ledger_position,
+        mark: None,
+        committed_position: 0,
+        stale_ledger: None,
+        allotted: Token(0),
+        own: Token(0),
+        readmission: takes_floor.then_some(readmission),
+        floor: Token(0),
+        gone: None,
+        agent_version: hello.agent_version.clone(),
+        outboxes: BTreeMap::new(),
+    }
+}
+
+fn chain(hello: &Enrol) -> &str {
+    hello.ledger.as_ref().map_or("", |said| &said.chain)
+}
+
+/// Says what stands against a host that was to be held under a token of which neither these
+/// coordinators nor its own ledger know (S8): one of them was restored, and the host may be disturbed.
+fn unaccounted(known: &Enrolment, witness: Option<&Witness>) -> Option<String> {
+    let witness = witness.filter(|w| w.token > known.allotted.max(known.own))?;
+    (!broken("witnesses-heard")).then(|| {
+        format!(
+            "`{}` promised token {} away so that it could be held, of which neither its ledger nor these coordinators know: its ledger, or their state, was restored from an older copy",
+            witness.by, witness.token
+        )
+    })
+}
+
+fn amnesia(known: &Enrolment, hello: &Enrol) -> Option<String> {
+    if broken("ledger-not-older") {
+        return None;
+    }
+    if known.ledger_id != hello.ledger_id {
+        return Some(format!(
+            "its ledger is `{}`, not `{}` with which it enrolled",
+            hello.ledger_id, known.ledger_id
+        ));
+    }
+    if hello.ledger_position < known.ledger_position {
+        return Some(format!(
+            "its ledger ends at position {}, but position {} was seen before",
+            hello.ledger_position, known.ledger_position
+        ));
+    }
+    if let Some(mark) = &known.mark {
+        let proof = hello.ledger.as_ref().and_then(|said| said.proof.as_ref());
+        if !rule("ledger-not-regrown", proof == Some(mark)) {
+            let said = if proof.is_some() {
+                "holds something else"
+            } else {
+                "does not prove what it holds"
+            };
+            return Some(format!(
+                "its ledger {said} at position {}: it was restored from an older copy, and went on from there",
+                mark.position
+            ));
+        }
+    }
+    if let Some(why) = hello.ledger.as_ref().and_then(|said| said.lost.as_ref()) {
+        return Some(format!("its host agent says: {why}"));
+    }
+    // A whole ledger with a lock open that nobody here knows: its host agent brings the host to its end
+    // first, and closes the lock then.
+    let pending = known.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.proven());
+    pending.map(|_| "its ledger has not taken the token floor yet".to_owned())
+}
+
+// ----
+// Host agents' answers to orders.
+
+impl Applier<'_> {
+    pub(crate) fn order_answered(&mut self, answer: &OrderAnswered) -> Response {
+        let Some(enrolment) = self.state.hosts.get_mut(&answer.host) else {
+            return Response::ignored("the host is not enrolled");
+        };
+        if enrolment.stale_ledger.is_some() {
+            return Response::ignored("the host agent is read-only");
+        }
+        let Some(order) = enrolment.pending(&answer.cluster, answer.number).cloned() else {
+            return Response::ignored("the order is answered already");
+        };
+        if order.token != answer.token {
+            return Response::ignored("the answer names another token");
+        }
+        enrolment.heard(answer.ledger_position, &answer.chain);
+        enrolment.drop_orders(&answer.cluster, |o| o.number == answer.number);
+        match order.kind {
+            OrderKind::Stage => self.stage_answered(&order, answer),
+            OrderKind::Run | OrderKind::Retry | OrderKind::Undo | OrderKind::Abort => {
+                self.work_answered(&order, answer);
+            }
+            OrderKind::Close => self.close_answered(&order, answer),
+            OrderKind::CanaryStart | OrderKind::CanaryStop | OrderKind::CanaryCheck => {
+                self.canary_answered(&order, answer);
+            }
+        }
+        Response::Done
+    }
+
+    fn work_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+        if !self.works_under(&order.rollout, &answer.host, order.token) {
+            if !answer.accepted && answer.code == Some(Code::TokenStale) {
+                self.never_opened(order.token);
+            }
+            return;
+        }
+        if answer.accepted {
+            match &answer.state {
+                // A repeated answer may be older than what was reported since: only what ends a
+                // sequence counts here, and only as long as the order was not answered.
+                Some(SequenceState::Running { .. } | SequenceState::Closed) | None => {}
+                Some(
+                    state @ (SequenceState::Up
+                    | SequenceState::Refused { .. }
+                    | SequenceState::Undone { .. }
+                    | SequenceState::Failed { .. }),
+                ) => self.sequence(&order.rollout, &answer.host, order.token, state),
+            }
+            return;
+        }
+        let code = answer.code.unwrap_or(Code::WrongState);
+        let message = format!("the host agent did not take the order up: {}", answer.why);
+        if order.kind == OrderKind::Run {
+            let entry = self.state.rollouts.get(&order.rollout);
+            if entry.and_then(|r| r.host(&answer.host)).is_some_and(|run| run.sequence.is_some()) {
+                // It took it up before this state was restored; its reports say where it stands.
+                return;
+            }
+            let state = SequenceState::Refused { step: Step::Guard, code, message };
+            self.sequence(&order.rollout, &answer.host, order.token, &state);
+            return;
+        }
+        let retried = order.kind == OrderKind::Retry && code == Code::TokenStale;
+        if retried && self.never_began(&order.rollout, &answer.host) {
+            // There is nothing to try again under this lock. The host's turn comes again, with another one.
+            self.order_close(&order.rollout, &answer.host, None);
+            return;
+        }
+        if let Some(run) = self.run_mut(&order.rollout, &answer.host) {
+            let working = matches!(run.phase, HostPhase::Working { .. });
+            // The host agent itself had said that the sequence was over, so the machine was restarted since
+            // and it is at work again, or done. Whether its reports of that are here already does not matter.
+            // That it refused the sequence may be our own conclusion, and then no report need follow.
+            let said = !matches!(
+                run.sequence,
+                None | Some(SequenceState::Refused { .. } | SequenceState::Closed)
+            );
+            if order.kind == OrderKind::Retry && code == Code::WrongState && said {
+                run.retry_when_up = working;
+                return;
+            }
+            if working {
+                run.phase = HostPhase::Failed;
+            }
+        }
+        let halted = self.held_reason(&order.rollout, &answer.host, code, &message);
+        self.halt(&order.rollout, halted);
+    }
+
+    /// Tells whether a host that is tried again was refused before, by the word of an agent that counts.
+    fn never_began(&self, rollout: &RolloutId, host: &HostId) -> bool {
+        let run = self.state.rollouts.get(rollout).and_then(|entry| entry.host(host));
+        let refused = run.is_some_and(|run| {
+            matches!(run.phase, HostPhase::Working { .. })
+                && matches!(run.sequence, Some(SequenceState::Refused { .. }))
+        });
+        refused && !is_untrusted(self.state, host)
+    }
+
+    fn close_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+        let closed = answer.accepted && matches!(answer.state, None | Some(SequenceState::Closed));
+        if closed {
+            self.released(&order.rollout, &answer.host, order.token);
+            return;
+        }
+        if answer.accepted {
+            // It said that it would, but not that it did: its report of `closed` settles it.
+            return;
+        }
+        if !self.works_under(&order.rollout, &answer.host, order.token) {
+            return;
+        }
+        let Some(entry) = self.state.rollouts.get_mut(&order.rollout) else { return };
+        if let Some(held) = self.state.locks.get_mut(&entry.cluster) {
+            held.stage = LockStage::Held;
+        }
+        if let Some(run) = entry.host_mut(&answer.host) {
+            if let Some(SequenceState::Running { step }) = run.sequence {
+                // The machine was restarted, and its agent brings the host up once more. Its next end
+                // decides: a host that is done has to soak again, any other wish is carried out then.
+                run.phase = HostPhase::Working { step };
+                run.close_as.take_if(|wish| *wish == CloseAs::Done);
+                return;
+            }
+            let done = run.close_as.take() == Some(CloseAs::Done);
+            if done
+                && run.sequence == Some(SequenceState::Up)
+                && answer.code == Some(Code::WrongState)
+            {
+                // The same, and nothing was heard of it yet: all that counts after a host begins anew.
+                run.phase = HostPhase::Recovering;
+                run.attempt = run.attempt.saturating_add(1);
+                return;
+            }
+            run.phase = match run.sequence {
+                Some(SequenceState::Up) => HostPhase::Recovering,
+                Some(
+                    SequenceState::Running { .. }
+                    | SequenceState::Refused { .. }
+                    | SequenceState::Undone { .. }
+                    | SequenceState::Failed { .. }
+                    | SequenceState::Closed,
+                )
+                | None => HostPhase::Failed,
+            };
+        }
+        let code = answer.code.unwrap_or(Code::LockOpen);
+        let message = format!("the host agent did not close the lock: {}", answer.why);
+        let halted = self.held_reason(&order.rollout, &answer.host, code, &message);
+        self.halt(&order.rollout, halted);
+    }
+
+    fn canary_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+        let Some(entry) = self.state.rollouts.get_mut(&order.rollout) else { return };
+        let canary = &mut entry.canary;
+        let here = canary.phase.host() == Some(&answer.host);
+        match order.kind {
+            OrderKind::CanaryStart if here => {
+                canary.phase = if answer.accepted {
+                    CanaryPhase::Writing { host: answer.host.clone() }
+                } else {
+                    canary.refused.insert(answer.host.clone(), answer.why.clone());
+                    CanaryPhase::Idle
+                };
+            }
+            OrderKind::CanaryStop
+                if here && matches!(canary.phase, CanaryPhase::Stopping { .. }) =>
+            {
+                // Also when it is refused: then no writer runs there.
+                canary.phase = CanaryPhase::Idle;
+            }
+            OrderKind::CanaryCheck if !answer.accepted && !entry.state.is_final() => {
+                canary.checks.remove(&answer.host);
+                let why = format!("rows cannot be read back: {}", answer.why);
+                let code = answer.code.unwrap_or(Code::CanaryDown);
+                let remedy = format!("fix it, then `grayfin rollout resume {}`", order.rollout);
+                let why = reason(code, answer.host.to_string(), why, remedy);
+                // An abort goes on without them, and what halted a rollout before is what is to be cleared.
+                self.halt_by_decision(&order.rollout, &why);
+            }
+            OrderKind::CanaryStart
+            | OrderKind::CanaryStop
+            | OrderKind::CanaryCheck
+            | OrderKind::Stage
+            | OrderKind::Run
+            | OrderKind::Retry
+            | OrderKind::Undo
+            | OrderKind::Abort
+            | OrderKind::Close => {}
+        }
+    }
+
+    /// Tells whether a lock of this rollout with this token is in force on this host.
+    pub(crate) fn works_under(&self, rollout: &RolloutId, host: &HostId, token: Token) -> bool {
+        self.state.lock_of(rollout).is_some_and(|held| {
+            held.token == token && &held.host == host && held.stage != LockStage::Asking
+        })
+    }
+
+    /// Makes the reason for a halt over a held host, with the commands that lead on.
+    pub(crate) fn held_reason(
+        &self,
+        rollout: &RolloutId,
+        host: &HostId,
+        code: Code,
+        message: &str,
+    ) -> Reason {
+        let sequence = self
+            .state
+            .rollouts
+            .get(rollout)
+            .and_then(|r| r.host(host))
+            .and_then(|run| run.sequence.as_ref());
+        let cluster = self.state.rollouts.get(rollout).map(|r| &r.cluster);
+        let read_only =
+            cluster.and_then(|c| operator_actions::why_read_only(self.state, c, host, true));
+        let remedy =
+            read_only.map_or_else(|| operator_actions::way_on(rollout, sequence), |why| why.remedy);
+        reason(code, host.to_string(), message, remedy)
+    }
+}

@@ -1,0 +1,290 @@
+//! Tokens, who joins with them, and who leaves.
+//!
+//! A token is used up in the same moment in which its host gets its generation, so that of two who try at
+//! once only one joins.
+
+use grayfin_types::{Code, Generation, HostId, events::Body};
+
+use crate::{
+    apply::Applier,
+    state::{
+        Act, Admits, GroupAct, HostLock, JoinToken, Joined, TOKEN_SHOWN_MS, TOKENS_KEPT, Used,
+        commands::{Enrol, Response},
+        joining::{Admission, CoordinatorsWish, Join, Party},
+    },
+};
+
+/// The words for a token that is not known, and for a secret that is wrong: nobody learns which.
+const UNKNOWN: &str = "the coordinators do not know this token: it is wrong, or was revoked; `grayfin token create` makes a new one";
+
+fn refused(why: impl Into<String>) -> Response {
+    Response::refused(Code::JoinRefused, why)
+}
+
+fn locked(held: &HostLock) -> Response {
+    let HostLock { host, rollout, token, .. } = held;
+    let why = format!(
+        "rollout `{rollout}` upgrades `{host}` now, under token {token}: wait for its end (`grayfin rollout watch {rollout}`)"
+    );
+    Response::refused(Code::LockOpen, why)
+}
+
+impl Applier<'_> {
+    pub(crate) fn admission(&mut self, wish: &Admission) -> Response {
+        match wish {
+            Admission::Offer { id, secret, admits, until_ms, by } => {
+                self.forget_old_tokens();
+                if self.state.joining.tokens.len() >= TOKENS_KEPT {
+                    return refused(format!(
+                        "there are {TOKENS_KEPT} tokens already: `grayfin token revoke` those that nobody needs"
+                    ));
+                }
+                let token = JoinToken {
+                    secret: secret.clone(),
+                    admits: admits.clone(),
+                    until_ms: *until_ms,
+                    by: by.clone(),
+                    used: None,
+                };
+                self.state.joining.tokens.insert(id.clone(), token);
+                Response::Done
+            }
+            Admission::Withdraw { id, .. } => match self.state.joining.tokens.remove(id) {
+                Some(_) => Response::Done,
+                None => {
+                    let why = format!("there is no token `{id}`: `grayfin token list` shows all");
+                    Response::refused(Code::NoSuchObject, why)
+                }
+            },
+            Admission::Join(join) => self.join(join),
+            Admission::Leave { host, reason, by } => self.leave(host, reason, by),
+        }
+    }
+
+    fn forget_old_tokens(&mut self) {
+        let now_ms = self.at_ms;
+        let shown = |ended_ms: u64| now_ms < ended_ms.saturating_add(TOKEN_SHOWN_MS);
+        self.state.joining.tokens.retain(|_, token| {
+            shown(token.used.as_ref().map_or(token.until_ms, |used| used.at_ms))
+        });
+    }
+
+    fn join(&mut self, join: &Join) -> Response {
+        let Some(token) = self.state.joining.tokens.get(&join.token) else {
+            return refused(UNKNOWN);
+        };
+        if token.secret != join.secret {
+            return refused(UNKNOWN);
+        }
+        if let Some(used) = &token.used {
+            if self.asks_again(token, used, join) {
+                return Response::Done;
+            }
+            return refused(format!(
+                "the token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
+                used.by
+            ));
+        }
+        if self.at_ms >= token.until_ms {
+            return refused("the token has expired: `grayfin token create` makes a new one");
+        }
+        let admits = token.admits.clone();
+        let joined = match (&join.party, admits) {
+            (Party::Host { name, machine, addresses, replace }, Admits::Host(only)) => {
+                if let Some(only) = only.filter(|only| only != name) {
+                    return refused(format!("the token is for host `{only}`, not for `{name}`"));
+                }
+                let next = match self.next_generation(name, machine, *replace) {
+                    Ok(next) => next,
+                    Err(refusal) => return refusal,
+                };
+                let (machine, addresses) = (machine.clone(), addresses.clone());
+                let known = self.state.joining.hosts.get(name);
+                let allotted = known.map(|it| it.allotted).unwrap_or_default();
+                let joined = Joined { generation: next, machine, addresses, allotted, left: false };
+                self.state.joining.hosts.insert(name.clone(), joined);
+                name.to_string()
+            }
+            (Party::Coordinator(id), Admits::Coordinator) => {
+                if !self.state.joining.coordinators.insert(*id) {
+                    return Response::ignored("the number was given to another one meanwhile");
+                }
+                Used::by_coordinator(*id)
+            }
+            (Party::Host { .. }, Admits::Coordinator) => {
+                return refused("the token is for a coordinator: `grayfin setup --join` takes it");
+            }
+            (Party::Coordinator(_), Admits::Host(_)) => {
+                return refused(
+                    "the token is for a host: `grayfin token create --coordinator` makes one for a coordinator",
+                );
+            }
+        };
+        if let Some(token) = self.state.joining.tokens.get_mut(&join.token) {
+            let (key, at_ms) = (join.key.clone(), self.at_ms);
+            token.used = Some(Used { by: joined, key, at_ms });
+        }
+        Response::Done
+    }
+
+    /// Whoever used a token may have lost the answer, and asks again with the same key: for the same place, within
+    /// the token's time, and until another machine has taken that place.
+    fn asks_again(&self, token: &JoinToken, used: &Used, join: &Join) -> bool {
+        let same = match &join.party {
+            Party::Host { name, .. } => used.by == name.as_str(),
+            Party::Coordinator(_) => used.coordinator().is_some(),
+        };
+        let mut others = self.state.joining.tokens.values().filter_map(|it| it.used.as_ref());
+        let replaced = others.any(|it| it.by == used.by && it.at_ms > used.at_ms);
+        same && used.key == join.key && self.at_ms < token.until_ms && !replaced
+    }
+
+    /// The generation that a host gets, unless another one has its name or its machine.
+    fn next_generation(
+        &self,
+        name: &HostId,
+        machine: &str,
+        replace: bool,
+    ) -> Result<Generation, Response> {
+        let joined = &self.state.joining.hosts;
+        let twin = joined.iter().find(|(host, it)| {
+            *host != name && !it.left && !machine.is_empty() && it.machine == machine
+        });
+        if let Some((twin, _)) = twin {
+            return Err(refused(format!(
+                "this machine has the same /etc/machine-id as `{twin}`, which has joined: one is a copy of the other. Give the copy an id of its own (`sudo rm -f /etc/machine-id /var/lib/dbus/machine-id`, then `sudo systemd-machine-id-setup`); if it is `{twin}` itself, `grayfin-agent leave` comes first"
+            )));
+        }
+        let Some(known) = self.state.generation_of(name) else { return Ok(Generation(1)) };
+        let has_left = joined.get(name).is_some_and(|it| it.left);
+        if !has_left && !replace {
+            return Err(refused(format!(
+                "there is a host `{name}` already: if it is this one, installed anew, add `--replace`; otherwise choose another name with `--host`"
+            )));
+        }
+        if let Some(held) = self.state.in_force(name) {
+            return Err(locked(held));
+        }
+        Ok(known.next())
+    }
+
+    /// Takes a host out. Nobody waits for its promise any more, so nothing that it has begun may be open.
+    fn leave(&mut self, host: &HostId, reason: &str, by: &str) -> Response {
+        let Some(known) = self.state.hosts.get(host) else {
+            if let Some(joined) = self.state.joining.hosts.get_mut(host) {
+                // It joined, and its agent never came.
+                joined.left = true;
+                return Response::Done;
+            }
+            let why = format!("there is no host `{host}`: `grayfin hosts` lists all");
+            return Response::refused(Code::NoSuchObject, why);
+        };
+        if let Some(held) = self.state.in_force(host) {
+            return locked(held);
+        }
+        if let Some(broken) = self.state.broken.iter().find(|broken| &broken.host == host) {
+            let why = format!(
+                "a lock of `{host}` was broken and is not closed yet: start the host and its agent, and it closes by itself; if the host had failed, `grayfin explain {}` says what brings it up",
+                broken.rollout
+            );
+            return Response::refused(Code::LockOpen, why);
+        }
+        let busy = known.clusters.iter().find_map(|cluster| self.state.active(cluster));
+        if let Some(busy) = busy {
+            return Response::refused(
+                Code::ClusterBusy,
+                format!(
+                    "rollout `{}` of `{}` has not ended: wait for it, or `grayfin rollout abort {}`",
+                    busy.id, busy.cluster, busy.id
+                ),
+            );
+        }
+        let owes = known.clusters.iter().any(|it| !self.state.to_be_restored(it).is_empty());
+        if owes {
+            let why = "a setting of its cluster is not restored yet: wait a minute and try again";
+            return Response::refused(Code::DebtOpen, why);
+        }
+        let allotted = known.allotted.max(known.own);
+        let generation = self.state.generation_of(host).unwrap_or_default();
+        let left = Joined { generation, allotted, left: true, ..Joined::default() };
+        self.state.joining.hosts.insert(host.clone(), left);
+        self.state.hosts.remove(host);
+        self.refresh_promises();
+        let (action, reason) = (format!("remove host {host}"), reason.to_owned());
+        self.emit_act_everywhere(by, &Body::Operator { action, reason });
+        Response::Done
+    }
+
+    /// Refuses a host agent whose host has left, or has a newer certificate.
+    pub(crate) fn refuse_spent(&self, hello: &Enrol) -> Option<Response> {
+        let joined = self.state.joining.hosts.get(&hello.host)?;
+        let (host, known) = (&hello.host, joined.generation);
+        let why = if joined.left && hello.generation <= known {
+            format!("`{host}` has left: `grayfin-agent join` takes it in again")
+        } else if hello.generation < known {
+            format!("a newer certificate was issued for `{host}`: this one is no longer valid")
+        } else {
+            return None;
+        };
+        Some(Response::refused(Code::BadIdentity, why))
+    }
+}
+
+// ----
+// Changes of the coordinators' own group, recorded before the engine is told.
+
+impl Applier<'_> {
+    pub(crate) fn coordinators(&mut self, wish: &CoordinatorsWish) -> Response {
+        let group = &mut self.state.coordinators;
+        match wish.what {
+            GroupAct::Add if group.removed.contains(&wish.id) => {
+                return Response::refused(
+                    Code::GroupChange,
+                    format!(
+                        "coordinator {} was removed, and an id is never given again: use another one",
+                        wish.id
+                    ),
+                );
+            }
+            GroupAct::Remove => {
+                group.removed.insert(wish.id);
+            }
+            GroupAct::Revoke => {
+                let both = [&wish.certificate, &wish.holder];
+                group.revoked.extend(both.into_iter().filter(|it| !it.is_empty()).cloned());
+                // What a thief said of others' ledgers proves nothing. The host's own agent says it again.
+                let host = host_of(&wish.holder);
+                self.state.witnessed.retain(|_, word| Some(word.by.as_str()) != host);
+            }
+            GroupAct::Add | GroupAct::TransferLead => {}
+            GroupAct::Restore | GroupAct::ForceRecover => {
+                let why = "this is done to the files of a stopped coordinator";
+                return Response::refused(Code::GroupChange, why);
+            }
+        }
+        group.record(Act {
+            at_ms: self.at_ms,
+            by: wish.by.clone(),
+            signed_with: self.signed_with.clone(),
+            what: wish.what,
+            id: wish.id,
+            address: wish.address.clone(),
+            certificate: wish.certificate.clone(),
+            reason: wish.reason.clone(),
+        });
+        let action = if wish.what == GroupAct::Revoke {
+            format!("revoke certificate {}", wish.certificate)
+        } else {
+            format!("coordinator {} {}", wish.what, wish.id)
+        };
+        let body = Body::Operator { action, reason: wish.reason.clone() };
+        self.emit_act_everywhere(&wish.by, &body);
+        Response::Done
+    }
+}
+
+/// Returns whose host agent the holder of a certificate is.
+fn host_of(holder: &str) -> Option<&str> {
+    let (host, _generation) = holder.strip_prefix("urn:grayfin:agent:")?.split_once(':')?;
+    Some(host)
+}

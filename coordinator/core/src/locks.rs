@@ -1,0 +1,519 @@
+//! The lock (S1, S2): what it covers, who must promise, and how it is granted and released.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, RolloutId, Token,
+    events::Body,
+    host_sequence::{SequenceState, Step},
+    plan::PauseAfter,
+    rollout::{HostPhase, RolloutState},
+    rule::{broken, rule},
+    why::Finding,
+};
+
+use crate::{
+    apply::Applier,
+    state::{
+        CloseAs, GoRecord, HostLock, Hosts, LockStage, OrderBody, OrderKind, Promise, Staging,
+        State,
+        commands::{GoDecided, PromiseAnswered, Response},
+    },
+    windows,
+};
+
+// ----
+// The lock's arithmetic: what it covers, who must promise, what stands against it (S1, S2).
+
+/// Returns every cluster that would be disturbed with a host: a machine that serves two clusters
+/// has one lock over both.
+pub fn covers(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<ClusterId> {
+    let mut covers: BTreeSet<ClusterId> =
+        state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
+    if broken("one-lock-over-both-clusters") {
+        covers.clear();
+    }
+    covers.insert(cluster.clone());
+    covers
+}
+
+/// Returns who must promise before a lock over `covers` takes effect on `host`: every other
+/// enrolled host of each of those clusters, once per cluster. Those that were declared dead do
+/// not count; they must enrol anew.
+pub fn required(
+    state: &State,
+    host: &HostId,
+    covers: &BTreeSet<ClusterId>,
+) -> Vec<(HostId, ClusterId)> {
+    let mut required: Vec<(HostId, ClusterId)> = covers
+        .iter()
+        .flat_map(|cluster| state.hosts_of(cluster).map(move |e| (e.host.clone(), cluster.clone())))
+        .filter(|(other, _)| other != host)
+        .collect();
+    required.sort();
+    required
+}
+
+/// Finds a lock that stands against one over `covers` for a rollout of `cluster`.
+pub fn conflict<'a>(
+    state: &'a State,
+    cluster: &ClusterId,
+    covers: &BTreeSet<ClusterId>,
+) -> Option<&'a HostLock> {
+    state
+        .locks
+        .iter()
+        .filter(|(of, _)| *of != cluster)
+        .map(|(_, lock)| lock)
+        .find(|lock| !lock.covers.is_disjoint(covers))
+}
+
+/// Returns whose promises are missing: of those asked, and of those that enrolled since.
+pub fn missing(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
+    if broken("every-promise-needed") {
+        return Vec::new();
+    }
+    let promised: BTreeSet<(&HostId, &ClusterId)> =
+        lock.promises.iter().filter(|p| p.promised).map(|p| (&p.host, &p.cluster)).collect();
+    required(state, &lock.host, &lock.covers)
+        .into_iter()
+        .filter(|(host, cluster)| !promised.contains(&(host, cluster)))
+        .filter(|(host, _)| {
+            let was_broken = state.broken.iter().any(|b| &b.host == host);
+            !(was_broken && broken("break-closes-nothing"))
+        })
+        .collect()
+}
+
+/// Says why nothing may be stopped under a lock that counts as in force here. It may have been closed
+/// since, if these coordinators' state was restored or copied after the grant.
+pub fn outdated(state: &State, lock: &HostLock) -> Option<String> {
+    if lock.restored_since {
+        return Some("the coordinators' state was restored after this lock was granted: it may have been closed since".to_owned());
+    }
+    // Nobody promises a later token before the earlier one is closed, so a later promise proves the close.
+    let unknown = |of: &HostId, token: Token| {
+        let known = state.hosts.get(of).map(|known| known.allotted);
+        // Another cluster's host may have been held meanwhile, and have left since.
+        let left = || state.joining.hosts.get(of).map(|known| known.allotted);
+        token > lock.token && token > known.or_else(left).unwrap_or_default()
+    };
+    let (of, later) = state.witnessed.iter().find(|(of, word)| unknown(of, word.token))?;
+    Some(format!(
+        "`{}` promised token {} so that `{of}` could be locked, which these coordinators did not allot: their state was restored or copied, and this lock may have been closed since",
+        later.by, later.token
+    ))
+}
+
+/// Brings the list of promises in line with who is enrolled.
+pub(crate) fn refresh(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
+    if lock.stage != LockStage::Asking {
+        return;
+    }
+    let mut left: BTreeSet<(HostId, ClusterId)> = required.into_iter().collect();
+    lock.promises.retain(|p| left.remove(&(p.host.clone(), p.cluster.clone())));
+    lock.promises.extend(left.into_iter().map(|(host, cluster)| Promise {
+        host,
+        cluster,
+        promised: false,
+        refusal: None,
+    }));
+}
+
+// ----
+// Tokens, promises, grants, permits and releases (S1 to S3).
+
+impl Applier<'_> {
+    pub(crate) fn allot(&mut self, rollout: &RolloutId, host: &HostId) -> Response {
+        let Some(entry) = self.state.rollouts.get(rollout) else {
+            return Response::ignored("no such rollout");
+        };
+        let ready = entry.host(host).is_some_and(|run| {
+            matches!(run.phase, HostPhase::Waiting | HostPhase::Staged)
+                && rule("prepared-before-lock", matches!(run.staging, Staging::Done))
+        });
+        let paused = entry.state == RolloutState::Paused && broken("pause-between-hosts");
+        if entry.state != RolloutState::Running && !paused || !ready {
+            return Response::ignored("the rollout or the host is not ready for a lock");
+        }
+        let cluster = entry.cluster.clone();
+        if self.state.locks.contains_key(&cluster) {
+            return Response::ignored("the cluster has a lock");
+        }
+        let covers = covers(self.state, host, &cluster);
+        if let Some(other) = conflict(self.state, &cluster, &covers) {
+            return Response::ignored(format!("a lock on `{}` covers the machine", other.host));
+        }
+        let token = self.state.last_token.next();
+        self.state.last_token = token;
+        let required = required(self.state, host, &covers);
+        let mut held = HostLock {
+            token,
+            host: host.clone(),
+            rollout: rollout.clone(),
+            covers,
+            stage: LockStage::Asking,
+            promises: Vec::new(),
+            allotted_ms: self.at_ms,
+            granted_ms: None,
+            restored_since: false,
+            forgotten: false,
+        };
+        refresh(&mut held, required);
+        self.state.locks.insert(cluster, held);
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            enrolment.allotted = token;
+        }
+        if let Some(run) = self.run_mut(rollout, host) {
+            run.phase = HostPhase::Granting;
+            run.token = Some(token);
+            run.sequence = None;
+            run.close_as = None;
+            run.retry_when_up = false;
+            run.last_go = None;
+            run.ended_ms = None;
+        }
+        self.emit(rollout, "coordinator", Body::TokenAllotted { host: host.clone(), token });
+        Response::Allotted { token }
+    }
+
+    pub(crate) fn abandon(&mut self, rollout: &RolloutId, token: Token) -> Response {
+        let fits = self
+            .state
+            .lock_of(rollout)
+            .is_some_and(|h| h.token == token && h.stage == LockStage::Asking);
+        if !fits {
+            return Response::ignored("there is no such token to abandon");
+        }
+        self.drop_asking(rollout);
+        Response::Done
+    }
+
+    /// Gives a token up that no order ever carried; it is never used again.
+    pub(crate) fn drop_asking(&mut self, rollout: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let asking = self.state.locks.get(&entry.cluster);
+        let Some(held) = asking.filter(|h| h.stage == LockStage::Asking) else { return };
+        let host = held.host.clone();
+        self.state.locks.remove(&entry.cluster);
+        if let Some(run) = entry.host_mut(&host) {
+            run.phase = HostPhase::Staged;
+            run.token = None;
+        }
+    }
+
+    /// The same for every token that was asked for to take a host down.
+    pub(crate) fn drop_all_asking(&mut self, host: &HostId) {
+        let held = self.state.locks.values().filter(|held| &held.host == host);
+        let rollouts: Vec<RolloutId> = held.map(|held| held.rollout.clone()).collect();
+        rollouts.iter().for_each(|rollout| self.drop_asking(rollout));
+    }
+
+    pub(crate) fn promise(&mut self, answer: &PromiseAnswered) -> Response {
+        let Some(enrolment) = self.state.hosts.get_mut(&answer.host) else {
+            return Response::ignored("the host is not enrolled");
+        };
+        if enrolment.stale_ledger.is_some() {
+            return Response::ignored("the host agent is read-only");
+        }
+        enrolment.heard(answer.ledger_position, &answer.chain);
+        if answer.promised {
+            enrolment.floor = enrolment.floor.max(answer.token);
+        }
+        let Some(held) = self.state.locks.values_mut().find(|h| h.token == answer.token) else {
+            return Response::ignored("no lock has this token");
+        };
+        let rollout = held.rollout.clone();
+        let asked =
+            held.promises.iter_mut().find(|p| p.host == answer.host && p.cluster == answer.cluster);
+        let Some(promise) = asked else {
+            return Response::ignored("this promise was not asked for");
+        };
+        if promise.promised {
+            return Response::Done;
+        }
+        promise.promised = rule("refusal-is-no-promise", answer.promised);
+        promise.refusal = (!answer.promised)
+            .then(|| (answer.code.unwrap_or(Code::PromiseMissing), answer.why.clone()));
+        if answer.promised {
+            let (host, token) = (answer.host.clone(), answer.token);
+            let by = format!("host {host}");
+            self.emit(&rollout, &by, Body::Promised { host, token });
+        }
+        Response::Done
+    }
+
+    pub(crate) fn grant(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        token: Token,
+        reason: &str,
+        findings: &[Finding],
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get(rollout) else {
+            return Response::ignored("no such rollout");
+        };
+        let cluster = entry.cluster.clone();
+        let runs = entry.state == RolloutState::Running
+            || entry.state == RolloutState::Paused && broken("pause-between-hosts");
+        if !runs {
+            return Response::ignored("the rollout does not run");
+        }
+        // Something may have been seen in another cluster since this was decided.
+        if windows::held(self.state, entry).is_some() {
+            return Response::ignored("its campaign is held");
+        }
+        let Some(held) = self.state.locks.get(&cluster) else {
+            return Response::ignored("there is no lock to grant");
+        };
+        let fits = &held.rollout == rollout
+            && &held.host == host
+            && held.token == token
+            && held.stage == LockStage::Asking;
+        if !fits || !missing(self.state, held).is_empty() {
+            return Response::ignored("the lock changed, or promises are missing");
+        }
+        if conflict(self.state, &cluster, &held.covers).is_some() {
+            return Response::ignored("another lock covers the machine");
+        }
+        let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
+        else {
+            return Response::ignored("the host agent may not work");
+        };
+        enrolment.push(&cluster, token, OrderKind::Run, rollout, OrderBody::Plan);
+        if let Some(held) = self.state.locks.get_mut(&cluster) {
+            held.stage = LockStage::Held;
+            held.granted_ms = Some(self.at_ms);
+        }
+        if let Some(run) = self.state.rollouts.get_mut(rollout).and_then(|r| r.host_mut(host)) {
+            run.phase = HostPhase::Working { step: Step::Guard };
+            run.started_ms = Some(self.at_ms);
+        }
+        let findings = findings.to_vec();
+        self.emit(rollout, "coordinator", Body::Gates { host: Some(host.clone()), findings });
+        for effect in self.state.asked(&cluster).changes {
+            self.tell_temporary(Some(rollout), effect, "in force", "every controller has it");
+        }
+        let (host, reason) = (host.clone(), reason.to_owned());
+        self.emit(rollout, "coordinator", Body::Granted { host, token, reason });
+        self.set_waiting(rollout, Vec::new());
+        Response::Done
+    }
+
+    pub(crate) fn go(&mut self, decided: &GoDecided) -> Response {
+        let denied = |why: &str| Response::Go {
+            allowed: false,
+            reasons: vec![crate::operator_actions::reason(
+                Code::NoGo,
+                decided.host.to_string(),
+                why,
+                "the host agent brings back what it stopped",
+            )],
+        };
+        let held = self.state.lock_of(&decided.rollout);
+        let fits = held.is_some_and(|h| {
+            h.token == decided.token && h.host == decided.host && h.stage == LockStage::Held
+        });
+        let Some(entry) = self.state.rollouts.get_mut(&decided.rollout) else {
+            return denied("there is no such rollout");
+        };
+        let drives = rule(
+            "abort-stops-nothing-more",
+            matches!(entry.state, RolloutState::Running | RolloutState::Paused),
+        );
+        if !fits || !drives {
+            return denied("the lock or the rollout's state changed meanwhile");
+        }
+        let record = GoRecord { request: decided.request, allowed: decided.allowed };
+        let Some(run) = entry.host_mut(&decided.host) else {
+            return denied("the host is not part of the rollout");
+        };
+        let repeat = run.last_go.as_ref() == Some(&record);
+        let denied_before = run.last_go.as_ref().is_some_and(|last| !last.allowed);
+        run.last_go = Some(record);
+        // The guard asks before the host's files are copied, which may take long. Nothing goes down with that permit.
+        let looks = matches!(run.phase, HostPhase::Working { step } if step <= Step::Guard);
+        run.disturbed |= decided.allowed && !looks;
+        // A host that came too late for its window, or whose partner is upgraded by now, has its turn again later:
+        // nothing that serves clients is down yet.
+        let too_late = decided.reasons.iter().any(|why| windows::is_for_later(why.code));
+        if too_late || (decided.allowed && denied_before) {
+            run.retry_when_up = too_late;
+        }
+        if !repeat {
+            let body = Body::Go {
+                host: decided.host.clone(),
+                token: decided.token,
+                action: decided.action.clone(),
+                allowed: decided.allowed,
+                reasons: decided.reasons.clone(),
+            };
+            self.emit(&decided.rollout, "coordinator", body);
+        }
+        Response::Go { allowed: decided.allowed, reasons: decided.reasons.clone() }
+    }
+
+    pub(crate) fn close(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        token: Token,
+        soaked_ms: u64,
+    ) -> Response {
+        let held = self.state.lock_of(rollout);
+        let fits =
+            held.is_some_and(|h| h.token == token && &h.host == host && h.stage == LockStage::Held);
+        let up = self.state.rollouts.get(rollout).is_some_and(|r| {
+            matches!(r.state, RolloutState::Running | RolloutState::Paused)
+                && r.host(host).is_some_and(|run| run.sequence == Some(SequenceState::Up))
+        });
+        if !fits || !up {
+            return Response::ignored("the host is not up under this lock");
+        }
+        if is_untrusted(self.state, host) {
+            return Response::ignored("the host agent is read-only, or does not know the lock");
+        }
+        self.emit(rollout, "coordinator", Body::HostVerified { host: host.clone(), soaked_ms });
+        self.order_close(rollout, host, CloseAs::Done);
+        self.set_waiting(rollout, Vec::new());
+        Response::Done
+    }
+
+    /// Orders the host's agent to close the token durably.
+    /// What it was closed as is said in `close_as`; without it the host's turn comes again.
+    pub(crate) fn order_close(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        close_as: impl Into<Option<CloseAs>>,
+    ) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let cluster = entry.cluster.clone();
+        let Some(held) = self.state.locks.get_mut(&cluster) else { return };
+        held.stage = LockStage::Closing;
+        let token = held.token;
+        if let Some(run) = entry.host_mut(host) {
+            run.phase = HostPhase::Closing;
+            run.close_as = close_as.into();
+        }
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            enrolment.push(&cluster, token, OrderKind::Close, rollout, OrderBody::Nothing);
+        }
+    }
+
+    pub(crate) fn close_broken(&mut self, token: Token) -> Response {
+        let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) else {
+            return Response::ignored("no broken lock has this token");
+        };
+        if !broken.settled || is_read_only(&self.state.hosts, &broken.host) {
+            return Response::ignored("the broken lock's host is not settled");
+        }
+        // One order per settlement: the next report of the host settles it again.
+        broken.settled = false;
+        let (host, cluster, rollout) =
+            (broken.host.clone(), broken.cluster.clone(), broken.rollout.clone());
+        if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+            enrolment.push(&cluster, token, OrderKind::Close, &rollout, OrderBody::Nothing);
+        }
+        Response::Done
+    }
+
+    /// A broken lock's token is closed: an abort that was still to be sent under it goes as well.
+    pub(crate) fn forget_broken(&mut self, token: Token) {
+        let hosts = &mut self.state.hosts;
+        self.state.broken.retain(|broken| {
+            if broken.token == token
+                && let Some(enrolment) = hosts.get_mut(&broken.host)
+            {
+                enrolment.drop_orders(&broken.cluster, |order| order.token == token);
+            }
+            broken.token != token
+        });
+    }
+
+    /// The host's agent has durably closed the token: the lock ends (S3).
+    pub(crate) fn released(&mut self, rollout: &RolloutId, host: &HostId, token: Token) {
+        self.forget_broken(token);
+        if !self.works_under(rollout, host, token) {
+            return;
+        }
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let cluster = entry.cluster.clone();
+        self.state.locks.remove(&cluster);
+        if broken("close-ends-one-lock") {
+            self.state.locks.clear();
+        }
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            // Whatever was still to be sent under this token would be refused.
+            enrolment.drop_orders(&cluster, |order| order.token == token);
+        }
+        let mut skipped = None;
+        if let Some(run) = entry.host_mut(host) {
+            let up = run.sequence == Some(SequenceState::Up);
+            run.disturbed = false;
+            run.ended_ms = Some(self.at_ms);
+            match run.close_as.take() {
+                Some(CloseAs::Done) => run.phase = HostPhase::Done,
+                Some(CloseAs::Aborted) if up => run.phase = HostPhase::Done,
+                Some(CloseAs::Aborted) => run.phase = HostPhase::Skipped,
+                Some(CloseAs::Skipped { reason }) => {
+                    run.phase = HostPhase::Skipped;
+                    skipped = Some(reason);
+                }
+                // What was refused or undone was closed, and nothing else decided: its turn comes again.
+                None => {
+                    run.phase = HostPhase::Staged;
+                    run.token = None;
+                    run.ended_ms = None;
+                }
+            }
+            run.sequence = Some(SequenceState::Closed);
+        }
+        self.emit(rollout, "coordinator", Body::Released { host: host.clone(), token });
+        if let Some(reason) = skipped {
+            self.emit(rollout, "coordinator", Body::Skipped { host: host.clone(), reason });
+        }
+        self.pause_after(rollout, host);
+    }
+
+    /// What S3 forbids: a lock that ends because time has passed.
+    pub(crate) fn release_overdue(&mut self, rollout: &RolloutId) {
+        let Some(held) = self.state.lock_of(rollout) else { return };
+        let (host, token) = (held.host.clone(), held.token);
+        if held.granted_ms.is_some_and(|at_ms| self.at_ms > at_ms.saturating_add(500)) {
+            self.released(rollout, &host, token);
+        }
+    }
+
+    /// Pauses as planned, after a host that is done. One that was left out, or has its turn again, does not count.
+    fn pause_after(&mut self, rollout: &RolloutId, host: &HostId) {
+        let Some(entry) = self.state.rollouts.get(rollout) else { return };
+        if entry.host(host).is_none_or(|run| run.phase != HostPhase::Done) {
+            return;
+        }
+        let done = entry.hosts.iter().filter(|h| h.phase == HostPhase::Done).count();
+        let pause = match entry.plan.pause_after {
+            PauseAfter::Never => false,
+            PauseAfter::First => done == 1,
+            PauseAfter::Each => done > 0,
+        };
+        if pause && entry.state == RolloutState::Running && !entry.all_ended() {
+            self.set_state(rollout, RolloutState::Paused);
+        }
+    }
+}
+
+/// Tells whether a host's ledger is stale: then it is told nothing, and nothing is decided on what it
+/// said before (S8).
+fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
+    hosts.get(host).is_some_and(|e| e.stale_ledger.is_some())
+        && !broken("old-ledger-decides-nothing")
+}
+
+/// Tells whether what a host's agent says of a lock in force there counts for nothing (S8): it is
+/// read-only, or was enrolled anew since.
+pub(crate) fn is_untrusted(state: &State, host: &HostId) -> bool {
+    is_read_only(&state.hosts, host)
+        || state.locks.values().any(|held| &held.host == host && held.forgotten)
+}

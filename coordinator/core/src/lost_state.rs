@@ -1,0 +1,461 @@
+//! The ways out when state is lost: dead hosts, broken locks, and ledgers that are gone or old (S8).
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, LedgerId, OrderNumber, RolloutId, Token,
+    events::Body,
+    host::{HostFacts, ProcessState},
+    host_sequence::SequenceState,
+    lost_state::Readmit,
+    plan::Policy,
+    rollout::{HostPhase, RolloutState},
+    rule::{broken, rule},
+    text::duration,
+    why::{Probe, Reason},
+};
+
+use crate::{
+    apply::Applier,
+    control::order_up,
+    operator_actions::{self, looks_again, reason, start_agent},
+    state::{
+        BrokenLock, CanaryPhase, Enrolment, Gone, LockStage, OrderBody, OrderKind, Readmission,
+        Staging, State,
+        commands::{Action, Control, Enrol, Response, wrong},
+    },
+    view::View,
+};
+
+// ----
+// Whether a host's state is proven, so that an operator may readmit it (S8).
+
+/// Judges whether a host can be readmitted now. Returns the operator's act, to be proposed, or what stands
+/// against it. The host agent itself makes sure that nothing it began still runs, before it takes the act
+/// in.
+pub fn prove(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+    now_ms: u64,
+) -> Result<Action, Vec<Reason>> {
+    let enrolment = state.hosts.get(host).filter(|e| e.clusters.contains(cluster));
+    let Some(enrolment) = enrolment else {
+        return Err(vec![reason(
+            Code::NoSuchObject,
+            host.to_string(),
+            format!("no host agent `{host}` of cluster `{cluster}` is enrolled"),
+            "`grayfin hosts` lists all",
+        )]);
+    };
+    let Some(connection) = view.hosts.get(host).and_then(|h| h.connection.as_ref()) else {
+        return Err(vec![not_connected(state, host, "so the state of its nodes is unknown")]);
+    };
+    let mut against = Vec::new();
+    for own in &enrolment.clusters {
+        against.extend(unproven(view, enrolment, own, now_ms));
+    }
+    let mut floor = state.last_token;
+    for other in others(state, enrolment) {
+        match floor_of(view, other) {
+            Some(of_other) => floor = floor.max(of_other),
+            None => {
+                against.push(not_connected(
+                    state,
+                    &other.host,
+                    "so the tokens that it refuses are unknown",
+                ));
+            }
+        }
+    }
+    if !against.is_empty() {
+        return Err(against);
+    }
+    let closes = enrolment.clusters.iter().find_map(|own| view.open_lock(host, own));
+    let (host, ledger) = (host.clone(), connection.ledger_id.clone());
+    Ok(Action::Readmit { host, ledger, floor, closes })
+}
+
+/// Says why a host is not readmitted.
+pub fn refusal(host: &HostId, against: &[Reason]) -> Response {
+    let code = against.first().map_or(Code::FactUnknown, |why| why.code);
+    let words: Vec<String> = against
+        .iter()
+        .map(|why| format!("`{}`: {}; {}", why.subject, why.evidence, why.remedy))
+        .collect();
+    Response::refused(code, format!("`{host}` cannot be readmitted yet: {}", words.join("; ")))
+}
+
+/// Returns the other host agents that share a cluster with this one.
+fn others<'a>(state: &'a State, of: &'a Enrolment) -> impl Iterator<Item = &'a Enrolment> {
+    state
+        .hosts
+        .values()
+        .filter(|e| e.host != of.host && e.gone.is_none() && !e.clusters.is_disjoint(&of.clusters))
+}
+
+/// Returns the largest token that a connected host agent refuses or works under.
+fn floor_of(view: &View, of: &Enrolment) -> Option<Token> {
+    let fences = &view.hosts.get(&of.host)?.connection.as_ref()?.fences;
+    let said = fences.values().map(|fence| fence.floor.max(fence.open_lock.unwrap_or_default()));
+    said.max()
+}
+
+/// Says what is not proven of a host's nodes of one cluster.
+fn unproven(view: &View, enrolment: &Enrolment, cluster: &ClusterId, now_ms: u64) -> Vec<Reason> {
+    let host = &enrolment.host;
+    let limit_ms = Policy::default().fact_age_max_ms;
+    let seen = view.facts(host, cluster);
+    let Some(seen) = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= limit_ms) else {
+        return vec![reason(
+            Code::FactStale,
+            host.to_string(),
+            format!("its host agent has not looked at `{cluster}` for {}", duration(limit_ms)),
+            looks_again(Some(host)),
+        )];
+    };
+    nodes_of(&seen.value)
+}
+
+fn nodes_of(facts: &HostFacts) -> Vec<Reason> {
+    let host = &facts.host;
+    let mut against = Vec::new();
+    let mut down = |alias: &str, evidence: String| {
+        let remedy = format!("start `{alias}` on `{host}` and see its log, then readmit the host");
+        against.push(reason(Code::NodeDown, alias.to_owned(), evidence, remedy));
+    };
+    if facts.nodes.is_empty() {
+        down(host.as_str(), "its configuration names no node".to_owned());
+    }
+    for node in &facts.nodes {
+        let alias = node.spec.alias.as_str();
+        match (&node.process, &node.version) {
+            (ProcessState::Running(_), Probe::Known(_)) => {}
+            (ProcessState::Running(_), Probe::Unknown(why)) => {
+                down(alias, format!("it does not answer: {why}"));
+            }
+            (ProcessState::Absent, _) => down(alias, format!("it has {}", node.no_process())),
+            (ProcessState::Unknown(why), _) => down(alias, format!("it may not run: {why}")),
+        }
+    }
+    against
+}
+
+fn not_connected(state: &State, host: &HostId, what: &str) -> Reason {
+    reason(
+        Code::AgentMissing,
+        host.to_string(),
+        format!("its host agent is not connected, {what}"),
+        format!(
+            "{}; only if it is switched off for good, `{}`",
+            start_agent(host),
+            operator_actions::declare_dead(state, host)
+        ),
+    )
+}
+
+// ----
+// Readmitting a host whose ledger is old, or that has a lock open which nobody here knows (S8).
+
+impl Applier<'_> {
+    /// Takes an operator's word that a host's state is proven. Its agent takes it in at its next
+    /// hello, and goes on when it has said so.
+    pub(crate) fn readmit(
+        &mut self,
+        control: &Control,
+        host: &HostId,
+        ledger: &LedgerId,
+        floor: Token,
+        closes: Option<Token>,
+    ) -> Response {
+        if let Some(refusal) = without_reason(control) {
+            return refusal;
+        }
+        let Some(enrolment) = self.state.hosts.get(host).filter(|e| e.gone.is_none()) else {
+            let why = format!("no host agent `{host}` is enrolled");
+            return Response::refused(Code::NoSuchObject, why);
+        };
+        if let Some(held) = self.state.in_force(host) {
+            return Response::refused(
+                Code::LockOpen,
+                format!(
+                    "`{host}` is locked; break its lock first: `{}`",
+                    operator_actions::break_command(self.state, held)
+                ),
+            );
+        }
+        let stale_ledger = enrolment.stale_ledger.is_some();
+        let foreign = closes.is_some_and(|token| !self.state.knows_lock(host, token));
+        if !stale_ledger && !foreign {
+            return wrong(format!("`{host}` needs no readmission: its ledger is the newest"));
+        }
+        // It will refuse a token that was only asked for until now.
+        self.drop_all_asking(host);
+        self.state.broken.retain(|broken| &broken.host != host);
+        let floor = floor.max(self.highest_floor(host));
+        let Some(enrolment) = self.state.hosts.get_mut(host) else { return Response::Done };
+        let mut orders = BTreeMap::new();
+        for (cluster, outbox) in &mut enrolment.outboxes {
+            outbox.pending.retain(|order| order.token == Token(0));
+            let next =
+                outbox.pending.first().map_or_else(|| outbox.last.next(), |order| order.number);
+            orders.insert(cluster.clone(), OrderNumber(next.0.saturating_sub(1)));
+        }
+        let readmit = Readmit {
+            act: control.request_id.clone(),
+            floor,
+            closes,
+            orders,
+            forget: stale_ledger,
+        };
+        enrolment.readmission = Some(Readmission { ledger: ledger.clone(), readmit });
+        self.refresh_promises();
+        self.tell_readmitted(control, host, floor, closes);
+        Response::Done
+    }
+
+    fn tell_readmitted(
+        &mut self,
+        control: &Control,
+        host: &HostId,
+        floor: Token,
+        closes: Option<Token>,
+    ) {
+        let closed = closes.map(|token| format!(", lock {token} closed")).unwrap_or_default();
+        let reason = format!("`{host}` with token floor {floor}{closed}: {}", control.reason);
+        let action = control.action.word().to_owned();
+        self.emit_act_everywhere(&control.by, &Body::Operator { action, reason });
+    }
+
+    /// The host agent says hello: if it has taken its readmission in, it is whole from here on.
+    pub(crate) fn take_up(&mut self, hello: &Enrol) {
+        let Some(entry) = self.state.hosts.get_mut(&hello.host) else { return };
+        let Some(said) = &hello.ledger else { return };
+        let taken = entry.readmission.take_if(|pending| {
+            pending.ledger == hello.ledger_id
+                && said.readmitted.as_ref() == Some(&pending.readmit.act)
+        });
+        let Some(taken) = taken else { return };
+        if taken.readmit.proven() {
+            entry.own = entry.own.max(taken.readmit.floor);
+        }
+        if !taken.readmit.forget {
+            return;
+        }
+        entry.ledger_id = hello.ledger_id.clone();
+        entry.mark = None;
+        entry.ledger_position = hello.ledger_position;
+        entry.committed_position = hello.ledger_position;
+        self.stage_again(&hello.host);
+    }
+
+    /// What an old ledger said of staging, or would have said, does not count; nor does an order that was meant
+    /// for it.
+    pub(crate) fn stage_again(&mut self, host: &HostId) {
+        let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
+        for rollout in self.state.rollouts.values().filter(|r| !r.state.is_final()) {
+            let (id, cluster) = (&rollout.id, &rollout.cluster);
+            let waits = rollout.host(host).is_some_and(|run| run.staging == Staging::Ordered);
+            if waits && !enrolment.awaits(cluster, id, OrderKind::Stage) {
+                enrolment.push(cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
+            }
+        }
+    }
+
+    /// Returns the largest token that was allotted, or that any other host agent is known to refuse.
+    pub(crate) fn highest_floor(&self, host: &HostId) -> Token {
+        let others = self.state.hosts.values().filter(|e| &e.host != host).map(|e| e.floor);
+        let witnessed = self.state.witnessed.get(host).map_or(Token(0), |witness| witness.token);
+        others.max().unwrap_or_default().max(self.state.last_token).max(witnessed)
+    }
+}
+
+// ----
+// What an operator does about a host that nobody can bring up any more: break its lock, or declare the
+// host dead (S2, S3).
+
+impl Applier<'_> {
+    /// Breaks a lock: the rollout ends, and nothing is closed by it (S3).
+    pub(crate) fn break_lock(
+        &mut self,
+        id: &RolloutId,
+        token: Token,
+        control: &Control,
+    ) -> Response {
+        if let Some(refusal) = without_reason(control) {
+            return refusal;
+        }
+        let Some(held) = self.state.lock_of(id) else {
+            return wrong(format!("rollout `{id}` has no lock"));
+        };
+        if !rule("break-names-token", held.token == token) {
+            return Response::refused(
+                Code::TokenStale,
+                format!("the lock has token {}, not {token}: see `grayfin lock show`", held.token),
+            );
+        }
+        let (host, stage) = (held.host.clone(), held.stage);
+        if stage == LockStage::Asking {
+            self.drop_asking(id);
+        } else {
+            self.move_to_broken(id, &host, token);
+        }
+        let body = Body::Operator {
+            action: control.action.word().to_owned(),
+            reason: format!("token {token} of `{host}`: {}", control.reason),
+        };
+        self.emit_act(id, &control.by, body);
+        let halted = reason(
+            Code::LockBroken,
+            host.to_string(),
+            format!("`{}` broke the lock with token {token}: {}", control.by, control.reason),
+            format!(
+                "the next lock still needs `{host}`'s promise: bring the host and its agent up, then `grayfin rollout abort {id}`; or, if it is switched off for good, `grayfin host declare-dead {host} --token {token}`"
+            ),
+        );
+        if let Some(entry) = self.state.rollouts.get_mut(id) {
+            entry.halted = Some(halted);
+        }
+        self.set_state(id, RolloutState::Failed);
+        Response::Done
+    }
+
+    fn move_to_broken(&mut self, id: &RolloutId, host: &HostId, token: Token) {
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        let cluster = entry.cluster.clone();
+        let settled = matches!(
+            entry.host(host).and_then(|run| run.sequence.as_ref()),
+            Some(SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. })
+        );
+        if let Some(run) = entry.host_mut(host) {
+            run.phase = HostPhase::Failed;
+        }
+        self.state.locks.remove(&cluster);
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            enrolment.drop_orders(&cluster, |order| order.token == token);
+        }
+        let (rollout, host) = (id.clone(), host.clone());
+        self.state.broken.push(BrokenLock { token, host, cluster, rollout, settled });
+    }
+
+    /// A broken lock's host that failed does nothing without an order: this one lets it undo, or come
+    /// up where there is no way back. It takes nothing down.
+    pub(crate) fn bring_up_broken(&mut self, id: &RolloutId, action: &Action) -> Option<Response> {
+        let broken = self.state.broken.iter().find(|b| &b.rollout == id && !b.settled)?.clone();
+        let (kind, body) = order_up(self.state.rollouts.get(id)?.host(&broken.host)?, action);
+        let enrolment = self.state.hosts.get_mut(&broken.host)?;
+        if !enrolment.awaits(&broken.cluster, id, kind) {
+            // The operator's last word counts.
+            enrolment.drop_orders(&broken.cluster, |order| {
+                order.token == broken.token
+                    && matches!(order.kind, OrderKind::Abort | OrderKind::Retry)
+            });
+            enrolment.push(&broken.cluster, broken.token, kind, id, body);
+        }
+        Some(Response::Done)
+    }
+
+    /// A broken lock's host agent that does not have the token open was never told to run, and has
+    /// nothing to bring up: the token may be closed. The host agent checks that once more.
+    pub(crate) fn never_opened(&mut self, token: Token) {
+        if let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) {
+            broken.settled = true;
+        }
+    }
+
+    /// Takes an operator's word that a host is switched off for good. Nobody waits for its promise any more,
+    /// and its agent must enrol anew, with a certificate of a higher generation.
+    pub(crate) fn declare_dead(
+        &mut self,
+        control: &Control,
+        host: &HostId,
+        token: Token,
+    ) -> Response {
+        if let Some(refusal) = without_reason(control) {
+            return refusal;
+        }
+        let Some(enrolment) = self.state.hosts.get(host) else {
+            return Response::refused(
+                Code::NoSuchObject,
+                format!("there is no host `{host}`: `grayfin hosts` lists all"),
+            );
+        };
+        if let Some(gone) = &enrolment.gone {
+            return wrong(format!("`{}` declared `{host}` dead already", gone.by));
+        }
+        if let Some(held) = self.state.in_force(host).filter(|_| !broken("attested-host-not-held"))
+        {
+            return Response::refused(
+                Code::LockOpen,
+                format!(
+                    "`{host}` is locked; break its lock first: `{}`",
+                    operator_actions::break_command(self.state, held)
+                ),
+            );
+        }
+        let known = operator_actions::tokens_of(self.state, host);
+        if !rule("attestation-names-token", known.contains(&token)) {
+            let words: Vec<String> = known.iter().map(ToString::to_string).collect();
+            return Response::refused(
+                Code::TokenStale,
+                format!(
+                    "the token of its cluster is {}, not {token}: see `grayfin lock show`",
+                    words.join(" or ")
+                ),
+            );
+        }
+        self.take_for_gone(host, control);
+        Response::Done
+    }
+
+    fn take_for_gone(&mut self, host: &HostId, control: &Control) {
+        // A token that was only asked for on this host is not going to be used.
+        self.drop_all_asking(host);
+        let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
+        let (by, reason) = (control.by.clone(), control.reason.clone());
+        enrolment.gone = Some(Gone { by, reason, at_ms: self.at_ms });
+        for outbox in enrolment.outboxes.values_mut() {
+            outbox.pending.clear();
+        }
+        self.state.broken.retain(|b| &b.host != host);
+        self.refresh_promises();
+        let touched: Vec<RolloutId> = self
+            .state
+            .unfinished()
+            .filter(|r| r.host(host).is_some())
+            .map(|r| r.id.clone())
+            .collect();
+        for id in touched {
+            self.forget_writer(&id, host);
+            self.tell_gone(&id, host);
+        }
+    }
+
+    /// The canary's rows that a dead host wrote stay counted as acknowledged, but nobody can
+    /// read its journal: they are not waited for.
+    fn forget_writer(&mut self, id: &RolloutId, host: &HostId) {
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        let canary = &mut entry.canary;
+        canary.wrote.remove(host);
+        canary.checks.remove(host);
+        if canary.phase.host() == Some(host) {
+            canary.phase = CanaryPhase::Idle;
+        }
+    }
+
+    /// Records in a rollout's log who declared a host dead, and why.
+    pub(crate) fn tell_gone(&mut self, id: &RolloutId, host: &HostId) {
+        let gone = self.state.hosts.get(host).and_then(|e| e.gone.clone());
+        let Some(Gone { by, reason, .. }) = gone else { return };
+        let reason = format!("`{host}` is powered off: {reason}");
+        let action = "attest-powered-off".to_owned();
+        self.emit(id, &by, Body::Operator { action, reason });
+    }
+}
+
+/// These acts are never without a reason.
+fn without_reason(control: &Control) -> Option<Response> {
+    let lacks = control.reason.trim().is_empty();
+    lacks.then(|| Response::refused(Code::BadRequest, "this needs a reason: `--reason TEXT`"))
+}

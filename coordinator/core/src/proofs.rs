@@ -1,0 +1,156 @@
+//! Upgrades that may prove that two versions work side by side: [`crate::gates::proofs`] says what they need.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, HostId, RolloutId,
+    plan::Plan,
+    proofs::{EvidenceKind, Uses},
+    rollout::RolloutState,
+    rule::broken,
+    text::duration,
+};
+
+use crate::{
+    apply::Applier,
+    gates::proofs,
+    state::{
+        PROVEN_MAX, Pair, Processes, Proven, Trial, TrialStage,
+        commands::Response,
+        proofs::{TrialFact, TrialSeen},
+    },
+};
+
+impl Applier<'_> {
+    /// A rollout begins: it may rely on a proof, and may become one.
+    pub(crate) fn begin_trial(&mut self, plan: &Plan, rollout: &RolloutId) {
+        let clusters = self.state.clusters();
+        let proofs = &mut self.state.proofs;
+        let kind = plan.compatibility.evidence.as_ref().map(|evidence| evidence.kind);
+        if kind == Some(EvidenceKind::Site) {
+            // The gate lets nobody begin so without an operator's yes.
+            for from in plan.hosts.iter().filter_map(|host| host.from.as_ref()) {
+                let pair = Pair::new(from, &plan.target);
+                if !proofs.agreed.contains(&pair) && proofs.proven.iter().any(|it| it.pair == pair)
+                {
+                    proofs.agreed.push(pair);
+                }
+            }
+        }
+        let gone: Vec<ClusterId> =
+            proofs.trials.keys().filter(|it| !clusters.contains(it)).cloned().collect();
+        for cluster in &gone {
+            proofs.trials.remove(cluster);
+        }
+        if kind == Some(EvidenceKind::Operator) {
+            proofs.trials.insert(plan.cluster.clone(), proofs::trial(plan, rollout));
+        } else if proofs.trials.get(&plan.cluster).is_some_and(Trial::is_open) {
+            self.void(&plan.cluster, "its next upgrade began");
+        }
+    }
+
+    /// Notes that a trial proves nothing, and after how much of its day.
+    fn void(&mut self, cluster: &ClusterId, why: &str) {
+        let Some(trial) = self.state.proofs.trials.get_mut(cluster) else { return };
+        let why = match trial.stage {
+            TrialStage::Watched => {
+                format!("{why} {} after the upgrade", duration(trial.watched_ms))
+            }
+            TrialStage::Upgrading | TrialStage::Void { .. } => why.to_owned(),
+        };
+        trial.stage = TrialStage::Void { why };
+        trial.processes.clear();
+    }
+
+    /// A rollout has just come to a state: that may end its trial, or begin its day.
+    pub(crate) fn tell_trial(&mut self, id: &RolloutId, to: RolloutState) {
+        let Some(cluster) = self.state.proofs.cluster_of(id).cloned() else { return };
+        match to {
+            RolloutState::Staging
+            | RolloutState::Running
+            | RolloutState::Paused
+            | RolloutState::Verifying => {}
+            RolloutState::Halted => self.void(&cluster, "its rollout halted"),
+            RolloutState::Aborting
+            | RolloutState::Aborted
+            | RolloutState::Incomplete
+            | RolloutState::Failed => self.void(&cluster, "its rollout did not upgrade every host"),
+            RolloutState::Succeeded => {
+                let trial = self.state.proofs.trials.get(&cluster);
+                let lacking = trial
+                    .zip(self.state.rollouts.get(id))
+                    .and_then(|(trial, rollout)| proofs::lacking(trial, rollout));
+                match lacking {
+                    Some(why) if !broken("proof-lacks-nothing") => self.void(&cluster, &why),
+                    Some(_) | None => {
+                        if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {
+                            trial.stage = TrialStage::Watched;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn trial_seen(&mut self, seen: &TrialSeen) -> Response {
+        let Some(cluster) = self.state.proofs.cluster_of(&seen.rollout).cloned() else {
+            return Response::ignored("this rollout proves nothing any more");
+        };
+        let Some(trial) = self.state.proofs.trials.get_mut(&cluster) else {
+            return Response::ignored("there is no such trial");
+        };
+        let watched = trial.stage == TrialStage::Watched;
+        match &seen.fact {
+            TrialFact::SideBySide { ms, uses } if !watched => {
+                trial.side_by_side_ms = trial.side_by_side_ms.saturating_add(*ms);
+                if let Some(uses) = uses {
+                    trial.uses = Some(all_along(trial.uses.take(), uses));
+                }
+            }
+            TrialFact::Run { processes } => run(trial, processes),
+            TrialFact::Watched { ms } if watched => {
+                let watched_ms = trial.watched_ms.saturating_add(*ms);
+                trial.watched_ms = watched_ms.min(proofs::WATCHED_MS);
+            }
+            TrialFact::Same if watched && trial.watched_ms >= proofs::WATCHED_MS => {
+                self.prove(&cluster);
+            }
+            TrialFact::Void { why } => self.void(&cluster, why),
+            TrialFact::SideBySide { .. } | TrialFact::Watched { .. } | TrialFact::Same => {
+                return Response::ignored("the trial is not there now");
+            }
+        }
+        Response::Done
+    }
+
+    fn prove(&mut self, cluster: &ClusterId) {
+        let (proofs, at_ms) = (&mut self.state.proofs, self.at_ms);
+        let Some(trial) = proofs.trials.get(cluster).cloned() else { return };
+        let Uses { engines, features, .. } = trial.uses.unwrap_or_default();
+        let (pair, cluster) = (trial.pair, cluster.clone());
+        proofs.trials.remove(&cluster);
+        proofs.proven.retain(|it| it.pair != pair || it.cluster != cluster);
+        proofs.proven.push(Proven { pair, cluster, engines, features, at_ms });
+        let surplus = proofs.proven.len().saturating_sub(PROVEN_MAX);
+        proofs.proven.drain(..surplus);
+        let proven = &proofs.proven;
+        proofs.agreed.retain(|pair| proven.iter().any(|it| it.pair == *pair));
+    }
+}
+
+/// Takes the processes that run after the upgrade. Where some are named again, their machine was rebooted, and the day
+/// begins anew.
+fn run(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
+    trial.watched_ms = 0;
+    trial.processes.extend(processes.clone());
+}
+
+/// Returns what was in use at each look.
+fn all_along(before: Option<Uses>, now: &Uses) -> Uses {
+    let Some(before) = before else { return now.clone() };
+    Uses {
+        engines: before.engines.intersection(&now.engines).cloned().collect(),
+        features: before.features.intersection(&now.features).cloned().collect(),
+        stand_in: before.stand_in || now.stand_in,
+    }
+}

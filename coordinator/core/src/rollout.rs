@@ -1,0 +1,477 @@
+//! A rollout's beginning, its waits and its end, and what its hosts report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
+    cluster::{KeptList, UnsettledChunk},
+    events::Body,
+    host_sequence::{Happened, Report, SequenceState, Step},
+    plan::CanarySpec,
+    rollout::{HostPhase, RolloutState},
+    rule::broken,
+    why::Reason,
+};
+
+use crate::{
+    apply::Applier,
+    operator_actions::reason,
+    state::{
+        CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, Rollout, Staging,
+        commands::Response, rollout::Start,
+    },
+    windows::partner_busy,
+};
+
+// ----
+// A rollout's beginning, its waits, and its end.
+
+impl Applier<'_> {
+    pub(crate) fn start(&mut self, start: &Start) -> Response {
+        let cluster = &start.plan.cluster;
+        if let Some(active) = self.state.active(cluster) {
+            return Response::refused(
+                Code::ClusterBusy,
+                format!(
+                    "rollout `{}` of `{cluster}` is {}: wait for its end, or `grayfin rollout abort {}`",
+                    active.id, active.state, active.id
+                ),
+            );
+        }
+        let busy = |partner: &&ClusterId| {
+            self.state.active(partner).is_some() || self.state.left_broken(partner).is_some()
+        };
+        let partner = self.state.fleet.partners(cluster).find(busy);
+        if let Some(partner) = partner {
+            let why = partner_busy(self.state, cluster, partner);
+            return Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy));
+        }
+        if self.state.rollouts.contains_key(&start.rollout) {
+            return Response::refused(Code::BadRequest, "there is a rollout with this id");
+        }
+        let named: BTreeSet<&HostId> = start.plan.hosts.iter().map(|h| &h.host).collect();
+        let enrolled: BTreeSet<&HostId> = self.state.hosts_of(cluster).map(|e| &e.host).collect();
+        if named.len() != start.plan.hosts.len() || named != enrolled || named.is_empty() {
+            return Response::refused(
+                Code::BadRequest,
+                "the cluster's hosts have changed since the plan was made: start the rollout again",
+            );
+        }
+        self.insert_rollout(start);
+        self.begin_trial(&start.plan, &start.rollout);
+        let plan = Box::new(start.plan.clone());
+        self.emit_act(&start.rollout, &start.by, Body::Started { plan });
+        let findings = start.findings.clone();
+        self.emit(&start.rollout, "coordinator", Body::Gates { host: None, findings });
+        let state = RolloutState::Staging;
+        self.emit(&start.rollout, "coordinator", Body::State { state });
+        for host in self.state.gone_from(cluster) {
+            self.tell_gone(&start.rollout, &host);
+        }
+        self.staging_over(&start.rollout);
+        self.forget_old();
+        Response::Started { rollout: start.rollout.clone() }
+    }
+
+    fn insert_rollout(&mut self, start: &Start) {
+        let hosts = start
+            .plan
+            .hosts
+            .iter()
+            .map(|planned| HostRun {
+                host: planned.host.clone(),
+                phase: HostPhase::Waiting,
+                staging: if planned.already_done { Staging::NotNeeded } else { Staging::Waiting },
+                sequence: None,
+                token: None,
+                disturbed: false,
+                attempt: 0,
+                close_as: None,
+                retry_when_up: false,
+                last_go: None,
+                started_ms: None,
+                ended_ms: None,
+                backup: None,
+                progress_ms: 0,
+                reported_bytes: 0,
+            })
+            .collect();
+        let rollout = Rollout {
+            id: start.rollout.clone(),
+            cluster: start.plan.cluster.clone(),
+            plan: start.plan.clone(),
+            state: RolloutState::Staging,
+            by: start.by.clone(),
+            started_ms: self.at_ms,
+            ended_ms: None,
+            hosts,
+            baseline: None,
+            lists: BTreeMap::new(),
+            watched: None,
+            canary: CanaryRun::new(start.plan.canary == CanarySpec::Off),
+            waiting: Vec::new(),
+            waiting_since_ms: None,
+            halted: None,
+            leader: None,
+            leader_changes: 0,
+            last_seq: Seq(0),
+            last_hash: String::new(),
+        };
+        self.state.rollouts.insert(start.rollout.clone(), rollout);
+    }
+
+    /// Forgets the oldest finished rollouts beyond the limit, so that the state stays bounded.
+    fn forget_old(&mut self) {
+        let pinned: BTreeSet<RolloutId> =
+            self.state.broken.iter().map(|b| b.rollout.clone()).collect();
+        let mut finished: Vec<(u64, RolloutId)> = self
+            .state
+            .rollouts
+            .values()
+            .filter(|r| r.state.is_final() && !pinned.contains(&r.id))
+            .map(|r| (r.started_ms, r.id.clone()))
+            .collect();
+        finished.sort();
+        let surplus = finished.len().saturating_sub(FINISHED_KEPT);
+        for (_, id) in finished.into_iter().take(surplus) {
+            self.state.rollouts.remove(&id);
+            self.forgotten.push(id);
+        }
+    }
+
+    pub(crate) fn skip_done(&mut self, id: &RolloutId, host: &HostId, why: &str) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return Response::ignored("there is no such rollout");
+        };
+        let running = entry.state == RolloutState::Running;
+        let fits = entry
+            .host_mut(host)
+            .filter(|run| running && matches!(run.phase, HostPhase::Waiting | HostPhase::Staged));
+        let Some(run) = fits else {
+            return Response::ignored("the host's turn is not now");
+        };
+        run.phase = HostPhase::Skipped;
+        let body = Body::Skipped { host: host.clone(), reason: why.to_owned() };
+        self.emit(id, "coordinator", body);
+        Response::Done
+    }
+
+    pub(crate) fn set_baseline(
+        &mut self,
+        id: &RolloutId,
+        chunks: &[UnsettledChunk],
+        lists: &BTreeMap<HostId, KeptList>,
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        let begun = entry.hosts.iter().any(|h| h.started_ms.is_some());
+        if entry.baseline.is_some() || begun {
+            return Response::ignored("the baseline is taken once, before the first host");
+        }
+        entry.baseline = Some(chunks.to_vec());
+        entry.lists.clone_from(lists);
+        let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
+        self.emit(id, "coordinator", Body::Baseline { chunks: chunks.to_vec(), kept });
+        Response::Done
+    }
+
+    pub(crate) fn leader_seen(&mut self, id: &RolloutId, leader: &NodeAlias) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        if entry.leader.as_ref() == Some(leader) {
+            return Response::ignored("it leads already");
+        }
+        let from = entry.leader.replace(leader.clone()).map(|alias| alias.to_string());
+        if from.is_some() {
+            entry.leader_changes = entry.leader_changes.saturating_add(1);
+        }
+        self.emit(id, "coordinator", Body::LeaderChanged { from, to: leader.to_string() });
+        Response::Done
+    }
+
+    pub(crate) fn waiting(&mut self, id: &RolloutId, reasons: &[Reason]) -> Response {
+        self.set_waiting(id, reasons.to_vec());
+        Response::Done
+    }
+
+    pub(crate) fn halt_by_decision(&mut self, id: &RolloutId, why: &Reason) -> Response {
+        match self.state_of(id) {
+            Some(
+                RolloutState::Staging
+                | RolloutState::Running
+                | RolloutState::Paused
+                | RolloutState::Verifying,
+            ) => {
+                self.halt(id, why.clone());
+                Response::Done
+            }
+            Some(
+                RolloutState::Halted
+                | RolloutState::Aborting
+                | RolloutState::Succeeded
+                | RolloutState::Incomplete
+                | RolloutState::Aborted
+                | RolloutState::Failed,
+            )
+            | None => Response::ignored("the rollout does not run"),
+        }
+    }
+
+    pub(crate) fn verify(&mut self, id: &RolloutId) -> Response {
+        let ready = self
+            .state
+            .rollouts
+            .get(id)
+            .is_some_and(|r| r.state == RolloutState::Running && r.all_ended());
+        if !ready || self.state.lock_of(id).is_some() {
+            return Response::ignored("not every host is done");
+        }
+        self.set_waiting(id, Vec::new());
+        self.set_state(id, RolloutState::Verifying);
+        Response::Done
+    }
+
+    pub(crate) fn finish(
+        &mut self,
+        id: &RolloutId,
+        versions: &[(String, String, String)],
+        ok: bool,
+    ) -> Response {
+        if self.state_of(id) != Some(RolloutState::Verifying) {
+            return Response::ignored("the rollout is not at its final check");
+        }
+        let left_out = self.state.rollouts.get(id).map(Rollout::left_out).unwrap_or_default();
+        let complete = ok && left_out.is_empty();
+        let versions = versions.to_vec();
+        self.emit(id, "coordinator", Body::FinalVerification { versions, ok: complete });
+        if !complete && let Some(entry) = self.state.rollouts.get_mut(id) {
+            let evidence = if ok {
+                let names: Vec<String> = left_out.iter().map(|h| format!("`{h}`")).collect();
+                format!(
+                    "an operator left out {}: every other node runs {}",
+                    names.join(", "),
+                    entry.plan.target
+                )
+            } else {
+                "not every node runs the target version".to_owned()
+            };
+            entry.halted = Some(reason(
+                Code::VersionNotReached,
+                entry.cluster.to_string(),
+                evidence,
+                format!(
+                    "start a rollout again: hosts that are done are skipped (`grayfin rollout start {} --to {}`)",
+                    entry.cluster, entry.plan.target
+                ),
+            ));
+        }
+        let to = match (ok, complete) {
+            (true, true) => RolloutState::Succeeded,
+            (true, false) => RolloutState::Incomplete,
+            (false, _) => RolloutState::Failed,
+        };
+        self.set_state(id, to);
+        Response::Done
+    }
+
+    pub(crate) fn finish_abort(&mut self, id: &RolloutId) -> Response {
+        let aborting = self.state_of(id) == Some(RolloutState::Aborting);
+        if !aborting || self.state.lock_of(id).is_some() {
+            return Response::ignored("the rollout is not aborting, or a host is still held");
+        }
+        self.set_state(id, RolloutState::Aborted);
+        Response::Done
+    }
+}
+
+// ----
+// Host agents' reports about sequences, and what follows from them.
+
+impl Applier<'_> {
+    pub(crate) fn reported(&mut self, report: &Report) -> Response {
+        let Some(enrolment) = self.state.hosts.get_mut(&report.host) else {
+            return Response::ignored("the host is not enrolled");
+        };
+        if enrolment.stale_ledger.is_some() {
+            return Response::ignored("the host agent is read-only");
+        }
+        let durable = report.position > 0;
+        if durable && report.position <= enrolment.committed_position {
+            return Response::Committed { position: enrolment.committed_position };
+        }
+        if durable {
+            enrolment.committed_position = report.position;
+            enrolment.heard(report.position, &report.chain);
+        }
+        let position = enrolment.committed_position;
+        if let Some(rollout) = self.rollout_of(report) {
+            let by = format!("host {}", report.host);
+            let mut kept = report.clone();
+            if self.run_mut(&rollout, &report.host).is_some_and(|run| run.keeps(&mut kept)) {
+                self.emit(&rollout, &by, Body::Reported { report: kept });
+            }
+            self.take_report(&rollout, report);
+        }
+        Response::Committed { position }
+    }
+
+    /// Finds the rollout that a report is about. A token names one; staging has none, and belongs
+    /// to the rollout of its cluster that ordered it.
+    fn rollout_of(&self, report: &Report) -> Option<RolloutId> {
+        let about = |r: &&Rollout| {
+            r.host(&report.host).is_some_and(|run| {
+                if report.token == Token(0) {
+                    let here = report.cluster.as_ref().is_none_or(|of| of == &r.cluster);
+                    here && !r.state.is_final() && run.staging == Staging::Ordered
+                } else {
+                    run.token == Some(report.token)
+                }
+            })
+        };
+        self.state
+            .rollouts
+            .values()
+            .filter(about)
+            .min_by_key(|r| (r.state.is_final(), r.started_ms))
+            .map(|r| r.id.clone())
+    }
+
+    fn take_report(&mut self, rollout: &RolloutId, report: &Report) {
+        let (host, token) = (&report.host, report.token);
+        if token == Token(0) {
+            self.take_staging(rollout, report);
+            return;
+        }
+        match &report.happened {
+            Happened::State { state } => self.sequence(rollout, host, token, state),
+            Happened::Started if self.works_under(rollout, host, token) => {
+                if let Some(run) = self.run_mut(rollout, host)
+                    && matches!(run.phase, HostPhase::Working { .. })
+                {
+                    run.phase = HostPhase::Working { step: report.step };
+                    if !report.undo {
+                        run.sequence = Some(SequenceState::Running { step: report.step });
+                    }
+                }
+            }
+            Happened::Progress { done, total, .. } => {
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.progress_ms = run.progress_ms.max(report.at_ms);
+                    if report.step == Step::Backup && !report.undo {
+                        let name = run.backup.take().map(|(name, _)| name).unwrap_or_default();
+                        run.backup = Some((name, (*done).max(*total)));
+                    }
+                }
+            }
+            Happened::Finished { backup: Some(taken), .. } => {
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.backup = Some((taken.name.clone(), taken.bytes));
+                }
+            }
+            Happened::Started
+            | Happened::Finished { .. }
+            | Happened::Failed { .. }
+            | Happened::Node { .. } => {}
+        }
+    }
+
+    /// Takes a sequence's new state.
+    pub(crate) fn sequence(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        token: Token,
+        state: &SequenceState,
+    ) {
+        self.settle_broken(token, state);
+        if !self.works_under(rollout, host, token) {
+            return;
+        }
+        if *state == SequenceState::Closed {
+            self.released(rollout, host, token);
+            return;
+        }
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let aborting = entry.state == RolloutState::Aborting;
+        let closing = self
+            .state
+            .locks
+            .get(&entry.cluster)
+            .is_some_and(|held| held.stage == LockStage::Closing);
+        let Some(run) = entry.host_mut(host) else { return };
+        run.sequence = Some(state.clone());
+        if closing {
+            // The close was ordered on what was known; its answer decides.
+            return;
+        }
+        match state {
+            SequenceState::Running { step } => run.phase = HostPhase::Working { step: *step },
+            SequenceState::Up => {
+                run.phase = HostPhase::Recovering;
+                run.retry_when_up = false;
+                if broken("close-before-release") {
+                    run.close_as = Some(CloseAs::Done);
+                    self.released(rollout, host, token);
+                    return;
+                }
+                if aborting {
+                    self.order_close(rollout, host, CloseAs::Aborted);
+                }
+            }
+            SequenceState::Refused { code, message, .. }
+            | SequenceState::Undone { code, message, .. } => {
+                run.phase = HostPhase::Failed;
+                let wish = run.close_as.take();
+                let again = std::mem::take(&mut run.retry_when_up);
+                if aborting {
+                    self.order_close(rollout, host, CloseAs::Aborted);
+                } else if wish.is_some() {
+                    // It was to be closed before, and the machine was restarted just then.
+                    self.order_close(rollout, host, wish);
+                } else if again {
+                    // Its turn comes again when the cluster is whole.
+                    self.order_close(rollout, host, None);
+                } else {
+                    let halted = self.held_reason(rollout, host, *code, message);
+                    self.halt(rollout, halted);
+                }
+            }
+            SequenceState::Failed { code, message, .. } => {
+                run.phase = HostPhase::Failed;
+                run.close_as = None;
+                run.retry_when_up = false;
+                let halted = self.held_reason(rollout, host, *code, message);
+                self.halt(rollout, halted);
+            }
+            SequenceState::Closed => {}
+        }
+    }
+
+    /// A broken lock's host is up, undone or untouched: its token may be closed.
+    fn settle_broken(&mut self, token: Token, state: &SequenceState) {
+        if *state == SequenceState::Closed {
+            self.forget_broken(token);
+            return;
+        }
+        let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) else { return };
+        broken.settled = match state {
+            SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
+                true
+            }
+            SequenceState::Running { .. }
+            | SequenceState::Failed { .. }
+            | SequenceState::Closed => false,
+        };
+        // What an operator can do about the host depends on it, also after the rollout has ended.
+        let (rollout, host) = (broken.rollout.clone(), broken.host.clone());
+        if let Some(run) = self.run_mut(&rollout, &host).filter(|run| run.token == Some(token)) {
+            run.sequence = Some(state.clone());
+        }
+    }
+
+    pub(crate) fn run_mut(&mut self, rollout: &RolloutId, host: &HostId) -> Option<&mut HostRun> {
+        self.state.rollouts.get_mut(rollout)?.host_mut(host)
+    }
+}

@@ -1,0 +1,345 @@
+//! Preparing hosts: ordered, reported, and halted where that disturbs nodes (S15).
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    Code, HostId, NodeAlias, RolloutId, Token,
+    host::{HostFacts, ProcessState},
+    host_sequence::{Happened, Report, SequenceState, Step},
+    rollout::{HostPhase, RolloutState},
+    rule::broken,
+    text::time,
+    why::Reason,
+};
+
+use crate::{
+    apply::Applier,
+    decide::Work,
+    gates::{self, Gate, Input, Moment},
+    operator_actions::reason,
+    state::{
+        HostRun, OrderBody, OrderEntry, OrderKind, Staging, Watched,
+        commands::{Cmd, OrderAnswered, Response},
+    },
+    view::View,
+};
+
+impl Applier<'_> {
+    pub(crate) fn stage(
+        &mut self,
+        rollout: &RolloutId,
+        hosts: &[HostId],
+        watched: Option<&Watched>,
+    ) -> Response {
+        let entry = self.state.rollouts.get_mut(rollout);
+        let Some(entry) = entry.filter(|r| r.state == RolloutState::Staging) else {
+            return Response::ignored("the rollout does not prepare hosts now");
+        };
+        let cluster = entry.cluster.clone();
+        if let Some(watched) = watched {
+            entry.watched = Some(watched.clone());
+        }
+        for host in hosts {
+            let run = entry.host_mut(host).filter(|run| !run.ended());
+            let Some(run) = run.filter(|run| run.staging == Staging::Waiting) else { continue };
+            run.staging = Staging::Ordered;
+            if let Some(enrolment) = self.state.hosts.get_mut(host) {
+                let kind = OrderKind::Stage;
+                enrolment.push(&cluster, Token(0), kind, rollout, OrderBody::Plan);
+            }
+        }
+        self.set_waiting(rollout, Vec::new());
+        Response::Done
+    }
+
+    pub(crate) fn staging_disturbed(
+        &mut self,
+        rollout: &RolloutId,
+        watched: &Watched,
+        why: &Reason,
+    ) -> Response {
+        let entry = self.state.rollouts.get_mut(rollout);
+        let Some(entry) = entry.filter(|r| r.state == RolloutState::Staging) else {
+            return Response::ignored("the rollout does not prepare hosts now");
+        };
+        entry.watched = Some(watched.clone());
+        self.halt(rollout, why.clone());
+        Response::Done
+    }
+
+    pub(crate) fn stage_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+        if answer.accepted {
+            // Its reports say how it goes on.
+            return;
+        }
+        let code = answer.code.unwrap_or(Code::PackageMissing);
+        self.staging_failed(&order.rollout, &answer.host, code, &answer.why);
+    }
+
+    /// A host could not be staged: nothing is disturbed, a person decides.
+    fn staging_failed(&mut self, rollout: &RolloutId, host: &HostId, code: Code, message: &str) {
+        let Some(run) = self.run_mut(rollout, host) else { return };
+        if run.ended() || matches!(run.staging, Staging::Done | Staging::NotNeeded) {
+            return;
+        }
+        run.staging = Staging::Failed { code, message: message.to_owned() };
+        if self.state_of(rollout) == Some(RolloutState::Aborting) {
+            // It ends without that host.
+            return;
+        }
+        let remedy = format!(
+            "fix it on `{host}`, then `grayfin rollout retry {rollout}`; or leave the host out with `grayfin rollout skip {rollout} --host {host}`"
+        );
+        self.halt(rollout, reason(code, host.to_string(), message, remedy));
+    }
+
+    pub(crate) fn take_staging(&mut self, rollout: &RolloutId, report: &Report) {
+        let host = &report.host;
+        match &report.happened {
+            Happened::Finished { .. } if report.step == Step::Stage && !report.undo => {
+                self.staged(rollout, host);
+            }
+            Happened::State { state: SequenceState::Up } => self.staged(rollout, host),
+            Happened::Failed { code, message }
+            | Happened::State {
+                state:
+                    SequenceState::Refused { code, message, .. }
+                    | SequenceState::Undone { code, message, .. }
+                    | SequenceState::Failed { code, message, .. },
+            } => self.staging_failed(rollout, host, *code, message),
+            Happened::Progress { .. } => {
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.progress_ms = run.progress_ms.max(report.at_ms);
+                }
+            }
+            Happened::Started
+            | Happened::Finished { .. }
+            | Happened::Node { .. }
+            | Happened::State { state: SequenceState::Running { .. } | SequenceState::Closed } => {}
+        }
+    }
+
+    fn staged(&mut self, rollout: &RolloutId, host: &HostId) {
+        let Some(run) = self.run_mut(rollout, host) else { return };
+        if run.staging != Staging::Ordered {
+            return;
+        }
+        run.staging = Staging::Done;
+        if run.phase == HostPhase::Waiting {
+            run.phase = HostPhase::Staged;
+        }
+        self.staging_over(rollout);
+    }
+
+    /// Goes on to the hosts when the last one is staged.
+    pub(crate) fn staging_over(&mut self, rollout: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get(rollout) else { return };
+        if entry.state == RolloutState::Staging && entry.all_staged() {
+            self.set_waiting(rollout, Vec::new());
+            self.set_state(rollout, RolloutState::Running);
+        }
+    }
+}
+
+// ----
+// Preparing hosts, so that it disturbs nobody (S15): first the baseline is taken, then one host is prepared
+// and its nodes are watched, and only then the others are.
+
+impl Work<'_> {
+    pub(crate) fn staging(&mut self) {
+        let rollout = self.rollout;
+        let open = |staging: Staging| {
+            rollout.hosts.iter().filter(move |run| !run.ended() && run.staging == staging)
+        };
+        let left: Vec<&HostRun> = open(Staging::Waiting).collect();
+        if !left.is_empty() && self.was_disturbed() {
+            return;
+        }
+        let ordered: Vec<&HostRun> = open(Staging::Ordered).collect();
+        for run in &ordered {
+            if !self.wait_to_leave_out(&run.host) && !self.view.is_connected(&run.host) {
+                self.wait_for_agent(&run.host, "its package is to be checked and unpacked");
+            }
+        }
+        if left.is_empty() || !ordered.is_empty() {
+            return;
+        }
+        for run in rollout.hosts.iter().filter(|run| !run.ended()) {
+            self.wait_to_leave_out(&run.host);
+        }
+        if !self.waiting.is_empty() {
+            return;
+        }
+        if rollout.baseline.is_none() {
+            self.take_baseline();
+            return;
+        }
+        if let Err(why) = self.watched_for_long_enough() {
+            self.wait(why);
+            return;
+        }
+        let up = gates::ask([Gate::NodesUp], &self.input(Moment::Grant, None));
+        self.waiting = gates::against(&up);
+        if self.waiting.is_empty() {
+            self.prepare(&left);
+        }
+    }
+
+    /// Has one host prepared, with its nodes watched, or all that are left if that went well.
+    fn prepare(&mut self, left: &[&HostRun]) {
+        let before =
+            self.rollout.watched.as_ref().filter(|watched| self.is_prepared(&watched.host));
+        let restarted = self.rollout.watched.as_ref().is_some_and(|watched| watched.restarted);
+        let alone = (before.is_none() || restarted)
+            && left.len() > 1
+            && self.rollout.plan.policy.stage_watch_ms > 0
+            && !broken("one-host-prepared-first");
+        let rollout = self.rollout.id.clone();
+        let tells =
+            |run: &&&HostRun| !self.was_prepared_before(&run.host) && !self.runs_nothing(&run.host);
+        let Some(first) = left.iter().find(tells).or_else(|| left.first()).filter(|_| alone) else {
+            let hosts = left.iter().map(|run| run.host.clone()).collect();
+            self.commands.push(Cmd::Stage { rollout, hosts, watched: None });
+            return;
+        };
+        match self.input(Moment::Grant, None).host_facts(&first.host) {
+            Ok(facts) => {
+                let host = first.host.clone();
+                let watched =
+                    Watched { host: host.clone(), processes: processes(facts), restarted };
+                let (hosts, watched) = (vec![host], Some(watched));
+                self.commands.push(Cmd::Stage { rollout, hosts, watched });
+            }
+            Err(why) => self.wait(why),
+        }
+    }
+
+    /// Tells whether an earlier rollout may have unpacked this package there: then nothing is written now, and
+    /// nothing is learnt from it.
+    fn was_prepared_before(&self, host: &HostId) -> bool {
+        let (own, package) = (&self.rollout.id, &self.rollout.plan.package.sha256);
+        let earlier = self.state.rollouts.values().filter(|other| {
+            other.id != *own
+                && other.cluster == self.rollout.cluster
+                && other.plan.package.sha256 == *package
+        });
+        let mut runs = earlier.filter_map(|other| other.host(host));
+        runs.any(|run| !matches!(run.staging, Staging::Waiting | Staging::NotNeeded))
+    }
+
+    /// Tells whether no node of a host is seen to run: then nobody would see that one was disturbed.
+    fn runs_nothing(&self, host: &HostId) -> bool {
+        let facts = self.input(Moment::Grant, None).host_facts(host);
+        facts.is_ok_and(|facts| processes(facts).is_empty())
+    }
+
+    fn is_prepared(&self, host: &HostId) -> bool {
+        let run = self.rollout.host(host);
+        run.is_some_and(|run| !run.ended() && run.staging == Staging::Done)
+    }
+
+    /// Says what is still to be seen of the host that was prepared alone.
+    fn watched_for_long_enough(&self) -> Result<(), Reason> {
+        let Some(watched) = &self.rollout.watched else { return Ok(()) };
+        // Its nodes may be down for a moment, though an operator has left the host out since.
+        let left_out = self.rollout.host(&watched.host).is_some_and(|run| {
+            run.ended() && matches!(run.staging, Staging::Ordered | Staging::Done)
+        });
+        if !left_out && !self.is_prepared(&watched.host) {
+            return Ok(());
+        }
+        let mut seen_ms = self.now_ms;
+        if !left_out {
+            self.processes_are_known(watched)?;
+            let seen = self.view.facts(&watched.host, &self.rollout.cluster);
+            seen_ms = seen.map_or(0, |seen| seen.at_ms);
+        }
+        let needed_ms = self.rollout.plan.policy.stage_watch_ms;
+        let since_ms =
+            self.view.staged.get(&self.rollout.id).map_or(self.now_ms, |seen| seen.at_ms);
+        if seen_ms >= since_ms.saturating_add(needed_ms) {
+            return Ok(());
+        }
+        Err(reason(
+            Code::StagingWatched,
+            watched.host.to_string(),
+            format!(
+                "it is prepared; its nodes are watched for {} before other hosts are prepared",
+                time(self.now_ms.saturating_sub(since_ms), needed_ms)
+            ),
+            "it goes on by itself; `stage_watch_ms` in the coordinator's policy says how long",
+        ))
+    }
+
+    /// Fails if it is not seen whether the nodes of a watched host are the same processes.
+    fn processes_are_known(&self, watched: &Watched) -> Result<(), Reason> {
+        let facts = self.input(Moment::Grant, None).host_facts(&watched.host)?;
+        for alias in watched.processes.keys() {
+            let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
+            let why = match node.map(|node| &node.process) {
+                None => "its host agent does not name it any more",
+                Some(ProcessState::Unknown(why)) => why,
+                Some(ProcessState::Running(_) | ProcessState::Absent) => continue,
+            };
+            let what = format!("whether `{alias}` was restarted");
+            return Err(Input::unknown_at(&watched.host, &what, why));
+        }
+        Ok(())
+    }
+
+    /// Halts if nodes of the host that is being prepared alone, or was, are not the same processes any more.
+    fn was_disturbed(&mut self) -> bool {
+        let Some(watched) = &self.rollout.watched else { return false };
+        let (host, id) = (&watched.host, &self.rollout.id);
+        let facts = self.input(Moment::Grant, None).host_facts(host);
+        let (Ok(facts), Some(false)) = (facts, self.rollout.host(host).map(HostRun::ended)) else {
+            return false;
+        };
+        let now = processes(facts);
+        let absent = |alias: &NodeAlias| {
+            let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
+            node.is_some_and(|node| node.process == ProcessState::Absent)
+        };
+        let changed: Vec<String> = watched
+            .processes
+            .iter()
+            .filter(|(alias, before)| {
+                now.get(*alias).map_or_else(|| absent(alias), |it| it != *before)
+            })
+            .map(|(alias, _)| {
+                let how = if now.contains_key(alias) { "was restarted" } else { "has ended" };
+                let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
+                let said = node.map(|node| &node.last_words).filter(|said| !said.is_empty());
+                format!("`{alias}` {how}{}", said.map(|it| format!(" ({it})")).unwrap_or_default())
+            })
+            .collect();
+        if changed.is_empty() {
+            return false;
+        }
+        let why = reason(
+            Code::StagingDisturbed,
+            host.to_string(),
+            format!(
+                "{} since `{host}` was prepared, and nothing was to be stopped: preparing it may have caused that, for example through a service that watches the installation's folder. No other host was prepared since",
+                changed.join(", ")
+            ),
+            format!(
+                "find out what ended it, and keep it from doing so; then `grayfin rollout resume {id}` prepares the other hosts one at a time, or `grayfin rollout abort {id}` ends"
+            ),
+        );
+        let watched = Watched { host: host.clone(), processes: now, restarted: true };
+        self.commands.push(Cmd::StagingDisturbed { rollout: id.clone(), watched, reason: why });
+        true
+    }
+}
+
+/// Names the processes of a host's nodes, where its agent sees them.
+fn processes(facts: &HostFacts) -> BTreeMap<NodeAlias, String> {
+    let running = |node: &grayfin_types::host::NodeFacts| match &node.process {
+        ProcessState::Running(id) => {
+            Some((node.spec.alias.clone(), View::process(&facts.boot_id, id)))
+        }
+        ProcessState::Absent | ProcessState::Unknown(_) => None,
+    };
+    facts.nodes.iter().filter_map(running).collect()
+}

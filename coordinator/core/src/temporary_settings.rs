@@ -1,0 +1,265 @@
+//! Which temporary settings DolphinDB's controllers need, have and lack (S10).
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
+    events::Body,
+    host::{HostFacts, NodeFacts, NodeSpec, ProcessState, VolumeFacts},
+    ids::NodeRole,
+    plan::RecoveryPolicy,
+    rule::broken,
+    temporary_settings::{Effect, TemporaryFacts, TemporarySettings},
+    why::Reason,
+};
+
+use crate::{
+    apply::Applier,
+    operator_actions::{self, reason},
+    state::{Enrolment, Rollout, State, Temporary, commands::Response},
+    view::{OBSERVER_SILENT_MS, View},
+};
+
+/// What cancels copies that nobody needs. Grayfin cancels none: it cannot tell them from repairs.
+pub(crate) const CANCEL: &str = "getRecoveryTaskStatus() on the leading DolphinDB controller lists the copies, and `cancelRecoveryTask(TaskId)` cancels one that is not needed";
+
+/// Returns what must be changed for the time in which a host of a rollout is down.
+pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<Effect> {
+    if broken("settings-before-lock") {
+        return Vec::new();
+    }
+    let suspends = rollout.plan.policy.recovery == RecoveryPolicy::Suspend;
+    // Else a controller starts what is stopped, in the middle of its host's turn. Where the interval cannot be
+    // read, the interlock alone keeps nodes from starting (S6).
+    let interval_s = |host: &Enrolment| {
+        let facts = view.facts(&host.host, &rollout.cluster)?;
+        facts.value.temporary.as_ref()?.restart_interval_s.known().copied()
+    };
+    let longest_s = state.hosts_of(&rollout.cluster).filter_map(interval_s).max();
+    let interval = longest_s.filter(|seconds| *seconds > 0);
+    let interval = interval.map(|original_s| Effect::RestartInterval { original_s });
+    suspends.then_some(Effect::SuspendedRecovery).into_iter().chain(interval).collect()
+}
+
+/// Says what a lock lacks before its host may go down; nothing where every controller has its settings.
+pub(crate) fn unprotected(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+    token: Token,
+    now_ms: u64,
+) -> Vec<Reason> {
+    let asked = state.asked(&rollout.cluster);
+    if asked.changes.is_empty() && needed(state, view, rollout).is_empty() {
+        return Vec::new();
+    }
+    open(state, view, &rollout.cluster, Some(token), now_ms)
+}
+
+/// Says which controllers of a cluster do not have the settings of a lock yet or, without one, are not restored.
+pub(crate) fn open(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    lock: Option<Token>,
+    now_ms: u64,
+) -> Vec<Reason> {
+    let asked = state.asked(cluster);
+    let hosts = state.hosts_of(cluster).filter(|_| !asked.changes.is_empty());
+    let mut reasons: Vec<Reason> =
+        hosts.filter_map(|host| missing(state, view, cluster, host, now_ms)).collect();
+    if asked.lock != lock && reasons.is_empty() {
+        let (evidence, remedy) = if asked.lock.is_some() {
+            (
+                format!(
+                    "the DolphinDB controllers have temporary settings, which Grayfin restores: {}",
+                    words(&asked.changes)
+                ),
+                "they are restored when the host that is upgraded is up again; if that takes long, as soon as the other hosts have room for its replicas",
+            )
+        } else {
+            (
+                "the DolphinDB controllers do not have the temporary settings of this lock"
+                    .to_owned(),
+                "it goes on by itself; if this stays, pause and resume the rollout",
+            )
+        };
+        reasons.push(reason(Code::DebtOpen, cluster.to_string(), evidence, remedy));
+    }
+    if lock.is_none() && asked.lock.is_none() && asked.changes.is_empty() {
+        let again = |host| made_again(state, view, cluster, host);
+        reasons.extend(state.hosts_of(cluster).filter_map(again));
+    }
+    reasons
+}
+
+/// A host agent with an older copy of its ledger may have made settings again that were restored since. It restores
+/// them when its host is readmitted: until then nobody listens to it.
+fn made_again(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    enrolment: &Enrolment,
+) -> Option<Reason> {
+    let host = &enrolment.host;
+    let stale = operator_actions::why_read_only(state, cluster, host, false)?;
+    let said = view.facts(host, cluster)?.value.temporary.as_ref()?;
+    if said.changed.is_empty() {
+        return None;
+    }
+    let subject = said.controller.as_ref().map_or_else(|| host.to_string(), ToString::to_string);
+    let evidence = format!(
+        "the DolphinDB controller of `{host}` may have temporary settings again: {}",
+        words(&said.changed)
+    );
+    Some(reason(Code::DebtOpen, &subject, evidence, stale.remedy))
+}
+
+fn missing(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    enrolment: &Enrolment,
+    now_ms: u64,
+) -> Option<Reason> {
+    let (host, asked) = (&enrolment.host, state.asked(cluster));
+    let seen = view.facts(host, cluster);
+    let fresh = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= OBSERVER_SILENT_MS);
+    let said = fresh.and_then(|seen| seen.value.temporary.as_ref());
+    let confirms = |said: &TemporaryFacts| {
+        (said.version, said.lock) == (asked.version, asked.lock) && said.since_ms.is_some()
+    };
+    let stays_down = asked.lock.is_some() && fresh.is_some_and(|seen| is_down(&seen.value));
+    let planned = state.temporary.get(cluster).and_then(|it| it.rollout.as_ref());
+    let planned = planned.and_then(|id| state.rollouts.get(id)?.plan.host(host));
+    let seen_nodes = seen.into_iter().flat_map(|seen| &seen.value.nodes);
+    let mut nodes: Vec<&NodeSpec> = seen_nodes.map(|node| &node.spec).collect();
+    if nodes.is_empty() {
+        nodes.extend(planned.into_iter().flat_map(|host| &host.nodes));
+    }
+    let controller = nodes.iter().find(|node| node.role == NodeRole::Controller);
+    let none_there = controller.is_none() && !nodes.is_empty();
+    if none_there || stays_down || said.is_some_and(confirms) {
+        return None;
+    }
+    let why = match (said, &enrolment.stale_ledger) {
+        (_, Some(_)) => "its host agent is read-only".to_owned(),
+        (Some(said), None) => said.problem.clone().unwrap_or_else(|| "it is being told".to_owned()),
+        (None, None) if fresh.is_some() => "its host agent is too old for that".to_owned(),
+        (None, None) => "its host agent is not connected".to_owned(),
+    };
+    let subject = controller.map_or_else(|| host.to_string(), |node| node.alias.to_string());
+    let state_of =
+        if asked.lock.is_some() { "lacks what was asked" } else { "is not restored yet" };
+    let by_hand: Vec<String> = asked.changes.iter().map(|it| it.undone_by_hand()).collect();
+    let evidence = format!(
+        "the DolphinDB controller of `{host}` {state_of}: {}; {why}",
+        words(&asked.changes)
+    );
+    let remedy = format!(
+        "its host agent does that as soon as it can: start it, and fix what it names. By hand, `{}` on `{subject}` restores it. If `{host}` is switched off for good, `{}`",
+        by_hand.join("; "),
+        operator_actions::declare_dead(state, host)
+    );
+    Some(reason(Code::DebtOpen, &subject, evidence, remedy))
+}
+
+fn words(changes: &[Effect]) -> String {
+    let words: Vec<String> = changes.iter().map(ToString::to_string).collect();
+    words.join(", ")
+}
+
+fn is_down(facts: &HostFacts) -> bool {
+    let own = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
+    let mut own = own.peekable();
+    own.peek().is_some() && own.all(|node| node.process == ProcessState::Absent)
+}
+
+/// Tells whether every node of a host runs, as its agent has just seen it.
+pub(crate) fn is_up(view: &View, cluster: &ClusterId, host: &HostId, now_ms: u64) -> bool {
+    let seen = view.facts(host, cluster);
+    let fresh = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= OBSERVER_SILENT_MS);
+    let runs = |node: &NodeFacts| matches!(node.process, ProcessState::Running(_));
+    fresh.is_some_and(|seen| !seen.value.nodes.is_empty() && seen.value.nodes.iter().all(runs))
+}
+
+/// Counts the copies to nodes of other hosts that wait or run. DolphinDB may have made them while a host was away, and
+/// its manual does not say whether it drops them when the host is back.
+pub(crate) fn copies_elsewhere(view: &View, cluster: &ClusterId, host: &HostId) -> u64 {
+    let own = view.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.nodes);
+    let own: BTreeSet<&NodeAlias> = own.map(|node| &node.spec.alias).collect();
+    let seen = view.clusters.get(cluster).and_then(|seen| seen.facts.as_ref());
+    let copies = seen.into_iter().flat_map(|seen| &seen.value.copies_to);
+    let elsewhere = copies.filter(|(node, _)| !own.contains(node));
+    elsewhere.map(|(_, count)| *count).fold(0, u64::saturating_add)
+}
+
+/// Tells whether the other hosts are known to have no room for a host's replicas: DolphinDB would copy them until
+/// those volumes are full and their data nodes end.
+pub(crate) fn fills_others(state: &State, view: &View, cluster: &ClusterId, host: &HostId) -> bool {
+    let volumes = |host: &HostId| {
+        let volumes = view.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.volumes);
+        volumes.filter(|volume| volume.purpose == VolumeFacts::DATA)
+    };
+    let used = volumes(host).map(|it| it.total_bytes.saturating_sub(it.free_bytes));
+    let others = state.hosts_of(cluster).filter(|other| &other.host != host);
+    let free = others.flat_map(|other| volumes(&other.host)).map(|volume| volume.free_bytes);
+    used.fold(0, u64::saturating_add) > free.fold(0, u64::saturating_add)
+}
+
+// ----
+// Temporary settings of DolphinDB's controllers: what host agents are asked for (S10).
+
+impl Applier<'_> {
+    /// Takes other settings for a cluster's controllers.
+    pub(crate) fn set_temporary(
+        &mut self,
+        cluster: &ClusterId,
+        asked: &TemporarySettings,
+        copies: u64,
+    ) -> Response {
+        let before = self.state.temporary.get(cluster).cloned().unwrap_or_default();
+        let held = self.state.locks.get(cluster).filter(|held| asked.lock == Some(held.token));
+        if asked.version <= before.asked.version || asked.lock.is_some() != held.is_some() {
+            return Response::ignored("the settings or the lock changed meanwhile");
+        }
+        let rollout = held.map(|held| held.rollout.clone()).or(before.rollout);
+        let now = Temporary { asked: asked.clone(), rollout };
+        let rollout = now.rollout.clone();
+        self.state.temporary.insert(cluster.clone(), now);
+        let new = |all: &[Effect], one: &Effect| !all.iter().any(|known| known.is_alike(*one));
+        let (old, changes) = (before.asked.changes, &asked.changes);
+        for effect in changes.iter().filter(|one| new(&old, one)) {
+            let detail = "each host agent sets the controller of its host, and restores it when the host that is held is up";
+            self.tell_temporary(rollout.as_ref(), *effect, "recorded", detail);
+        }
+        let suspended = changes.iter().find(|one| one.is_alike(Effect::SuspendedRecovery));
+        if let Some(effect) = suspended.filter(|_| copies > 0) {
+            let detail = format!(
+                "{copies} copies of chunks to other hosts wait, and begin now. The host is up again, so DolphinDB may not need them: {CANCEL}"
+            );
+            self.tell_temporary(rollout.as_ref(), *effect, "ends", &detail);
+        }
+        for effect in old.iter().filter(|one| new(changes, one)) {
+            self.tell_temporary(rollout.as_ref(), *effect, "paid", "every controller is as before");
+        }
+        Response::Done
+    }
+
+    pub(crate) fn tell_temporary(
+        &mut self,
+        rollout: Option<&RolloutId>,
+        effect: Effect,
+        state: &str,
+        detail: &str,
+    ) {
+        let debt = match effect {
+            Effect::SuspendedRecovery => 1,
+            Effect::RestartInterval { .. } => 2,
+        };
+        let body = Body::Debt { debt, effect, state: state.to_owned(), detail: detail.to_owned() };
+        if let Some(rollout) = rollout {
+            self.emit(rollout, "coordinator", body);
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Whether hosts of a cluster may go down now: its windows, freezes and partners.
+
+use grayfin_types::{
+    ClusterId, Code,
+    why::Reason,
+    windows::{Freeze, Span},
+};
+
+use crate::{
+    operator_actions::reason,
+    state::{Campaign, Fleet, MarketCalendar, Member, Rollout, State},
+    view::View,
+};
+
+/// Says why the campaign that a rollout belongs to keeps its next host from beginning.
+pub(crate) fn held(state: &State, rollout: &Rollout) -> Option<Reason> {
+    let campaign = state.fleet.active()?;
+    let member = campaign.members.get(&rollout.cluster)?;
+    if member.rollout.as_ref() == Some(&rollout.id) { held_all(campaign) } else { None }
+}
+
+/// Says why no host of any cluster begins, those of rollouts that are under way as well.
+pub(crate) fn held_all(campaign: &Campaign) -> Option<Reason> {
+    if let Some(against) = &campaign.against {
+        let evidence = format!(
+            "{} speaks against {}: {}",
+            against.cluster, campaign.target, against.reason.evidence
+        );
+        let remedy = format!(
+            "{}; then `grayfin fleet resume`, or `grayfin fleet stop`",
+            against.reason.remedy
+        );
+        return Some(reason(Code::CampaignHeld, &against.reason.subject, evidence, remedy));
+    }
+    let text = "the campaign is paused";
+    campaign.paused.then(|| reason(Code::CampaignHeld, "", text, "`grayfin fleet resume`"))
+}
+
+/// Says which clusters failed, if a wave tolerates fewer.
+pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
+    let now = campaign.wave()?;
+    let wave = (0..=now).find(|wave| campaign.too_many_failed(*wave))?;
+    let failed: Vec<(&ClusterId, &Member)> =
+        campaign.of_wave(wave).filter(|(_, member)| member.has_failed()).collect();
+    let (first, member) = failed.first()?;
+    let names: Vec<&str> = failed.iter().take(5).map(|(cluster, _)| cluster.as_str()).collect();
+    let tolerated = campaign.planned(wave).map_or(0, |planned| planned.tolerate);
+    // A cluster with a rollout that has not ended cannot be left out.
+    let rollout = member.rollout.as_ref().filter(|_| member.is_under_way());
+    let abort =
+        rollout.map_or_else(String::new, |id| format!("`grayfin rollout abort {id}`, then "));
+    Some(reason(
+        Code::CampaignHeld,
+        wave_name(campaign, wave),
+        format!("{} cannot go on, and the wave tolerates {tolerated}", names.join(", ")),
+        format!(
+            "fix it and `grayfin fleet retry {first}`, or leave it out: {abort}`grayfin fleet skip {first}`"
+        ),
+    ))
+}
+
+/// Returns a wave's name, for people.
+pub(crate) fn wave_name(campaign: &Campaign, wave: usize) -> String {
+    campaign
+        .planned(wave)
+        .map_or_else(|| wave.saturating_add(1).to_string(), |planned| planned.name.clone())
+}
+
+/// Says that a partner is being upgraded, or that a host of it may be down since its lock was broken.
+pub(crate) fn partner_busy(state: &State, cluster: &ClusterId, partner: &ClusterId) -> Reason {
+    let broken = state.left_broken(partner).filter(|_| state.active(partner).is_none());
+    if let Some(broken) = broken {
+        return reason(
+            Code::LockBroken,
+            cluster.as_str(),
+            format!(
+                "`{}` of `{partner}` may be down since its lock was broken, and the two are never upgraded at the same time",
+                broken.host
+            ),
+            format!("bring that host up first: `grayfin explain {}` says how", broken.rollout),
+        );
+    }
+    reason(
+        Code::PartnerBusy,
+        cluster.as_str(),
+        format!("`{partner}` is being upgraded, and the two never are at the same time"),
+        format!("it can begin when that has ended: `{}`", shown_by(state, partner)),
+    )
+}
+
+/// Returns the command that shows how far the rollout of a cluster is.
+pub(crate) fn shown_by(state: &State, cluster: &ClusterId) -> String {
+    let list = || "grayfin rollout list".to_owned();
+    state.active(cluster).map_or_else(list, |it| format!("grayfin rollout status {}", it.id))
+}
+
+/// Says when a host may be taken down that takes so long. None where the windows of its cluster are not known yet.
+pub(crate) fn opens(state: &State, view: &View, cluster: &ClusterId, host_ms: u64) -> Option<Fit> {
+    if !state.fleet.is_bounded(cluster) {
+        return Some(Fit::Now);
+    }
+    let spans = view.fleet.openings.get(cluster)?.iter().map(|opening| opening.span);
+    Some(fit(spans, view.fleet.wall_ms, with_margin(host_ms)))
+}
+
+/// Says why no host of a cluster may be taken down now that takes so long, and until when that is so. None
+/// if it may.
+pub(crate) fn closed(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host_ms: u64,
+) -> Option<(Reason, Option<u64>)> {
+    let opens = opens(state, view, cluster, host_ms);
+    if opens == Some(Fit::Now) {
+        return None;
+    }
+    let why = |evidence: String| {
+        reason(
+            Code::WindowClosed,
+            cluster.as_str(),
+            evidence,
+            "it goes on when one opens; `grayfin window next` shows them, and `--override window=REASON` at the start sets them aside",
+        )
+    };
+    let Some(openings) = view.fleet.openings.get(cluster) else {
+        return Some((why("its maintenance windows are not known yet".to_owned()), None));
+    };
+    let now_ms = view.fleet.wall_ms;
+    let open = |span: Span| span.from_ms <= now_ms && now_ms < span.until_ms;
+    let freeze = frozen(state, cluster, now_ms);
+    let closed = match freeze {
+        _ if openings.iter().any(|opening| open(opening.span)) => format!(
+            "the next host takes about {}, which does not fit into what is left of the maintenance window",
+            grayfin_types::text::about(host_ms)
+        ),
+        Some(freeze) => format!("freeze {} is in force: {}", freeze.id, freeze.reason),
+        None => "no maintenance window is open".to_owned(),
+    };
+    if let Some(Fit::From(at_ms)) = opens {
+        let next = openings.iter().find(|opening| opening.span.from_ms == at_ms);
+        let begins = next.map_or("", |opening| &opening.begins);
+        return Some((
+            why(format!("{closed}; the next one that fits opens {begins}")),
+            Some(at_ms),
+        ));
+    }
+    if !openings.is_empty() {
+        let none = "none of the next two months is long enough";
+        return Some((why(format!("{closed}; {none}")), None));
+    }
+    let none = format!("{closed}; none opens in the next two months");
+    let calendar = needed(&state.fleet, cluster).filter(|_| freeze.is_none());
+    let Some(Known { text, remedy }) = calendar else { return Some((why(none), None)) };
+    Some((Reason { remedy, ..why(format!("{none}, and {text}")) }, None))
+}
+
+/// Says why not every host of a cluster finds a maintenance window, as far as they are known.
+pub(crate) fn never(state: &State, cluster: &ClusterId) -> Reason {
+    let few = "its maintenance windows of the next two months do not suffice";
+    let (evidence, remedy) = match needed(&state.fleet, cluster) {
+        Some(Known { text, remedy }) => (format!("{few}, and {text}"), remedy),
+        None => (
+            few.to_owned(),
+            format!("`grayfin window next {cluster}` shows them: add some, or longer ones"),
+        ),
+    };
+    reason(Code::WindowClosed, cluster.as_str(), evidence, remedy)
+}
+
+fn frozen<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Option<&'a Freeze> {
+    state.fleet.freezes_of(cluster).find(|it| it.from_ms <= now_ms && now_ms < it.until_ms)
+}
+
+/// Tells whether a reason only says that a host's turn is not now. That may last for days, and the turn comes again by
+/// itself.
+pub(crate) const fn is_for_later(code: Code) -> bool {
+    matches!(code, Code::WindowClosed | Code::CampaignHeld | Code::PartnerBusy | Code::LockBroken)
+}
+
+// ----
+// Whether something fits into what is left of a window.
+
+/// Beyond what is predicted, so much of it is kept free: a fourth.
+const MARGIN_PART: u64 = 4;
+
+/// When something fits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fit {
+    /// Now.
+    Now,
+    /// From this time on, milliseconds since 1970.
+    From(u64),
+    /// In none of the spans that are known.
+    Never,
+}
+
+/// Adds the margin to a predicted time.
+pub const fn with_margin(predicted_ms: u64) -> u64 {
+    predicted_ms.saturating_add(predicted_ms / MARGIN_PART)
+}
+
+/// Finds the first span from `now_ms` on that is long enough. Spans are in order and do not overlap.
+pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) -> Fit {
+    for span in spans {
+        let from_ms = span.from_ms.max(now_ms);
+        // At its very end nothing begins, however short it is.
+        if from_ms < span.until_ms && from_ms.saturating_add(needs_ms) <= span.until_ms {
+            return if from_ms == now_ms { Fit::Now } else { Fit::From(from_ms) };
+        }
+    }
+    Fit::Never
+}
+
+// ----
+// What is known of a cluster's calendar, in words.
+
+/// How far a calendar goes, or why there is none.
+struct Known {
+    /// What is so.
+    text: String,
+    /// What leads on from there.
+    pub(crate) remedy: String,
+}
+
+/// Says what is known of the market's calendar that a cluster's own DolphinDB tells; none where it is to tell none.
+fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<Known> {
+    let market = fleet.market(cluster)?;
+    let Some(MarketCalendar { problem, trading_days, .. }) = fleet.market_calendar(cluster) else {
+        return Some(Known {
+            text: format!("DolphinDB was not asked for calendar `{market}` yet"),
+            remedy: "wait two minutes; if this stays, see that its host agents are connected and as new as the coordinators"
+                .to_owned(),
+        });
+    };
+    Some(match (trading_days.last(), problem) {
+        (Some(day), None) => Known {
+            text: format!("calendar `{market}` of its DolphinDB ends on {day}"),
+            remedy: "bring it up to date there, and `grayfin fleet apply` has it read again"
+                .to_owned(),
+        },
+        (Some(day), Some(problem)) => Known {
+            text: format!(
+                "calendar `{market}` of its DolphinDB ends on {day}, and is not told any more: {problem}"
+            ),
+            remedy: LISTED.to_owned(),
+        },
+        (None, problem) => Known {
+            text: format!(
+                "its DolphinDB does not tell calendar `{market}`: {}",
+                problem.as_deref().unwrap_or("it has no days")
+            ),
+            remedy: LISTED.to_owned(),
+        },
+    })
+}
+
+/// The same in one text. What leads on is said where something is wrong.
+pub(crate) fn words(fleet: &Fleet, cluster: &ClusterId) -> String {
+    let is_well = fleet.market_calendar(cluster).is_some_and(|calendar| calendar.problem.is_none());
+    match of_market(fleet, cluster) {
+        Some(Known { text, .. }) if is_well => text,
+        Some(Known { text, remedy }) => format!("{text}; {remedy}"),
+        None => String::new(),
+    }
+}
+
+/// What helps where DolphinDB does not.
+const LISTED: &str = "fix that, or list the trading days in a `[calendar]` of the settings";
+
+/// Says how far the calendar goes that a cluster's windows depend on; none where they depend on none.
+fn needed(fleet: &Fleet, cluster: &ClusterId) -> Option<Known> {
+    let settings = fleet.settings()?;
+    let declared = settings.clusters.get(cluster)?;
+    let mut days = declared.windows.iter().flat_map(|window| &window.days);
+    if !days.any(|day| day.needs_calendar()) {
+        return None;
+    }
+    of_market(fleet, cluster).or_else(|| {
+        let name = declared.calendar.as_ref()?;
+        let day = settings.calendars.get(name)?.trading_days.last()?;
+        Some(Known {
+            text: format!("calendar `{name}` ends on {day}"),
+            remedy: "add the days that follow, and `grayfin fleet apply` the settings".to_owned(),
+        })
+    })
+}

@@ -1,0 +1,270 @@
+//! This coordinator's own certificate: renewed in time with the CA in `issuer_dir`, and told of when
+//! that is not possible.
+
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    io,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use grayfin_proto::{
+    calling::chain,
+    certificate_files::{self, Lifetime, Misfit, NotRenewed, day},
+    incoming,
+    running::system_ms,
+};
+use grayfin_types::Code;
+
+use crate::{
+    config::{self, Config},
+    shared::Shared,
+};
+
+/// Between two looks at the files. Months are left when the certificate is renewed; but what somebody
+/// has put there by hand is to be used soon.
+const LOOK_EVERY: Duration = Duration::from_mins(1);
+
+/// How often the same trouble is told.
+const TOLD_EVERY: Duration = Duration::from_hours(24);
+
+/// Looks after the certificate, for ever.
+pub(crate) async fn run(shared: Arc<Shared>, server: incoming::Server) -> Infallible {
+    let mut looks = tokio::time::interval(LOOK_EVERY);
+    let mut told: Option<(String, Instant)> = None;
+    loop {
+        looks.tick().await;
+        let (shared, server) = (Arc::clone(&shared), server.clone());
+        let looking = tokio::task::spawn_blocking(move || {
+            let state = shared.store.state();
+            look(&shared.config, &state.coordinators.revoked, &server)
+        });
+        let looked = looking.await.unwrap_or_else(|error| Err(error.to_string()));
+        let Err(trouble) = looked else { continue };
+        let is_known =
+            |(before, at): &(String, Instant)| *before == trouble && at.elapsed() < TOLD_EVERY;
+        if !told.as_ref().is_some_and(is_known) {
+            tracing::warn!(code = %Code::CertificateEnds, "{trouble}");
+            told = Some((trouble, Instant::now()));
+        }
+    }
+}
+
+/// Reads certificate and key again; open streams go on with the old ones. With a pair that does not fit
+/// nobody could connect any more.
+pub(crate) fn read_again(config: &Config, server: &incoming::Server) -> Result<(), String> {
+    config.tls.check().map_err(|e| chain(&e))?;
+    config.own_identity().map_err(|e| chain(&e))?;
+    server.reload().map_err(|e| chain(&e))
+}
+
+/// Uses what is new in the files, and renews the certificate if it is time. Otherwise it says what is in
+/// the way, and what to type.
+fn look(
+    config: &Config,
+    revoked: &BTreeSet<String>,
+    server: &incoming::Server,
+) -> Result<(), String> {
+    let unusable = |why: String| {
+        let help = by_hand(config, config.issuer_dir.as_deref());
+        format!(
+            "{why}. This coordinator goes on with the certificate that it had, but could not start again. {help}"
+        )
+    };
+    if !server.is_current().map_err(|e| unusable(chain(&e)))? {
+        read_again(config, server).map_err(unusable)?;
+        tracing::info!("there is another certificate: new connections get it");
+    }
+    let life = config.tls.lifetime().map_err(|e| unusable(chain(&e)))?;
+    let now_ms = system_ms();
+    // One that is not valid yet was made while the clock was ahead.
+    if !life.is_late(now_ms) && life.from_ms <= now_ms {
+        return Ok(());
+    }
+    // The same key has the same number.
+    let serial = config.tls.serial().map_err(|e| unusable(chain(&e)))?;
+    let renewed = renew(config, revoked.contains(&serial));
+    let life = renewed.map_err(|why| format!("{}. {why}", how_long(life, now_ms)))?;
+    read_again(config, server).map_err(unusable)?;
+    tracing::info!(
+        serial,
+        until = day(life.until_ms),
+        "this coordinator's certificate was renewed"
+    );
+    Ok(())
+}
+
+fn how_long(life: Lifetime, now_ms: u64) -> String {
+    let (from, until) = (day(life.from_ms), day(life.until_ms));
+    if now_ms < life.from_ms {
+        format!("this coordinator's certificate is not valid before {from}")
+    } else if now_ms < life.until_ms {
+        format!("this coordinator's certificate expires on {until}: then nobody can reach it")
+    } else {
+        format!("this coordinator's certificate expired on {until}: nobody can reach it")
+    }
+}
+
+/// Renews the certificate, or says why that is not possible, and what to type.
+fn renew(config: &Config, is_revoked: bool) -> Result<Lifetime, String> {
+    let file = config.file.display();
+    let Some(ca) = config.issuer_dir.as_deref() else {
+        let why = format!("It is not renewed by itself: `issuer_dir` is not set in `{file}`");
+        return Err(format!("{why}. {}", by_hand(config, None)));
+    };
+    if is_revoked {
+        // Whoever has stolen the key could use the new one, too.
+        return Err(format!(
+            "It was revoked, so its key is not used again. {}",
+            by_hand(config, Some(ca))
+        ));
+    }
+    config.tls.renew_with(ca).map_err(|error| {
+        let help = help(config, ca, &error);
+        format!("It could not be renewed: {}. {help}", chain(&error))
+    })
+}
+
+/// Says what to type when the CA in `issuer_dir` has not renewed the certificate.
+fn help(config: &Config, ca: &Path, error: &NotRenewed) -> String {
+    let cannot_read = || {
+        let (file, folder, key) = (config.file.display(), ca.display(), config.tls.key.display());
+        format!(
+            "Correct `issuer_dir` in `{file}`. If it is right, let the coordinator read that folder: type `sudo chown -R --reference={key} {folder}`"
+        )
+    };
+    match error {
+        NotRenewed::Files(certificate_files::Error::Write { source, .. })
+            if source.kind() == io::ErrorKind::ReadOnlyFilesystem =>
+        {
+            config::opened(config.tls.cert.parent().unwrap_or_else(|| Path::new("/")))
+        }
+        NotRenewed::Misfit(Misfit::Files(certificate_files::Error::Read { file, .. }))
+            if file.starts_with(ca) =>
+        {
+            cannot_read()
+        }
+        NotRenewed::Issuer(_) => cannot_read(),
+        NotRenewed::Misfit(Misfit::OtherCa { .. }) | NotRenewed::Names { .. } => {
+            by_hand(config, None)
+        }
+        NotRenewed::Misfit(
+            Misfit::Files(_)
+            | Misfit::KeyAsCertificate(_)
+            | Misfit::CertificateAsKey(_)
+            | Misfit::OtherKey { .. },
+        )
+        | NotRenewed::Files(_) => by_hand(config, Some(ca)),
+    }
+}
+
+/// Says how to make a certificate by hand. The CA may be on another machine, or not be Grayfin's.
+fn by_hand(config: &Config, ca: Option<&Path>) -> String {
+    let (id, cert, key) = (config.id, config.tls.cert.display(), config.tls.key.display());
+    let Some(ca) = ca.map(Path::display) else {
+        return format!(
+            "Make a new one where its CA is: type `grayfin pki issue --dir CA --out new coordinator {id}`, or use the CA's own tools. Then put `new.key` in the place of `{key}`, and `new.pem` in the place of `{cert}`"
+        );
+    };
+    let new = config.tls.cert.with_file_name("new");
+    let new = new.display();
+    format!(
+        "Make a new one: type `sudo grayfin pki issue --dir {ca} --out {new} coordinator {id} && sudo chown --reference={key} {new}.key {new}.pem && sudo mv {new}.key {key} && sudo mv {new}.pem {cert}`"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use grayfin_proto::{
+        certificate_files,
+        certificates::{self, Identity},
+        incoming,
+    };
+
+    use super::*;
+
+    /// Nearly over: its life began a day before it was issued.
+    const SHORT: Duration = Duration::from_hours(10);
+
+    /// Makes a CA, a certificate `NAME.pem` that is valid for so long, and its key.
+    fn issue(dir: &Path, name: &str, life: Duration) {
+        if !dir.join("ca.pem").exists() {
+            certificates::make_ca(dir).unwrap();
+        }
+        let identity = Identity::Coordinator(1);
+        let terms = certificates::Terms { identity: &identity, clusters: &[], life };
+        certificates::issue_as(dir, &terms, &dir.join(name)).unwrap();
+    }
+
+    /// Reads a configuration with these lines. Nothing is served.
+    fn configured(dir: &Path, lines: &str) -> (Config, incoming::Server) {
+        certificate_files::install_provider();
+        let text = format!(
+            "id = 1\nstate_dir = \"state\"\nlisten = \"127.0.0.1:7430\"\n{lines}\n[tls]\nca = \"ca.pem\"\ncert = \"own.pem\"\nkey = \"own.key\"\n"
+        );
+        let config = Config::parse(&dir.join("coordinator.toml"), &text).unwrap();
+        let server = config.tls.server().unwrap();
+        (config, server)
+    }
+
+    #[test]
+    fn with_the_ca_the_certificate_is_renewed_and_new_connections_get_it() {
+        let dir = tempfile::tempdir().unwrap();
+        issue(dir.path(), "own", SHORT);
+        let (config, server) = configured(dir.path(), "issuer_dir = \".\"");
+        let (key, serial) = (fs::read(&config.tls.key).unwrap(), config.tls.serial().unwrap());
+        assert!(config.tls.lifetime().unwrap().is_late(system_ms()));
+        look(&config, &BTreeSet::new(), &server).unwrap();
+        let after = config.tls.lifetime().unwrap();
+        assert!(!after.is_late(system_ms()) && server.is_current().unwrap());
+        assert_eq!(fs::read(&config.tls.key).unwrap(), key);
+        assert_eq!(config.tls.serial().unwrap(), serial, "revoking one revokes both");
+        look(&config, &BTreeSet::new(), &server).unwrap();
+        assert_eq!(config.tls.lifetime().unwrap(), after, "once is enough");
+    }
+
+    #[test]
+    fn whatever_is_in_the_way_is_told_with_what_to_type() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, others) = (dir.path(), dir.path().join("others"));
+        issue(dir, "own", SHORT);
+        certificates::make_ca(&others).unwrap();
+        let serial = certificate_files::serial_of(&dir.join("own.pem")).unwrap();
+        let (none, stolen) = (BTreeSet::new(), BTreeSet::from([serial.clone()]));
+        // A folder in the place of the new file stands for one that cannot be written.
+        fs::create_dir(dir.join("own.pem.new")).unwrap();
+        for (lines, revoked, why, help) in [
+            ("", &none, "`issuer_dir` is not set", "pki issue --dir CA --out new coordinator 1"),
+            ("issuer_dir = \"others\"", &none, "was not issued by", "pki issue --dir CA "),
+            ("issuer_dir = \"none\"", &none, "none/ca.pem", "Correct `issuer_dir`"),
+            ("issuer_dir = \".\"", &stolen, "was revoked", "sudo grayfin pki issue --dir /"),
+            ("issuer_dir = \".\"", &none, "write `", "sudo grayfin pki issue --dir /"),
+        ] {
+            let (config, server) = configured(dir, lines);
+            let told = look(&config, revoked, &server).unwrap_err();
+            assert!(told.contains("certificate expires on "), "{told}");
+            assert!(told.contains(why) && told.contains(help), "{told} should name {why}, {help}");
+            assert_eq!(config.tls.serial().unwrap(), serial);
+        }
+    }
+
+    #[test]
+    fn what_somebody_puts_there_is_used_once_it_fits() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| dir.path().join(name);
+        issue(dir.path(), "own", certificates::YEAR);
+        issue(dir.path(), "new", certificates::YEAR);
+        let (config, server) = configured(dir.path(), "");
+        fs::rename(file("new.pem"), file("own.pem")).unwrap();
+        let told = look(&config, &BTreeSet::new(), &server).unwrap_err();
+        assert!(told.contains("does not belong to"), "{told}");
+        assert!(!server.is_current().unwrap(), "nobody could connect with half of it");
+        fs::rename(file("new.key"), file("own.key")).unwrap();
+        look(&config, &BTreeSet::new(), &server).unwrap();
+        assert!(server.is_current().unwrap());
+    }
+}

@@ -1,0 +1,156 @@
+//! `grayfin pki`.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Subcommand;
+use grayfin_proto::certificates::{self, Identity};
+use grayfin_types::{ClusterId, Generation, HostId};
+use serde_json::json;
+
+use crate::cli::output::{Error, Exit, Output};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Pki {
+    /// Make a CA: `ca.pem` and `ca.key`
+    Init {
+        /// The new folder
+        #[arg(long)]
+        dir: PathBuf,
+    },
+    /// Issue a certificate: `OUT.pem` and `OUT.key`
+    Issue {
+        /// The folder of the CA
+        #[arg(long)]
+        dir: PathBuf,
+        /// The new files, without `.pem` and `.key`
+        #[arg(long)]
+        out: PathBuf,
+        /// How long it is valid. With `issuer_dir` in coordinator.toml, host agents get a new one in time
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+        days: u32,
+        #[command(subcommand)]
+        party: Party,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Party {
+    /// A coordinator
+    Coordinator {
+        /// Its number
+        id: u64,
+    },
+    /// A host agent, bound to one host
+    Agent {
+        /// The host
+        host: HostId,
+        /// One more than before if the host joins again; older certificates are refused
+        #[arg(long, default_value_t = 1)]
+        generation: u64,
+        /// A cluster that the host belongs to; may be repeated. If none is given, any
+        #[arg(long = "cluster", value_name = "CLUSTER")]
+        clusters: Vec<ClusterId>,
+    },
+    /// A person or program that may change things
+    Operator {
+        /// Its name
+        name: String,
+    },
+    /// A person or program that may only look
+    Viewer {
+        /// Its name
+        name: String,
+    },
+}
+
+/// Runs it.
+pub(crate) fn run(pki: &Pki, output: Output) -> Result<Exit, Error> {
+    let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
+    match pki {
+        Pki::Init { dir } => {
+            certificates::make_ca(dir).map_err(failed)?;
+            let text = format!("made `{0}/ca.pem` and `{0}/ca.key`\n", dir.display());
+            output.either(&json!({ "dir": dir }), || text)?;
+            output.note("Keep ca.key secret, and not on the hosts: with it, anybody can act as an operator.");
+        }
+        Pki::Issue { dir, out, days, party } => {
+            let identity = identity(party)?;
+            let life = Duration::from_secs(u64::from(*days) * 24 * 60 * 60);
+            let clusters = clusters(party);
+            let terms = certificates::Terms { identity: &identity, clusters: &clusters, life };
+            certificates::issue_as(dir, &terms, out).map_err(failed)?;
+            let text = format!("made `{0}.pem` and `{0}.key` for {identity}\n", out.display());
+            output.either(&json!({ "identity": identity.to_string(), "out": out }), || text)?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn clusters(party: &Party) -> Vec<String> {
+    match party {
+        Party::Agent { clusters, .. } => clusters.iter().map(ToString::to_string).collect(),
+        Party::Coordinator { .. } | Party::Operator { .. } | Party::Viewer { .. } => Vec::new(),
+    }
+}
+
+fn identity(party: &Party) -> Result<Identity, Error> {
+    let named = |name: &str| {
+        let fine = !name.is_empty()
+            && name.len() <= grayfin_types::ids::MAX_ID_BYTES
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+        if fine {
+            Ok(name.to_owned())
+        } else {
+            Err(Error::usage(format!(
+                "`{name}` cannot be a name: use 1 to 128 letters, digits, `.`, `_`, `-` or `@`"
+            )))
+        }
+    };
+    Ok(match party {
+        Party::Coordinator { id } => Identity::Coordinator(*id),
+        Party::Agent { host, generation, .. } => {
+            Identity::HostAgent { host: host.clone(), generation: Generation(*generation) }
+        }
+        Party::Operator { name } => Identity::Operator(named(name)?),
+        Party::Viewer { name } => Identity::Viewer(named(name)?),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quiet() -> Output {
+        Output { json: false, quiet: true, terminal: false, colour: false }
+    }
+
+    #[test]
+    fn a_ca_is_made_once_and_issues_certificates_with_identities() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path().join("pki");
+        assert_eq!(run(&Pki::Init { dir: dir.clone() }, quiet()), Ok(Exit::Done));
+        assert_eq!(run(&Pki::Init { dir: dir.clone() }, quiet()).unwrap_err().exit, Exit::Refused);
+        let out = dir.join("host43");
+        let clusters = vec!["trade".parse().unwrap()];
+        let party = Party::Agent { host: "host43".parse().unwrap(), generation: 2, clusters };
+        let issue = Pki::Issue { dir: dir.clone(), out: out.clone(), days: 30, party };
+        run(&issue, quiet()).unwrap();
+        let files = grayfin_proto::certificate_files::Files {
+            ca: dir.join("ca.pem"),
+            cert: out.with_extension("pem"),
+            key: out.with_extension("key"),
+        };
+        assert_eq!(files.own_identity().unwrap().to_string(), "urn:grayfin:agent:host43:2");
+        let lifetime = files.lifetime().unwrap();
+        let now_ms = grayfin_proto::running::system_ms();
+        assert_eq!((lifetime.days_left(now_ms), lifetime.is_late(now_ms)), (29, false));
+    }
+
+    #[test]
+    fn a_name_that_would_change_the_identity_is_refused() {
+        for bad in ["", "a:b", "a b", &"x".repeat(200)] {
+            let party = Party::Operator { name: bad.to_owned() };
+            assert_eq!(identity(&party).unwrap_err().exit, Exit::Usage, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+use tonic::metadata::MetadataValue;
+
+use super::*;
+
+fn with_code(code: Code, kind: tonic::Code) -> Status {
+    let mut status = Status::new(kind, format!("{code}: words"));
+    status.metadata_mut().insert(CODE, MetadataValue::from_static(code.as_str()));
+    status
+}
+
+#[test]
+fn a_follower_sends_us_to_the_leader() {
+    let mut status = with_code(Code::NotLeader, tonic::Code::FailedPrecondition);
+    status.metadata_mut().insert(LEADER, MetadataValue::from_static("h:1"));
+    assert!(
+        matches!(evaluate::<()>("h:1", &status), Attempt::Elsewhere(Some(leader)) if leader == "h:1")
+    );
+}
+
+#[test]
+fn whoever_reaches_no_coordinator_is_told_how_one_is_started() {
+    let lost = [("h:1".to_owned(), Loss::passing("h:1", "no answer in 2 s"))];
+    let hints = unreachable(&lost).hints.concat();
+    assert!(hints.contains(" start grayfin-coordinator`"), "{hints}");
+}
+
+#[test]
+fn an_outcome_that_is_unknown_is_asked_for_again_and_a_refusal_is_not() {
+    let lost = with_code(Code::NoQuorum, tonic::Code::DeadlineExceeded);
+    assert!(matches!(evaluate::<()>("h:1", &lost), Attempt::Lost(_)));
+    assert!(matches!(evaluate::<()>("h:1", &Status::unavailable("x")), Attempt::Lost(_)));
+    let refused = with_code(Code::NoSuchObject, tonic::Code::NotFound);
+    assert!(matches!(
+        evaluate::<()>("h:1", &refused),
+        Attempt::Refused(e) if e.code == Some(Code::NoSuchObject) && e.message == "words"
+    ));
+    let internal = Status::internal("x");
+    assert!(
+        matches!(evaluate::<()>("h:1", &internal), Attempt::Refused(e) if e.exit == Exit::Internal)
+    );
+}
+
+fn common() -> Common {
+    Common {
+        coordinators: Vec::new(),
+        access: None,
+        ca: None,
+        cert: None,
+        key: None,
+        json: false,
+        quiet: false,
+    }
+}
+
+#[test]
+fn what_is_kept_is_read_again_and_what_is_given_wins() {
+    let home = tempfile::tempdir().unwrap();
+    let person = Person { home: home.path().to_owned(), ..Person::current() };
+    let folder = home.path().join("own/grayfin");
+    let coordinators = ["db1:7430".to_owned()];
+    let made = Access::keep(&person, &folder, &coordinators, ("CA", "CERT", "KEY")).unwrap();
+    let kept = Access::read(&folder).unwrap().unwrap();
+    let named = Common { access: Some(folder), ..common() };
+    assert_eq!(Access::of(&named).unwrap().addresses, coordinators);
+    let empty = Common { access: Some(home.path().to_owned()), ..common() };
+    assert!(Access::of(&empty).unwrap_err().message.starts_with("there is no access in `"));
+    assert_eq!((&kept.addresses, &kept.files.key), (&made.addresses, &made.files.key));
+    assert_eq!(fs::read_to_string(&kept.files.key).unwrap(), "KEY");
+    let mut missing = Vec::new();
+    let given = Common { ca: Some("/other.pem".into()), ..common() };
+    let both = files(&given, Some(&kept.files), &mut missing).unwrap();
+    assert_eq!((both.ca, both.cert), (PathBuf::from("/other.pem"), kept.files.cert.clone()));
+    // A certificate without its key is not completed by the key of another one.
+    let half = Common { cert: Some("/bob.pem".into()), ..common() };
+    assert!(files(&half, Some(&kept.files), &mut missing).is_none());
+    assert_eq!(missing, ["GRAYFIN_KEY"]);
+}
+
+#[test]
+fn everything_that_is_missing_is_named_at_once() {
+    let mut missing = Vec::new();
+    assert!(files(&common(), None, &mut missing).is_none());
+    let error = not_set_up(&missing);
+    assert!(error.message.ends_with("missing: GRAYFIN_CA, GRAYFIN_CERT, GRAYFIN_KEY"));
+    assert_eq!(error.exit, Exit::Usage);
+}
+
+#[test]
+fn accounts_are_found_by_name_and_by_number() {
+    let root = Person::find("root").unwrap();
+    assert_eq!((root.uid, root.gid), (0, 0));
+    assert_eq!(Person::find("0"), Some(root));
+    assert_eq!(Person::find("nobody-has-this-name"), None);
+    assert_eq!(Person::read("broken"), None);
+    let own = Person::who_asks();
+    assert!(own.folder().ends_with("grayfin") && own.folder().is_absolute(), "{own:?}");
+    assert!(!is_closed(Path::new("/no-such-home")), "it can be made");
+}

@@ -1,0 +1,296 @@
+//! Commands about the group of coordinators itself.
+
+use std::{path::Path, time::Duration};
+
+use clap::{Args, Subcommand};
+use grayfin_proto::{
+    certificate_files,
+    certificates::{self, Identity},
+    v1::{CoordinatorLine, CoordinatorsAction, CoordinatorsAnswer, CoordinatorsRequest, Empty},
+};
+use grayfin_types::Code;
+use jiff::tz::TimeZone;
+use serde_json::json;
+
+use crate::cli::{
+    client::{Client, chain, named, new_id, operator, start},
+    lost_state::Recover,
+    output::{Error, Exit, Output, accepted},
+    show::READ_MAX,
+    text::{Row, Text, Tone, clock},
+};
+
+/// A newcomer learns the log for a minute at most.
+const CHANGE_MAX: Duration = Duration::from_secs(95);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Coordinator {
+    /// List the coordinators, and which one leads
+    List,
+    /// Show which coordinators answer, how far each is behind, and what was changed in the group
+    Status,
+    /// Add a new coordinator: it first copies the log, then it votes
+    Add {
+        /// Its number; no coordinator of the group may ever have had it
+        id: u64,
+        /// Where it listens, `host:port`
+        address: String,
+        #[command(flatten)]
+        asked: Asked,
+    },
+    /// Remove a coordinator. It cannot come back under its number
+    Remove {
+        /// Its number
+        id: u64,
+        #[command(flatten)]
+        asked: Asked,
+    },
+    /// Go on with one coordinator when the majority does not come back. Run it on its machine, while
+    /// the coordinator is stopped. You sign this, and host agents check your signature
+    ForceRecover(Recover),
+    /// Let another coordinator lead, for example before you restart the leader's machine
+    TransferLead {
+        #[command(flatten)]
+        asked: Asked,
+    },
+    /// Revoke a certificate; its open connections end
+    Revoke {
+        /// The certificate file, or its serial number
+        certificate: String,
+        #[command(flatten)]
+        asked: Asked,
+    },
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Asked {
+    /// The reason, which is recorded
+    #[arg(long, default_value = "")]
+    pub(crate) reason: String,
+    /// An ID of your choice, for scripts: a repeat with the same ID goes on where the first one ended
+    #[arg(long, value_name = "ID")]
+    pub(crate) request_id: Option<String>,
+}
+
+/// Runs a verb.
+pub(crate) async fn run(
+    client: &Client,
+    verb: &Coordinator,
+    output: Output,
+) -> Result<Exit, Error> {
+    let mut request = CoordinatorsRequest::default();
+    let (action, asked) = match verb {
+        Coordinator::List => return list(client, output).await,
+        Coordinator::Status => return status(client, output).await,
+        Coordinator::ForceRecover(_) => {
+            return Err(Error::usage("this command changes the files of a stopped coordinator"));
+        }
+        Coordinator::Add { id, address, asked } => {
+            request.id = *id;
+            request.address.clone_from(address);
+            (CoordinatorsAction::Add, asked)
+        }
+        Coordinator::Remove { id, asked } => {
+            request.id = *id;
+            (CoordinatorsAction::Remove, asked)
+        }
+        Coordinator::TransferLead { asked } => (CoordinatorsAction::TransferLead, asked),
+        Coordinator::Revoke { certificate, asked } => {
+            (request.certificate, request.holder) = meant(certificate)?;
+            (CoordinatorsAction::Revoke, asked)
+        }
+    };
+    request.set_action(action);
+    request.request_id = asked.request_id.clone().unwrap_or_else(new_id);
+    request.reason.clone_from(&asked.reason);
+    change(client, &request).await?;
+    let now = best(client).await?.0;
+    output.view(&document(&now, &[]), |width| draw_list(&now, &[], width))?;
+    Ok(Exit::Done)
+}
+
+/// Has the group changed.
+pub(crate) async fn change(client: &Client, request: &CoordinatorsRequest) -> Result<(), Error> {
+    let answer = client
+        .call(CHANGE_MAX, async |channel| {
+            operator(channel).change_coordinators(request.clone()).await
+        })
+        .await?;
+    accepted(answer, "the group of coordinators was not changed")
+        .map_err(|error| error.hint("`grayfin coordinator status` shows the group"))
+}
+
+/// Reads which certificate is meant: a file, or a serial number as any tool prints it. A file tells whether it
+/// is a host agent's as well, and whose.
+fn meant(certificate: &str) -> Result<(String, String), Error> {
+    let file = Path::new(certificate);
+    if !file.exists() {
+        let serial = certificates::normal_serial(certificate).ok_or_else(|| {
+            Error::usage(format!("`{certificate}` is neither a file nor a serial number"))
+        })?;
+        return Ok((serial, String::new()));
+    }
+    let unreadable = |e: certificate_files::Error| Error::from_chain(Exit::Usage, &e);
+    let holder = match certificate_files::identity_of(file).map_err(unreadable)? {
+        agent @ Identity::HostAgent { .. } => agent.to_string(),
+        Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_) => String::new(),
+    };
+    Ok((certificate_files::serial_of(file).map_err(unreadable)?, holder))
+}
+
+/// `coordinators`: asks each one, for those that do not answer are what is looked for.
+pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
+    let (best, silent) = best(client).await?;
+    output.view(&document(&best, &silent), |width| draw_list(&best, &silent, width))?;
+    Ok(if best.leader == 0 { Exit::Held } else { Exit::Done })
+}
+
+/// `coordinator status`: the same with who reaches whom, how far behind, and what was done.
+async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
+    let (best, silent) = best(client).await?;
+    output.view(&document(&best, &silent), |width| {
+        draw_status(&best, &silent, &TimeZone::system(), width)
+    })?;
+    Ok(if best.confirmed { Exit::Done } else { Exit::Held })
+}
+
+/// The answer of the one that knows best, and those that gave none.
+async fn best(client: &Client) -> Result<(CoordinatorsAnswer, Vec<(String, String)>), Error> {
+    let mut best: Option<CoordinatorsAnswer> = None;
+    let mut silent = Vec::new();
+    for address in client.in_order() {
+        let mut operator = client.to(&address)?;
+        match tokio::time::timeout(READ_MAX, operator.coordinators(Empty {})).await {
+            Ok(Ok(answer)) => {
+                let answer = answer.into_inner();
+                let rank = |a: &CoordinatorsAnswer| (a.confirmed, a.leader != 0, a.term);
+                client.learn(answer.coordinators.iter().map(|c| c.address.clone()));
+                if best.as_ref().is_none_or(|b| rank(&answer) > rank(b)) {
+                    best = Some(answer);
+                }
+            }
+            Ok(Err(status)) => silent.push((address, chain(&status))),
+            Err(_) => silent.push((address, "no answer in time".to_owned())),
+        }
+    }
+    best.map(|best| (best, silent.clone())).ok_or_else(|| {
+        let error = Error::refused(Code::Unreachable, "no coordinator answers").hint(start());
+        silent.iter().fold(error, |error, (address, why)| error.cause(named(address, why)))
+    })
+}
+
+fn document(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde_json::Value {
+    let lines: Vec<_> = answer
+        .coordinators
+        .iter()
+        .map(|c| {
+            json!({
+                "id": c.id, "address": c.address, "voter": c.voter, "reached": c.reached,
+                "why": c.why, "behind": c.behind,
+            })
+        })
+        .collect();
+    let acts: Vec<_> = answer
+        .acts
+        .iter()
+        .map(|a| {
+            json!({
+                "at_ms": a.at_ms, "by": a.by, "what": a.what, "id": a.id, "address": a.address,
+                "certificate": a.certificate, "signed_with": a.signed_with, "reason": a.reason,
+            })
+        })
+        .collect();
+    let away: Vec<_> =
+        silent.iter().map(|(address, why)| json!({ "address": address, "why": why })).collect();
+    json!({
+        "answering": answer.answering,
+        "leader": answer.leader,
+        "term": answer.term,
+        "group": answer.group,
+        "incarnation": answer.incarnation,
+        "confirmed": answer.confirmed,
+        "coordinators": lines,
+        "acts": acts,
+        "silent": away,
+    })
+}
+
+// ----
+// The group of coordinators.
+
+fn role(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
+    match (one.id == answer.leader, one.voter) {
+        (true, _) => "leads",
+        (false, true) => "follows",
+        (false, false) => "learns",
+    }
+}
+
+/// Lists the coordinators, and below them who gave no answer to this program, and why.
+fn draw_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: usize) -> Text {
+    let mut rows = vec![Row::new(Tone::Title, ["ID", "ADDRESS", "ROLE"])];
+    for one in &answer.coordinators {
+        let cells: [&str; 3] = [&one.id.to_string(), &one.address, role(answer, one)];
+        rows.push(Row::new(Tone::Plain, cells));
+    }
+    let mut out = Text::default();
+    out.table(&rows, 2, width);
+    foot(&mut out, answer);
+    away(&mut out, silent);
+    out
+}
+
+/// Lists them with who answers, and what was done to the group.
+fn draw_status(
+    answer: &CoordinatorsAnswer,
+    silent: &[(String, String)],
+    zone: &TimeZone,
+    width: usize,
+) -> Text {
+    let mut rows = vec![Row::new(Tone::Title, ["ID", "ADDRESS", "ROLE", "BEHIND", "ANSWERS"])];
+    for one in &answer.coordinators {
+        let reached = if one.reached { "yes" } else { &one.why };
+        let behind = if answer.confirmed { one.behind.to_string() } else { "unknown".to_owned() };
+        let cells: [&str; 5] =
+            [&one.id.to_string(), &one.address, role(answer, one), &behind, reached];
+        rows.push(Row::new(Tone::Plain, cells));
+    }
+    let mut out = Text::default();
+    out.table(&rows, 4, width);
+    foot(&mut out, answer);
+    out.line(Tone::Plain, format!("group {}, incarnation {}", answer.group, answer.incarnation));
+    let voters = answer.coordinators.iter().filter(|c| c.voter).count();
+    let needed = voters / 2 + 1;
+    let here = answer.coordinators.iter().filter(|c| c.voter && c.reached).count();
+    if here < needed {
+        let text = format!(
+            "no majority: {here} of {voters} answer, {needed} must; until then nothing can be changed"
+        );
+        out.line(Tone::Bad, text);
+    } else if voters > 1 {
+        out.line(Tone::Plain, format!("{} of them may fail", here - needed));
+    }
+    for act in &answer.acts {
+        let of = if act.certificate.is_empty() { &act.id.to_string() } else { &act.certificate };
+        let at = clock(act.at_ms, zone);
+        out.line(Tone::Plain, format!("{at}  {}  {} {of}  {}", act.by, act.what, act.reason));
+    }
+    away(&mut out, silent);
+    out
+}
+
+fn foot(out: &mut Text, answer: &CoordinatorsAnswer) {
+    if answer.leader == 0 {
+        out.line(Tone::Bad, "nobody leads");
+    }
+    let text = format!("term {}, answered by coordinator {}", answer.term, answer.answering);
+    out.line(Tone::Plain, text);
+}
+
+fn away(out: &mut Text, silent: &[(String, String)]) {
+    for (address, why) in silent {
+        let is_named = why.contains(&format!("`{address}`"));
+        let text = if is_named { why.clone() } else { format!("{address} does not answer: {why}") };
+        out.line(Tone::Bad, text);
+    }
+}

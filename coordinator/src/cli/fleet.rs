@@ -1,0 +1,505 @@
+//! `grayfin fleet`: many clusters, upgraded in waves and within their windows.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+use grayfin_proto::{
+    documents::wrap,
+    v1::{CampaignAction, CampaignControl, CampaignName, CampaignStart},
+};
+use grayfin_types::{
+    CampaignId, ClusterId, Code,
+    fleet::{CampaignState, CampaignStatus, ClusterState, FleetPlan, FleetRequest, Readiness},
+    text::millis,
+};
+use jiff::tz::TimeZone;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::cli::{
+    client::{Client, new_id},
+    fleet_drawn::{self as plans, self as reports, self as view, Frame, cluster_word},
+    output::{Error, Exit, Output, accepted, version},
+    plan::{How, TermArgs, proven_on},
+    rollout::CONTROL_MAX,
+    show::READ_MAX,
+    text::{Size, Text, clock},
+    watch::{self, SILENCE, Subject, interrupted},
+    windows::{self, service},
+};
+
+// ----
+// `fleet`, `freeze` and `window`: many clusters, upgraded in waves and within their windows.
+
+/// Runs a verb of `fleet`.
+pub(crate) async fn run(client: &Client, verb: &Fleet, output: Output) -> Result<Exit, Error> {
+    match verb {
+        Fleet::Apply { file } => windows::apply(client, file, output).await,
+        Fleet::Show => windows::show(client, output).await,
+        Fleet::Plan(asked) => plan(client, asked, output).await,
+        Fleet::Start { asked, how } => start(client, asked, how, output).await,
+        Fleet::Status(which) => status(client, which, output).await,
+        Fleet::Report(which) => report(client, which, output).await,
+        Fleet::Watch(which) => watch(client, which.id.as_ref(), output).await,
+        Fleet::Pause(act) => steer(client, CampaignAction::Pause, None, act, output).await,
+        Fleet::Resume(act) => steer(client, CampaignAction::Resume, None, act, output).await,
+        Fleet::Approve(act) => steer(client, CampaignAction::Approve, None, act, output).await,
+        Fleet::Skip { cluster, act } => {
+            steer(client, CampaignAction::Skip, Some(cluster), act, output).await
+        }
+        Fleet::Retry { cluster, act } => {
+            steer(client, CampaignAction::Retry, Some(cluster), act, output).await
+        }
+        Fleet::Stop(act) => steer(client, CampaignAction::Stop, None, act, output).await,
+    }
+}
+
+// ----
+// Options of `fleet`, `freeze` and `window`.
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Fleet {
+    /// Set labels, maintenance windows, calendars and strategies from one file. It replaces what was applied
+    /// before
+    Apply {
+        /// The file
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
+    /// Show these settings, and when each cluster may be upgraded
+    Show,
+    /// Show what a campaign would do, wave by wave; changes nothing
+    #[command(after_help = "Exit codes: 0 a campaign can start; 1 something must be fixed first.")]
+    Plan(Asked),
+    /// Show the plan, ask you, then start
+    Start {
+        #[command(flatten)]
+        asked: Asked,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Show how far each wave is, and why it waits
+    Status(Which),
+    /// Watch until it ends or halts. CTRL-C ends only the view
+    Watch(Which),
+    /// Show how long each cluster took, how long was planned, and who did what
+    Report(Which),
+    /// Finish the hosts that are being upgraded, then pause in every cluster
+    Pause(Act),
+    /// Go on after a pause, or after a halt when the cause is fixed
+    Resume(Act),
+    /// Approve the wave that waits for your approval
+    Approve(Act),
+    /// Leave a cluster out
+    Skip {
+        /// The cluster
+        cluster: ClusterId,
+        #[command(flatten)]
+        act: Act,
+    },
+    /// Try a cluster again that failed, halted or was left out
+    Retry {
+        /// The cluster
+        cluster: ClusterId,
+        #[command(flatten)]
+        act: Act,
+    },
+    /// End the campaign; a host that is being upgraded is finished first
+    Stop(Act),
+}
+
+/// Which campaign is looked at.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Which {
+    /// The campaign; the newest if none is named
+    id: Option<CampaignId>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Act {
+    /// The reason, for the campaign's report
+    #[arg(long, default_value = "")]
+    reason: String,
+}
+
+/// What is asked for when planning or starting.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Asked {
+    /// The new version, e.g. `2.00.8.12`
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    to: String,
+    /// A strategy from `fleet apply`; if not given, one cluster is upgraded after the other
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    strategy: String,
+    #[command(flatten)]
+    terms: TermArgs,
+}
+
+impl Asked {
+    /// Makes the request.
+    fn request(&self) -> FleetRequest {
+        FleetRequest {
+            target: self.to.clone(),
+            strategy: self.strategy.clone(),
+            terms: self.terms.terms(),
+        }
+    }
+}
+
+// ----
+// `fleet plan`, `start`, `status` and `report`.
+
+/// Every host of every cluster reads its package through, some clusters at a time.
+const PLAN_MAX: Duration = Duration::from_mins(15);
+
+/// `fleet plan`.
+async fn plan(client: &Client, asked: &Asked, output: Output) -> Result<Exit, Error> {
+    let plan = look(client, &asked.request(), output).await?;
+    output.view(&plan, |width| plans::plan(&plan, &TimeZone::system(), width))?;
+    let blocked = readiness(&plan).any(|it| it == Readiness::Blocked);
+    Ok(if plan.ready && !blocked { Exit::Done } else { Exit::Refused })
+}
+
+async fn look(client: &Client, request: &FleetRequest, output: Output) -> Result<FleetPlan, Error> {
+    // Coordinators that are not there are not waited for as long as a plan may take.
+    windows::look(client).await?;
+    output.note(
+        "Looking at every cluster and reading packages through. With many clusters this takes minutes.",
+    );
+    client
+        .document("FleetPlan", PLAN_MAX, async |channel| service(channel).plan(wrap(request)).await)
+        .await
+}
+
+fn readiness(plan: &FleetPlan) -> impl Iterator<Item = Readiness> {
+    plan.waves.iter().flat_map(|wave| &wave.clusters).map(|cluster| cluster.readiness)
+}
+
+/// `fleet start`: shows the plan, asks, starts, and watches if wanted.
+async fn start(client: &Client, asked: &Asked, how: &How, output: Output) -> Result<Exit, Error> {
+    if !how.yes && !output.can_ask() {
+        let hint = "add `--yes` to start without a question; `grayfin fleet plan` shows the plan";
+        return Err(Error::no_terminal(hint));
+    }
+    let mut request = asked.request();
+    let failed = |code, why: String| {
+        Error::refused(code, format!("no campaign to {} was started", asked.to)).cause(why)
+    };
+    if !how.yes {
+        // Whoever can be asked need not know the option.
+        let given = std::mem::replace(&mut request.terms.accept_proof, true);
+        let plan = look(client, &request, output).await?;
+        let text = plans::plan(&plan, &TimeZone::system(), output.width());
+        output.note(&text.paint(false));
+        if !plan.ready {
+            return Err(failed(Code::WrongState, plan.text)
+                .hint("`grayfin fleet status` shows the campaign that is under way, if one is"));
+        }
+        if readiness(&plan).all(|it| it == Readiness::Done) {
+            return Ok(Exit::Done);
+        }
+        // It is asked now, and not when the first of these clusters has its turn.
+        if let Some(cluster) = plan.proven_on.as_ref().filter(|_| !given)
+            && !output.may_start(&proven_on(cluster.as_str()))?
+        {
+            return Ok(Exit::Refused);
+        }
+        if !output.may_start("Start this campaign?")? {
+            return Ok(Exit::Refused);
+        }
+    }
+    let start = CampaignStart {
+        request_id: how.request_id.clone().unwrap_or_else(new_id),
+        request: Some(wrap(&request)),
+    };
+    let started = client
+        .call(CONTROL_MAX, async |channel| service(channel).start(start.clone()).await)
+        .await?;
+    let Ok(id) = started.campaign.parse::<CampaignId>() else {
+        let code = Code::from_text(&started.code).unwrap_or(Code::WrongState);
+        return Err(failed(code, started.why));
+    };
+    output.either(&json!({ "id": id }), || format!("campaign {id} started\n"))?;
+    if how.watch {
+        return watch(client, Some(&id), output).await;
+    }
+    output.note("`grayfin fleet watch` shows how it goes.");
+    Ok(Exit::Done)
+}
+
+/// Returns where a campaign stands; the newest if none is named.
+async fn ask(client: &Client, id: Option<&CampaignId>) -> Result<CampaignStatus, Error> {
+    let name = CampaignName { id: id.map(ToString::to_string).unwrap_or_default() };
+    client
+        .document("CampaignStatus", READ_MAX, async |channel| {
+            service(channel).status(name.clone()).await
+        })
+        .await
+}
+
+/// `fleet status`.
+async fn status(client: &Client, which: &Which, output: Output) -> Result<Exit, Error> {
+    let status = ask(client, which.id.as_ref()).await?;
+    output.view(&status, |width| {
+        let frame =
+            Frame { width, rows_each: view::ROWS_EACH, later_ms: 0, zone: TimeZone::system() };
+        view::campaign(&status, &frame)
+    })?;
+    Ok(Exit::Done)
+}
+
+/// `fleet report`.
+async fn report(client: &Client, which: &Which, output: Output) -> Result<Exit, Error> {
+    let status = ask(client, which.id.as_ref()).await?;
+    output.view(&status, |width| reports::report(&status, &TimeZone::system(), width))?;
+    Ok(Exit::Done)
+}
+
+// ----
+// Verbs that steer a campaign.
+
+/// Steers the campaign that is under way.
+async fn steer(
+    client: &Client,
+    action: CampaignAction,
+    cluster: Option<&ClusterId>,
+    act: &Act,
+    output: Output,
+) -> Result<Exit, Error> {
+    let status = ask(client, None).await?;
+    if status.state.is_final() {
+        let text = format!("no campaign is under way; the last one, {}, has ended", status.id);
+        return Err(Error::refused(Code::WrongState, text)
+            .hint("`grayfin fleet start --to VERSION` starts another one"));
+    }
+    let cluster = cluster.map(ToString::to_string).unwrap_or_default();
+    let request = CampaignControl {
+        request_id: new_id(),
+        campaign: status.id.to_string(),
+        action: action.into(),
+        cluster: cluster.clone(),
+        reason: act.reason.clone(),
+    };
+    let answer = client
+        .call(CONTROL_MAX, async |channel| service(channel).control(request.clone()).await)
+        .await?;
+    let (word, outcome) = words(action, &cluster);
+    accepted(answer, format!("campaign {}: {word} was refused", status.id))
+        .map_err(|error| error.hint("`grayfin fleet status` says where it stands"))?;
+    let mut document = json!({ "id": status.id, "action": word, "accepted": true });
+    if let Some(fields) = document.as_object_mut().filter(|_| !cluster.is_empty()) {
+        fields.insert("cluster".to_owned(), json!(cluster));
+    }
+    output.either(&document, || format!("Campaign {} {outcome}\n", status.id))?;
+    Ok(Exit::Done)
+}
+
+/// Returns the verb, and what happens now.
+fn words(action: CampaignAction, cluster: &str) -> (&'static str, String) {
+    let (word, outcome) = match action {
+        CampaignAction::Unspecified => ("nothing", "stays as it is."),
+        CampaignAction::Pause => {
+            ("pause", "pauses. Hosts that are being upgraded are finished first.")
+        }
+        CampaignAction::Resume => ("resume", "goes on."),
+        CampaignAction::Approve => ("approve", "goes on with the wave that was waiting."),
+        CampaignAction::Skip => return ("skip", format!("leaves {cluster} out.")),
+        CampaignAction::Retry => return ("retry", format!("takes {cluster} up again.")),
+        CampaignAction::Stop => (
+            "stop",
+            "has ended. Hosts that are being upgraded are finished first; then their rollouts pause.",
+        ),
+    };
+    (word, outcome.to_owned())
+}
+
+// ----
+// `fleet watch`: a live view on a terminal; elsewhere a line, or a document, whenever something has changed.
+
+/// Between two questions where no terminal is.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// Watches until the campaign ends or halts.
+async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Result<Exit, Error> {
+    // The one that is the newest now: another one may start when it has ended.
+    let id = match id {
+        Some(id) => id.clone(),
+        None => ask(client, None).await?.id,
+    };
+    if output.terminal && !output.json && !output.quiet {
+        let ask = async || {
+            let status = ask(client, Some(&id)).await;
+            client.hush();
+            status
+        };
+        return watch::follow(ask, output).await;
+    }
+    let mut told = Told::default();
+    tokio::select! {
+        ended = told.follow(client, &id, output) => ended,
+        () = interrupted() => {
+            output.note(&parting(&id, None));
+            Ok(Exit::Interrupted)
+        }
+    }
+}
+
+fn parting(id: &CampaignId, state: Option<CampaignState>) -> String {
+    let stays = if state == Some(CampaignState::Paused) { "stays paused" } else { "goes on" };
+    format!(
+        "You only stopped watching: campaign {id} {stays}. `grayfin fleet watch` shows it again."
+    )
+}
+
+impl Subject for CampaignStatus {
+    const NAME: &'static str = "campaign";
+
+    fn draw(&self, size: Size, silent: Duration) -> Text {
+        let frame = |rows_each| Frame {
+            width: size.columns.saturating_sub(1),
+            rows_each,
+            later_ms: millis(silent),
+            zone: TimeZone::system(),
+        };
+        // The more there is to be seen, the fewer have a row of their own.
+        let mut drawn = (1..=view::ROWS_EACH).rev().map(|each| view::campaign(self, &frame(each)));
+        let fits = |text: &Text| self.end().is_some() || text.height() <= size.rows;
+        drawn.find(fits).unwrap_or_else(|| view::campaign(self, &frame(1)))
+    }
+
+    fn end(&self) -> Option<Exit> {
+        match self.state {
+            CampaignState::Succeeded => Some(Exit::Done),
+            CampaignState::Halted => Some(Exit::Halted),
+            CampaignState::Incomplete | CampaignState::Stopped => Some(Exit::Refused),
+            CampaignState::Checking
+            | CampaignState::Running
+            | CampaignState::Paused
+            | CampaignState::Other => None,
+        }
+    }
+
+    fn parting(&self) -> String {
+        parting(&self.id, Some(self.state))
+    }
+}
+
+/// What was told so far.
+#[derive(Debug, Default)]
+struct Told {
+    text: String,
+    clusters: BTreeMap<ClusterId, (ClusterState, usize)>,
+    /// That nobody answers.
+    silence: bool,
+}
+
+impl Told {
+    async fn follow(
+        &mut self,
+        client: &Client,
+        id: &CampaignId,
+        output: Output,
+    ) -> Result<Exit, Error> {
+        loop {
+            match ask(client, Some(id)).await {
+                Ok(status) => {
+                    self.silence = false;
+                    let news = self.news(&status, &TimeZone::system());
+                    if output.json && !news.is_empty() {
+                        output.document(&status)?;
+                    } else if !output.json {
+                        output.result(&news)?;
+                    }
+                    if let Some(exit) = status.end() {
+                        return Ok(exit);
+                    }
+                }
+                // It is asked again: nothing ends because nobody answers here.
+                Err(error) if error.may_pass() => {
+                    if !std::mem::replace(&mut self.silence, true) {
+                        output.note(SILENCE);
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+            sleep(AGAIN).await;
+        }
+    }
+
+    /// Writes a line for each thing that has changed.
+    fn news(&mut self, status: &CampaignStatus, zone: &TimeZone) -> String {
+        let at = clock(status.at_ms, zone);
+        let mut out = String::new();
+        for cluster in status.waves.iter().flat_map(|wave| &wave.clusters) {
+            let now = (cluster.state, cluster.hosts_done);
+            let before = self.clusters.insert(cluster.cluster.clone(), now);
+            let begins = before.is_none() && cluster.state == ClusterState::Waiting;
+            if before != Some(now) && !begins {
+                let (name, word) = (&cluster.cluster, cluster_word(cluster.state));
+                out.push_str(&format!("{at}  {name}: {word}, {}\n", cluster.text));
+            }
+        }
+        if self.text != status.text {
+            self.text.clone_from(&status.text);
+            out.push_str(&format!("{at}  {}\n", status.text));
+        }
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use grayfin_types::{
+        fleet::Terms,
+        plan::{CanarySpec, RecoveryPolicy},
+    };
+
+    use super::*;
+    use crate::cli::tests::fleets::{fleet, large};
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        asked: Asked,
+    }
+
+    #[test]
+    fn without_options_every_cluster_is_upgraded_as_by_rollout_start() {
+        let request = |line: &[&str]| Line::try_parse_from(line).unwrap().asked.request();
+        let usual = request(&["fleet", "--to", "V2.00.8.12"]);
+        assert_eq!((usual.target.as_str(), usual.strategy.as_str()), ("2.00.8.12", ""));
+        assert_eq!(usual.terms, Terms::default());
+        let other = request(&["fleet", "--to", "3", "--recovery", "allow", "--canary", "off"]);
+        assert_eq!(other.terms.recovery, Some(RecoveryPolicy::Allow));
+        assert_eq!(other.terms.canary, CanarySpec::Off);
+    }
+
+    #[test]
+    fn five_hundred_clusters_fit_a_terminal() {
+        for (rows, columns) in [(24, 80), (30, 60), (50, 200)] {
+            let text = large().draw(Size { rows, columns }, Duration::ZERO);
+            assert!(text.height() <= rows, "{}", text.paint(false));
+            assert!(text.cut(usize::MAX, false).all(|line| line.len() < columns));
+        }
+    }
+
+    #[test]
+    fn a_line_is_written_when_something_has_changed() {
+        let (mut told, mut status) = (Told::default(), fleet());
+        let first = "\
+22:33:20  trade: done, every node runs 2.00.8.12
+22:33:20  wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12
+";
+        assert_eq!(told.news(&status, &TimeZone::UTC), first);
+        assert_eq!(told.news(&status, &TimeZone::UTC), "");
+        status.at_ms += 60_000;
+        status.waves[1].clusters[0].state = ClusterState::Running;
+        "0 of 3 hosts on 2.00.8.12".clone_into(&mut status.waves[1].clusters[0].text);
+        let next = "22:34:20  risk: running, 0 of 3 hosts on 2.00.8.12\n";
+        assert_eq!(told.news(&status, &TimeZone::UTC), next);
+        assert_eq!(status.end(), None);
+        status.state = CampaignState::Halted;
+        assert_eq!(status.end(), Some(Exit::Halted));
+    }
+}

@@ -1,0 +1,220 @@
+//! `grayfin token` and `grayfin host remove`: who may join, and who has left.
+
+use clap::Subcommand;
+use grayfin_proto::v1::{
+    Empty, HostName, TokenAnswer, TokenName, TokenRequest, admission_client::AdmissionClient,
+};
+use grayfin_types::{Code, HostId, rollout::JoinTokenLine};
+use jiff::tz::TimeZone;
+use serde_json::{Value, json};
+
+use crate::{
+    cli::{
+        client::Client,
+        output::{Error, Exit, Output, accepted},
+        rollout::CONTROL_MAX,
+        text::{Row, Text, Tone, date},
+    },
+    config,
+};
+
+/// Tokens that one command makes.
+const COUNT_MAX: i64 = 100;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Token {
+    /// Make a token. It lets one server join, and is shown only once
+    Create {
+        /// The name that the server must take; may be repeated, for a token each
+        #[arg(long)]
+        host: Vec<HostId>,
+        /// How many tokens, if no names are given
+        #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "host",
+            value_parser = clap::value_parser!(u8).range(1..=COUNT_MAX))]
+        count: u8,
+        /// How long it is valid, e.g. `30m`, `1h`
+        #[arg(long, value_name = "DURATION", default_value = "1h")]
+        valid: config::Duration,
+        /// For another coordinator (`grayfin setup --join`), not for a server with DolphinDB
+        #[arg(long, conflicts_with = "host")]
+        coordinator: bool,
+    },
+    /// List the tokens, and who used them
+    List,
+    /// Revoke a token
+    Revoke {
+        /// Its id, as `grayfin token list` shows it
+        id: String,
+    },
+}
+
+/// Runs one of them.
+pub(crate) async fn run(client: &Client, verb: &Token, output: Output) -> Result<Exit, Error> {
+    match verb {
+        Token::Create { host, count, valid, coordinator } => {
+            let names = host.iter().map(ToString::to_string);
+            let nameless = std::iter::repeat_n(String::new(), usize::from(*count));
+            let names: Vec<String> =
+                if host.is_empty() { nameless.collect() } else { names.collect() };
+            let mut made = Vec::new();
+            for name in names {
+                made.push((create(client, &name, *coordinator, valid.ms).await?, name));
+            }
+            let document: Vec<Value> = made.iter().map(|(it, host)| document(it, host)).collect();
+            output.either(&document, || words(&made, *coordinator))?;
+        }
+        Token::List => {
+            let lines: Vec<JoinTokenLine> = list(client).await?;
+            output.view(&lines, |width| listed(&lines, &TimeZone::system(), width))?;
+        }
+        Token::Revoke { id } => {
+            let answer = client
+                .call(CONTROL_MAX, async |channel| {
+                    let name = TokenName { id: id.clone() };
+                    AdmissionClient::new(channel).revoke_token(name).await
+                })
+                .await?;
+            accepted(answer, "the token was not revoked")?;
+            output.either(&json!({ "revoked": id }), || {
+                format!("{id} is revoked. A server that has joined with it stays.\n")
+            })?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Makes one token.
+pub(crate) async fn create(
+    client: &Client,
+    host: &str,
+    coordinator: bool,
+    valid_ms: u64,
+) -> Result<TokenAnswer, Error> {
+    let answer: TokenAnswer = client
+        .call(CONTROL_MAX, async |channel| {
+            let request = TokenRequest { host: host.to_owned(), coordinator, valid_ms };
+            AdmissionClient::new(channel).create_token(request).await
+        })
+        .await?;
+    if answer.accepted {
+        return Ok(answer);
+    }
+    let code = Code::from_text(&answer.code).unwrap_or(Code::JoinRefused);
+    Err(Error::refused(code, "no token was made").cause(answer.why))
+}
+
+async fn list(client: &Client) -> Result<Vec<JoinTokenLine>, Error> {
+    client
+        .document("JoinTokenLine list", CONTROL_MAX, async |channel| {
+            AdmissionClient::new(channel).list_tokens(Empty {}).await
+        })
+        .await
+}
+
+/// `host remove`: removes a host whose agent does not come back.
+pub(crate) async fn remove_host(
+    client: &Client,
+    host: &HostId,
+    reason: &str,
+    output: Output,
+) -> Result<Exit, Error> {
+    let answer = client
+        .call(CONTROL_MAX, async |channel| {
+            let name = HostName { name: host.to_string(), reason: reason.to_owned() };
+            AdmissionClient::new(channel).remove_host(name).await
+        })
+        .await?;
+    accepted(answer, format!("`{host}` was not removed"))?;
+    output.either(&json!({ "removed": host }), || {
+        format!("{host} is removed. To add it again, run `grayfin-agent join` there.\n")
+    })?;
+    Ok(Exit::Done)
+}
+
+fn document(made: &TokenAnswer, host: &str) -> Value {
+    json!({
+        "id": made.id, "token": made.token, "until_ms": made.until_ms, "host": host,
+        "coordinators": made.coordinators,
+    })
+}
+
+/// The line to type on a server.
+pub(crate) fn line(made: &TokenAnswer, coordinator: bool) -> String {
+    let address = made.coordinators.first().map(String::as_str).unwrap_or_default();
+    if coordinator {
+        format!("sudo grayfin setup --join {address}")
+    } else {
+        format!("sudo grayfin-agent join {address}")
+    }
+}
+
+fn words(made: &[(TokenAnswer, String)], coordinator: bool) -> String {
+    let Some((first, _)) = made.first() else { return String::new() };
+    let until = date(first.until_ms, &TimeZone::system());
+    let place = if coordinator { "the new coordinator's machine" } else { "the server" };
+    let mut text =
+        format!("Type this on {place}, until {until}:\n\n    {}\n", line(first, coordinator));
+    text.push_str("\nIt asks for a token. Each token works once:\n\n");
+    for (one, host) in made {
+        let host = if host.is_empty() { String::new() } else { format!("{host}: ") };
+        text.push_str(&format!("    {host}{}\n", one.token));
+    }
+    text
+}
+
+fn listed(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text {
+    let mut out = Text::default();
+    if lines.is_empty() {
+        out.line(Tone::Plain, "There is no token. `grayfin token create` makes one.");
+        return out;
+    }
+    let mut rows = vec![Row::new(Tone::Title, ["TOKEN", "FOR", "UNTIL", "BY", "STATE"])];
+    rows.extend(lines.iter().map(|line| {
+        let until = date(line.until_ms, zone);
+        let cells: [&str; 5] = [&line.id, &line.admits, &until, &line.by, &line.state];
+        Row::new(Tone::Plain, cells)
+    }));
+    out.table(&rows, 4, width);
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn made(token: &str) -> TokenAnswer {
+        TokenAnswer {
+            accepted: true,
+            token: token.to_owned(),
+            coordinators: vec!["db1:7430".to_owned(), "db2:7430".to_owned()],
+            until_ms: 1_797_700_000_000,
+            ..TokenAnswer::default()
+        }
+    }
+
+    #[test]
+    fn a_token_comes_with_the_line_to_type() {
+        let text = words(&[(made("GFJA"), String::new())], false);
+        assert!(text.contains("\n    sudo grayfin-agent join db1:7430\n"), "{text}");
+        assert!(text.ends_with("\n    GFJA\n"), "{text}");
+        let both = [(made("GFJA"), "db2".to_owned()), (made("GFJB"), "db3".to_owned())];
+        assert!(words(&both, false).ends_with("\n    db2: GFJA\n    db3: GFJB\n"));
+        assert!(words(&[(made("GFJA"), String::new())], true).contains("setup --join db1:7430"));
+    }
+
+    #[test]
+    fn tokens_are_listed_without_secrets() {
+        let line = JoinTokenLine {
+            id: "abc".to_owned(),
+            admits: "any host".to_owned(),
+            state: "used by db2".to_owned(),
+            by: "ann".to_owned(),
+            until_ms: 1_797_700_000_000,
+        };
+        let expected = "\
+TOKEN  FOR       UNTIL             BY   STATE
+abc    any host  2026-12-19 17:06  ann  used by db2
+";
+        assert_eq!(listed(&[line], &TimeZone::UTC, 80).paint(false), expected);
+    }
+}

@@ -1,0 +1,150 @@
+//! `notify test`: any coordinator may lead when it matters, so each of them tries.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use grayfin_proto::v1::{Empty, NoticesTried, notices_client::NoticesClient};
+use grayfin_types::Code;
+use serde_json::json;
+
+use crate::cli::{
+    client::{Client, chain, operator},
+    output::{Error, Exit, Output},
+    show::READ_MAX,
+};
+
+/// The longest limit that can be configured, and some seconds.
+const TEST_MAX: Duration = Duration::from_secs(310);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Notify {
+    /// Let each coordinator send a test notice to its command and its webhook
+    Test,
+}
+
+/// Has each coordinator try.
+pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error> {
+    let known =
+        client.call(READ_MAX, async |channel| operator(channel).coordinators(Empty {}).await);
+    client.learn(known.await?.coordinators.into_iter().map(|coordinator| coordinator.address));
+    let mut tried: Vec<(String, Result<NoticesTried, String>)> = Vec::new();
+    for address in client.in_order() {
+        let mut notices = NoticesClient::new(client.channel(&address)?);
+        let answer = match tokio::time::timeout(TEST_MAX, notices.test(Empty {})).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Err(status)) => Err(chain(&status)),
+            Err(_) => Err("no answer in time".to_owned()),
+        };
+        // One coordinator may be known by two addresses.
+        let again = |one: &NoticesTried| {
+            tried.iter().any(|(_, other)| {
+                other.as_ref().is_ok_and(|other| other.coordinator == one.coordinator)
+            })
+        };
+        if !answer.as_ref().is_ok_and(again) {
+            tried.push((address, answer));
+        }
+    }
+    output.either(&document(&tried), || text(&tried))?;
+    if tried.iter().all(|(_, one)| one.as_ref().is_ok_and(works)) {
+        return Ok(Exit::Done);
+    }
+    let refused = Error::refused(Code::NoticeFailed, "not every coordinator can send notices");
+    Err(hints(&tried).into_iter().fold(refused, Error::hint))
+}
+
+/// What helps, for each kind of trouble that there is.
+fn hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> {
+    let answers = || tried.iter().filter_map(|(_, one)| one.as_ref().ok());
+    let failed = |kind: &str| {
+        let mut ways = answers().flat_map(|one| &one.ways);
+        ways.any(|way| !way.problem.is_empty() && way.way.starts_with(kind))
+    };
+    let all = [
+        (
+            answers().any(|one| one.ways.is_empty()),
+            "each coordinator needs `[notify]` in its coordinator.toml: `grayfin help notify.md`",
+        ),
+        (
+            failed("command "),
+            "a command that works when you type it may fail here: the coordinator's service can gain no rights and \
+             writes only to its own folders, so `mail`, `sendmail` and `sudo` do not work. `grayfin help notify.md` \
+             has a way that does, and a drop-in for the service",
+        ),
+        (
+            failed("webhook "),
+            "the coordinator's machine must reach the webhook itself, without a proxy: `grayfin help notify.md`",
+        ),
+        (
+            tried.iter().any(|(_, one)| one.is_err()),
+            "a coordinator that does not answer was not tried: `grayfin coordinators` shows how they are",
+        ),
+    ];
+    all.into_iter().filter(|(applies, _)| *applies).map(|(_, hint)| hint).collect()
+}
+
+/// Tells whether the site heard it in every way.
+fn works(tried: &NoticesTried) -> bool {
+    !tried.ways.is_empty() && tried.ways.iter().all(|way| way.problem.is_empty())
+}
+
+fn text(tried: &[(String, Result<NoticesTried, String>)]) -> String {
+    let mut out = String::new();
+    let mut line = |address: &str, what: &str| out.push_str(&format!("{address}  {what}\n"));
+    for (address, one) in tried {
+        match one {
+            Err(why) => line(address, &format!("no answer: {why}")),
+            Ok(one) if one.ways.is_empty() => {
+                line(address, "sends no notices: its coordinator.toml has no `[notify]`");
+            }
+            Ok(one) => {
+                for way in &one.ways {
+                    let end = if way.problem.is_empty() { "told" } else { way.problem.as_str() };
+                    line(address, &format!("{}: {end}", way.way));
+                }
+            }
+        }
+    }
+    out
+}
+
+fn document(tried: &[(String, Result<NoticesTried, String>)]) -> serde_json::Value {
+    let one = |(address, one): &(String, Result<NoticesTried, String>)| match one {
+        Err(why) => json!({ "address": address, "why": why }),
+        Ok(one) => {
+            let ways = one.ways.iter().map(|way| json!({ "way": way.way, "problem": way.problem }));
+            let ways: Vec<_> = ways.collect();
+            json!({ "address": address, "coordinator": one.coordinator, "ways": ways })
+        }
+    };
+    tried.iter().map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_proto::v1::NoticeWay;
+
+    use super::*;
+
+    #[test]
+    fn the_hint_fits_what_went_wrong() {
+        let tried = |ways: &[(&str, &str)]| {
+            let way = |(way, problem): &(&str, &str)| NoticeWay {
+                way: (*way).to_owned(),
+                problem: (*problem).to_owned(),
+            };
+            let ways = ways.iter().map(way).collect();
+            vec![("c1:7430".to_owned(), Ok(NoticesTried { coordinator: 1, ways }))]
+        };
+        for (ways, expected) in [
+            (&[][..], "needs `[notify]`"),
+            (&[("command mail", "Permission denied"), ("webhook w", "")], "can gain no rights"),
+            (&[("command tell", ""), ("webhook w", "it answered 503")], "without a proxy"),
+        ] {
+            let hints = hints(&tried(ways));
+            assert!(hints.len() == 1 && hints[0].contains(expected), "{hints:?}");
+        }
+        let away = vec![("c1:7430".to_owned(), Err("refused".to_owned()))];
+        assert!(hints(&away)[0].contains("does not answer"));
+    }
+}

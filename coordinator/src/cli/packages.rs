@@ -1,0 +1,661 @@
+//! `package add`, `list` and `remove`.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal, Read, Write},
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use clap::Subcommand;
+use data_encoding::HEXLOWER;
+use grayfin_proto::{
+    MESSAGE_MAX,
+    command_line::harmless_line,
+    documents::PIECE_SENT,
+    v1::{
+        Empty, PackageFile, PackagePut, PackageReceived, PackageWish,
+        packages_client::PackagesClient,
+    },
+};
+use grayfin_types::{
+    Code,
+    packages::{Arrival, CoordinatorCopy, HostCopy, PackageLine, parse_name},
+    text::{bytes, duration},
+};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use tonic::{Response, Status, transport::Channel};
+
+use crate::cli::{
+    client::{Client, chain, new_id},
+    output::{Error, Exit, Output, accepted},
+    show::READ_MAX,
+    text::{Row, Text, Tone},
+};
+
+/// The coordinator reads the whole package once more, from a disk that others use too.
+const ADD_MAX: Duration = Duration::from_mins(10);
+
+/// Between two looks at how far the hosts are.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Once no copy has grown for so long, the command ends. One piece may take half a minute.
+const STALLED_AFTER: Duration = Duration::from_mins(2);
+
+/// A host agent that has not asked for a package so long after the last copy grew never will.
+const ASKED_WITHIN: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Package {
+    /// Add packages, and wait until every host that needs them has them. After an interrupted upload,
+    /// run it again: it goes on where it stopped
+    #[command(
+        after_help = "Exit codes: 0 every host that needs it has it; 1 refused, or a host needs you; 3 added, but some host does not have it yet."
+    )]
+    Add {
+        /// The vendor's zip files; do not rename them
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Do not wait until the hosts have them
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// List the packages, and how many hosts have each
+    List,
+    /// Remove packages from the coordinators, and from the hosts that fetched them
+    Remove {
+        /// File names or versions
+        #[arg(required = true, value_name = "FILE|VERSION")]
+        packages: Vec<String>,
+        /// The reason, for the event log
+        #[arg(long, default_value = "")]
+        reason: String,
+    },
+}
+
+/// Runs one of them.
+pub(crate) async fn run(client: &Client, verb: &Package, output: Output) -> Result<Exit, Error> {
+    match verb {
+        Package::Add { files, no_wait } => add(client, files, !no_wait, output).await,
+        Package::List => {
+            let lines = list(client).await?;
+            output.view(&lines, |width| draw_list(&lines, width))?;
+            Ok(Exit::Done)
+        }
+        Package::Remove { packages, reason } => remove(client, packages, reason, output).await,
+    }
+}
+
+async fn list(client: &Client) -> Result<Vec<PackageLine>, Error> {
+    client
+        .document("PackageLine list", READ_MAX, async |channel| {
+            let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+            client.list(Empty {}).await
+        })
+        .await
+}
+
+async fn add(
+    client: &Client,
+    files: &[PathBuf],
+    wait: bool,
+    output: Output,
+) -> Result<Exit, Error> {
+    // All are looked at first: a slip in the last name should not cost an hour.
+    let uploads: Vec<Upload> =
+        files.iter().map(|file| Upload::open(file, output)).collect::<Result<_, _>>()?;
+    for upload in &uploads {
+        let file = &upload.package.file;
+        if upload.send(client, output).await? {
+            output.note(&format!("{file} was added before"));
+        } else {
+            change(client, upload.package.clone(), "", true).await?;
+            output.note(&format!("{file} is added"));
+        }
+    }
+    let names: Vec<&str> = uploads.iter().map(|upload| upload.package.file.as_str()).collect();
+    let lines = arrive(client, &names, wait, output).await?;
+    output.view(&lines, |width| draw_list(&lines, width))?;
+    let hosts = || lines.iter().flat_map(|line| &line.hosts);
+    Ok(if hosts().any(|host| matches!(host.arrival, Arrival::Stuck { .. })) {
+        Exit::Refused
+    } else if hosts().all(|host| is_settled(&host.arrival)) {
+        Exit::Done
+    } else {
+        Exit::Held
+    })
+}
+
+/// Waits until every coordinator has them: the one that took them in may be gone a moment later. With `hosts`, it also
+/// waits for every connected host that needs them. It ends early for copies that cannot come or no longer grow.
+async fn arrive(
+    client: &Client,
+    names: &[&str],
+    hosts: bool,
+    output: Output,
+) -> Result<Vec<PackageLine>, Error> {
+    let mut progress = Progress::new("", "", 0, output);
+    let (mut before, mut changed) = (Vec::<u64>::new(), Instant::now());
+    loop {
+        let mut lines = list(client).await?;
+        // Packages are fetched one after the other: another one may have to come first.
+        let now: Vec<u64> = lines.iter().flat_map(|line| sizes(line, hosts)).collect();
+        if now != before {
+            (before, changed) = (now, Instant::now());
+        }
+        lines.retain(|line| names.contains(&line.file.as_str()));
+        let Some(what) = awaited(&lines, hosts, changed.elapsed()) else { return Ok(lines) };
+        if changed.elapsed() >= STALLED_AFTER {
+            drop(progress);
+            output.note(&format!(
+                "No copy has grown for {} s, so this command no longer waits. The log of whoever lacks it may say why. `grayfin package list` shows how far each one is.",
+                STALLED_AFTER.as_secs()
+            ));
+            return Ok(lines);
+        }
+        progress.words(&what);
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Returns how much of a package is at each coordinator, and with `hosts` at each host.
+fn sizes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
+    let at_hosts = line.hosts.iter().filter(move |_| hosts).map(move |host| match host.arrival {
+        Arrival::There => line.bytes,
+        Arrival::Coming { bytes } => bytes,
+        Arrival::Stuck { .. } | Arrival::OtherPlatform | Arrival::NotNeeded | Arrival::Unknown => 0,
+    });
+    line.coordinators.iter().map(|copy| copy.bytes.unwrap_or_default()).chain(at_hosts)
+}
+
+/// Says what is still to come, if anything is. No copy has grown for as long as `still`.
+fn awaited(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String> {
+    let comes = |line: &PackageLine| {
+        let mut copies = line.coordinators.iter().filter(|copy| copy.why.is_empty());
+        copies.any(|copy| copy.bytes.is_some_and(|bytes| bytes < line.bytes))
+    };
+    if lines.iter().any(comes) {
+        return Some("the other coordinators fetch it".to_owned());
+    }
+    let copies = || lines.iter().flat_map(|line| &line.hosts).filter(move |_| hosts);
+    let is_awaited = |host: &&HostCopy| match host.arrival {
+        Arrival::Coming { .. } => host.connected,
+        Arrival::Unknown => host.connected && still < ASKED_WITHIN,
+        Arrival::There | Arrival::Stuck { .. } | Arrival::OtherPlatform | Arrival::NotNeeded => {
+            false
+        }
+    };
+    let left = copies().filter(is_awaited).count();
+    let there = copies().filter(|host| host.arrival == Arrival::There).count();
+    let all = there + left;
+    (left > 0).then(|| format!("{there} of {all} hosts have it; CTRL-C ends only this view"))
+}
+
+/// Tells whether nothing more is to come.
+const fn is_settled(arrival: &Arrival) -> bool {
+    matches!(arrival, Arrival::There | Arrival::OtherPlatform | Arrival::NotNeeded)
+}
+
+async fn remove(
+    client: &Client,
+    packages: &[String],
+    reason: &str,
+    output: Output,
+) -> Result<Exit, Error> {
+    let lines = list(client).await?;
+    let mut removed = Vec::new();
+    for wanted in packages {
+        let mut found = lines
+            .iter()
+            .filter(|line| line.file == *wanted || line.version.to_string() == *wanted)
+            .peekable();
+        if found.peek().is_none() {
+            return Err(Error::refused(
+                Code::NoSuchObject,
+                format!("no package `{wanted}` was added"),
+            )
+            .hint("`grayfin package list` shows all"));
+        }
+        for line in found {
+            let package = PackageFile { file: line.file.clone(), ..PackageFile::default() };
+            change(client, package, reason, false).await?;
+            removed.push(line.file.clone());
+        }
+    }
+    output.either(&json!({ "removed": removed }), || {
+        removed.iter().map(|file| format!("{file} removed\n")).collect()
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Has a package added or removed.
+async fn change(
+    client: &Client,
+    package: PackageFile,
+    reason: &str,
+    add: bool,
+) -> Result<(), Error> {
+    let (word, limit) = if add { ("added", ADD_MAX) } else { ("removed", READ_MAX * 2) };
+    let message = format!("`{}` was not {word}", package.file);
+    let request =
+        PackageWish { request_id: new_id(), package: Some(package), reason: reason.to_owned() };
+    let answer = client
+        .call(limit, async |channel| {
+            let (mut client, request) = (PackagesClient::new(channel), request.clone());
+            if add { client.add(request).await } else { client.remove(request).await }
+        })
+        .await?;
+    accepted(answer, message)
+}
+
+// ----
+// An upload: the file is checked as far as it can be from here, then sent piece by piece to whoever leads. It
+// goes on where it stopped.
+
+/// For one piece at the speed of a slow line.
+const PIECE_MAX: Duration = Duration::from_secs(60);
+
+/// Rounds in a row without a single piece more before it is given up.
+const ROUNDS_MAX: u32 = 5;
+
+/// The end of a zip: its directory's record of 22 bytes, and a comment of 64 KiB at most.
+const TAIL: u64 = 22 + 65_535;
+
+/// What helps whoever lost the connection.
+const GOES_ON: &str = "run the same command again; it goes on where it stopped";
+
+/// The longest time without a word, where nobody sees a line that changes.
+const SAY_EVERY: Duration = Duration::from_secs(10);
+
+/// A file to be sent.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    file: File,
+    pub(crate) package: PackageFile,
+}
+
+impl Upload {
+    /// Looks at a file, and reads it through for its digest.
+    pub(crate) fn open(path: &Path, output: Output) -> Result<Self, Error> {
+        let shown = path.display();
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        if parse_name(name).is_none() {
+            return Err(Error::usage(format!("`{shown}` is not named like a DolphinDB package"))
+                .hint("give the vendor's zip the vendor's name, for example `DolphinDB_Linux64_V2.00.16.2.zip`; other archives are not taken"));
+        }
+        let read =
+            |e: &io::Error| Error::usage(format!("`{shown}` cannot be read")).cause(e.to_string());
+        let mut file = File::open(path).map_err(|e| read(&e))?;
+        let found = file.metadata().map_err(|e| read(&e))?;
+        if !found.is_file() {
+            return Err(Error::usage(format!("`{shown}` is not a file")));
+        }
+        if !is_whole_zip(&file, found.len()).map_err(|e| read(&e))? {
+            return Err(Error::usage(format!("`{shown}` is not a complete zip"))
+                .hint("the download may be incomplete, or it is another kind of archive: download the vendor's zip again"));
+        }
+        let mut progress = Progress::new("reading", name, found.len(), output);
+        let (mut hash, mut buffer, mut done) = (Sha256::new(), vec![0; PIECE_SENT], 0);
+        loop {
+            let count = match file.read(&mut buffer) {
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+                other => other.map_err(|e| read(&e))?,
+            };
+            let Some(part) = buffer.get(..count).filter(|part| !part.is_empty()) else { break };
+            hash.update(part);
+            done += count as u64;
+            progress.at(done);
+        }
+        let sha256 = HEXLOWER.encode(&hash.finalize());
+        Ok(Self { file, package: PackageFile { file: name.to_owned(), sha256, bytes: done } })
+    }
+
+    /// Sends what the leader does not have yet. Returns whether it was added before.
+    pub(crate) async fn send(&self, client: &Client, output: Output) -> Result<bool, Error> {
+        let all = self.package.bytes;
+        let mut progress = Progress::new("sending", &self.package.file, all, output);
+        let (mut there, mut rounds) = (0, 0);
+        loop {
+            // Whoever leads now says where to go on; and refuses, if there is a reason.
+            let asked = client.call(PIECE_MAX, async |channel| self.ask(channel).await).await;
+            let (channel, received) = asked.map_err(|error| {
+                let lost = error.code == Some(Code::Unreachable) && there > 0;
+                if lost { error.hint(GOES_ON) } else { error }
+            })?;
+            if received.bytes >= all {
+                return Ok(received.added);
+            }
+            let (reached, why) = self.pieces(channel, received.bytes, &mut progress).await?;
+            // Another coordinator may lead now, and have less than the one before.
+            rounds = if reached > received.bytes { 0 } else { rounds + 1 };
+            there = reached;
+            if let Some(why) = why.filter(|_| rounds >= ROUNDS_MAX) {
+                let text = format!("the upload stopped at {} of {}", bytes(there), bytes(all));
+                return Err(Error::refused(Code::Unreachable, text).cause(why).hint(GOES_ON));
+            }
+        }
+    }
+
+    async fn ask(&self, channel: Channel) -> Result<Response<(Channel, PackageReceived)>, Status> {
+        let asked = PackagePut { package: Some(self.package.clone()), offset: 0, data: Vec::new() };
+        let answer = PackagesClient::new(channel.clone()).put(asked).await?;
+        Ok(answer.map(|received| (channel, received)))
+    }
+
+    /// Sends pieces over one connection. Returns how much is there, and why there was no more.
+    async fn pieces(
+        &self,
+        channel: Channel,
+        from: u64,
+        progress: &mut Progress,
+    ) -> Result<(u64, Option<String>), Error> {
+        let mut client = PackagesClient::new(channel);
+        let mut offset = from;
+        while offset < self.package.bytes {
+            let put = self.piece(offset).map_err(|e| {
+                Error::from_chain(Exit::Refused, &e).cause("the file changed while it was sent")
+            })?;
+            match tokio::time::timeout(PIECE_MAX, client.put(put)).await {
+                Ok(Ok(received)) => offset = received.into_inner().bytes,
+                Ok(Err(status)) => return Ok((offset, Some(chain(&status)))),
+                Err(_) => return Ok((offset, Some("no answer in time".to_owned()))),
+            }
+            progress.at(offset);
+        }
+        Ok((offset, None))
+    }
+
+    /// Reads what is sent next.
+    fn piece(&self, offset: u64) -> io::Result<PackagePut> {
+        let left = self.package.bytes.saturating_sub(offset);
+        let mut data = vec![0; usize::try_from(left).unwrap_or(PIECE_SENT).min(PIECE_SENT)];
+        self.file.read_exact_at(&mut data, offset)?;
+        Ok(PackagePut { package: Some(self.package.clone()), offset, data })
+    }
+}
+
+/// Tells whether a file begins and ends as a zip does: one that was cut off has no end.
+fn is_whole_zip(file: &File, length: u64) -> io::Result<bool> {
+    let mut head = [0; 4];
+    if length < 22 || file.read_exact_at(&mut head, 0).is_err() || head != *b"PK\x03\x04" {
+        return Ok(false);
+    }
+    let tail = length.min(TAIL);
+    let mut end = vec![0; usize::try_from(tail).unwrap_or_default()];
+    file.read_exact_at(&mut end, length - tail)?;
+    Ok(end.windows(4).any(|four| four == b"PK\x05\x06"))
+}
+
+/// Tells how far something is: on a terminal in one line that changes, elsewhere now and then. The line is left free
+/// for others when it ends, however that comes.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    what: String,
+    total: u64,
+    began: Instant,
+    /// Where it was when this began.
+    from: Option<u64>,
+    said: Instant,
+    line: bool,
+    quiet: bool,
+}
+
+impl Progress {
+    pub(crate) fn new(doing: &str, name: &str, total: u64, output: Output) -> Self {
+        let now = Instant::now();
+        let line = io::stderr().is_terminal();
+        let what = format!("{doing} {name}");
+        Self { what, total, began: now, from: None, said: now, line, quiet: output.quiet }
+    }
+
+    /// So much is done.
+    pub(crate) fn at(&mut self, done: u64) {
+        let from = *self.from.get_or_insert(done);
+        let every = if self.line { Duration::from_millis(200) } else { SAY_EVERY };
+        if self.quiet || self.said.elapsed() < every {
+            return;
+        }
+        self.said = Instant::now();
+        let percent = done.saturating_mul(100) / self.total.max(1);
+        let mut text = format!("{}: {percent}% of {}", self.what, bytes(self.total));
+        let ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let speed = done.saturating_sub(from).saturating_mul(1_000) / ms.max(1);
+        let left = self.total.saturating_sub(done).saturating_mul(1_000);
+        if let Some(left) = left.checked_div(speed) {
+            text.push_str(&format!(", {}/s, {} left", bytes(speed), duration(left)));
+        }
+        self.say(&text);
+    }
+
+    /// Something else than bytes, in the same place.
+    pub(crate) fn words(&mut self, text: &str) {
+        let every = if self.line { Duration::ZERO } else { SAY_EVERY };
+        if !self.quiet && self.said.elapsed() >= every {
+            self.said = Instant::now();
+            self.say(text);
+        }
+    }
+
+    fn say(&self, text: &str) {
+        let (mut out, text) = (io::stderr().lock(), harmless_line(text));
+        // Nobody can be told that stderr is gone.
+        drop(if self.line {
+            write!(out, "\r\x1b[2K{text}").and_then(|()| out.flush())
+        } else {
+            writeln!(out, "{text}")
+        });
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.line && !self.quiet {
+            drop(write!(io::stderr().lock(), "\r\x1b[2K"));
+        }
+    }
+}
+
+// ----
+// Packages, and where they are.
+
+/// Writes packages: how many coordinators and hosts have each, and what keeps the others.
+fn draw_list(lines: &[PackageLine], width: usize) -> Text {
+    let mut out = Text::default();
+    if lines.is_empty() {
+        out.line(Tone::Plain, "No package was added yet. `grayfin package add FILE` adds one.");
+        return out;
+    }
+    let head = ["PACKAGE", "SIZE", "SHA-256", "COORDINATORS", "HOSTS"];
+    let mut rows = vec![Row::new(Tone::Title, head)];
+    for package in lines {
+        let short: String = package.sha256.chars().take(12).collect();
+        let has = |copy: &&CoordinatorCopy| copy.bytes == Some(package.bytes);
+        let coordinators = package.coordinators.iter().filter(has).count();
+        let needs =
+            |host: &&HostCopy| !matches!(host.arrival, Arrival::NotNeeded | Arrival::OtherPlatform);
+        let needed = package.hosts.iter().filter(needs).count();
+        let there = package.hosts.iter().filter(|host| host.arrival == Arrival::There).count();
+        let cells: [&str; 5] = [
+            &package.file,
+            &bytes(package.bytes),
+            &short,
+            &format!("{coordinators} of {}", package.coordinators.len()),
+            &format!("{there} of {needed}"),
+        ];
+        rows.push(Row::new(Tone::Plain, cells));
+    }
+    out.table(&rows, 4, width);
+    for package in lines {
+        let file = &package.file;
+        for copy in &package.coordinators {
+            let state = match copy.bytes {
+                Some(there) if copy.why.is_empty() && there < package.bytes => {
+                    so_far(there, package.bytes)
+                }
+                _ => copy.why.clone(),
+            };
+            if !state.is_empty() {
+                out.line(Tone::Plain, format!("coordinator {}: {file}: {state}", copy.id));
+            }
+        }
+        for host in &package.hosts {
+            if let Some(state) = state(host, package.bytes) {
+                out.line(Tone::Plain, format!("{}: {file}: {state}", host.host));
+            }
+        }
+    }
+    out
+}
+
+fn so_far(there: u64, all: u64) -> String {
+    format!("{} of {}", bytes(there), bytes(all))
+}
+
+/// What is to be said of a host; none if it has the package or does not need it.
+fn state(host: &HostCopy, all: u64) -> Option<String> {
+    match &host.arrival {
+        Arrival::There | Arrival::NotNeeded | Arrival::OtherPlatform => None,
+        Arrival::Stuck { why } => Some(why.clone()),
+        Arrival::Coming { .. } | Arrival::Unknown if !host.connected => {
+            Some("its host agent is not connected".to_owned())
+        }
+        Arrival::Coming { bytes: there } => Some(so_far(*there, all)),
+        Arrival::Unknown => Some(
+            "its host agent has not asked for it; if this stays, upgrade the host agent, or copy the file there"
+                .to_owned(),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_proto::documents::{self, REQUEST_MAX};
+
+    use super::*;
+
+    fn line(coordinator: CoordinatorCopy, hosts: &[(bool, Arrival)]) -> PackageLine {
+        let host = |(connected, arrival): &(bool, Arrival)| HostCopy {
+            host: "db1".parse().unwrap(),
+            cluster: "trade".parse().unwrap(),
+            connected: *connected,
+            arrival: arrival.clone(),
+        };
+        PackageLine {
+            file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),
+            version: "2.00.16.2".parse().unwrap(),
+            bytes: 9,
+            sha256: String::new(),
+            by: String::new(),
+            at_ms: 0,
+            coordinators: vec![coordinator],
+            hosts: hosts.iter().map(host).collect(),
+        }
+    }
+
+    #[test]
+    fn only_copies_that_may_still_come_are_waited_for() {
+        let copy = |bytes, why: &str| CoordinatorCopy { id: 1, bytes, why: why.to_owned() };
+        let whole = || copy(Some(9), "");
+        let waits = |coordinator, hosts: &[(bool, Arrival)], still| {
+            awaited(&[line(coordinator, hosts)], true, still).is_some()
+        };
+        let (coming, now) = (Arrival::Coming { bytes: 5 }, Duration::ZERO);
+        assert!(waits(copy(Some(5), ""), &[], now));
+        assert!(!waits(copy(Some(5), "no room"), &[], now));
+        assert!(!waits(copy(None, "it does not answer"), &[], now));
+        assert!(waits(whole(), &[(true, coming.clone())], ASKED_WITHIN));
+        assert!(!waits(whole(), &[(false, coming.clone())], now));
+        assert!(waits(whole(), &[(true, Arrival::Unknown)], now));
+        assert!(!waits(whole(), &[(true, Arrival::Unknown)], ASKED_WITHIN));
+        assert!(!waits(whole(), &[(true, Arrival::Stuck { why: "no room".to_owned() })], now));
+
+        let line = line(whole(), &[(true, Arrival::There), (true, coming)]);
+        assert_eq!(sizes(&line, true).collect::<Vec<_>>(), [9, 9, 5]);
+        assert_eq!(sizes(&line, false).collect::<Vec<_>>(), [9]);
+        let said = awaited(std::slice::from_ref(&line), true, now).unwrap();
+        assert!(said.starts_with("1 of 2 hosts have it"), "{said}");
+        assert_eq!(awaited(&[line], false, now), None, "`--no-wait`");
+    }
+
+    #[test]
+    fn no_piece_makes_a_request_larger_than_a_coordinator_takes() {
+        let file = tempfile::tempfile().unwrap();
+        let bytes = 5 << 20;
+        file.set_len(bytes).unwrap();
+        // No file system knows a longer name.
+        let package = PackageFile { file: "p".repeat(255), sha256: "f".repeat(64), bytes };
+        let upload = Upload { file, package };
+        let first = upload.piece(0).unwrap();
+        assert!(documents::size(&first) <= REQUEST_MAX, "{}", documents::size(&first));
+        assert_eq!(first.data.len(), PIECE_SENT);
+        assert_eq!(upload.piece(bytes - 7).unwrap().data.len(), 7);
+    }
+
+    #[test]
+    fn a_download_that_broke_off_is_noticed_before_it_is_sent() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("DolphinDB_Linux64_V2.00.16.2.zip");
+        let mut zip = b"PK\x03\x04".to_vec();
+        zip.extend([7; 200_000]);
+        let output = Output { json: false, quiet: true, terminal: false, colour: false };
+        std::fs::write(&path, &zip).unwrap();
+        let error = Upload::open(&path, output).unwrap_err();
+        assert!(error.message.contains("is not a complete zip"), "{error:?}");
+        zip.extend(b"PK\x05\x06");
+        zip.extend([0; 18]);
+        std::fs::write(&path, &zip).unwrap();
+        let upload = Upload::open(&path, output).unwrap();
+        assert_eq!(upload.package.bytes, zip.len() as u64);
+        assert_eq!(upload.package.sha256, crate::raft::sha256_hex(&zip));
+        for (name, words) in
+            [("p.zip", "is not named like a"), ("DolphinDB_ARM64_V2.00.1.zip", "No such")]
+        {
+            let error = Upload::open(&dir.path().join(name), output).unwrap_err();
+            assert!(error.render().contains(words), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn a_package_says_who_has_it_and_what_keeps_the_others() {
+        let host = |name: &str, connected, arrival| HostCopy {
+            host: name.parse().unwrap(),
+            cluster: "trade".parse().unwrap(),
+            connected,
+            arrival,
+        };
+        let copy = |id, bytes, why: &str| CoordinatorCopy { id, bytes, why: why.to_owned() };
+        let package = PackageLine {
+            file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),
+            version: "2.00.16.2".parse().unwrap(),
+            bytes: 3 << 20,
+            sha256: "ab".repeat(32),
+            by: "ann".to_owned(),
+            at_ms: 0,
+            coordinators: vec![
+                copy(1, Some(3 << 20), ""),
+                copy(2, None, "it does not answer"),
+                copy(3, Some(1 << 20), ""),
+            ],
+            hosts: vec![
+                host("db1", true, Arrival::There),
+                host("db2", true, Arrival::Coming { bytes: 1 << 20 }),
+                host("db3", false, Arrival::Unknown),
+                host("db4", true, Arrival::Stuck { why: "no room".to_owned() }),
+                host("arm", true, Arrival::OtherPlatform),
+            ],
+        };
+        let expected = "\
+PACKAGE                           SIZE     SHA-256       COORDINATORS  HOSTS
+DolphinDB_Linux64_V2.00.16.2.zip  3.0 MiB  abababababab  1 of 3        1 of 4
+coordinator 2: DolphinDB_Linux64_V2.00.16.2.zip: it does not answer
+coordinator 3: DolphinDB_Linux64_V2.00.16.2.zip: 1.0 MiB of 3.0 MiB
+db2: DolphinDB_Linux64_V2.00.16.2.zip: 1.0 MiB of 3.0 MiB
+db3: DolphinDB_Linux64_V2.00.16.2.zip: its host agent is not connected
+db4: DolphinDB_Linux64_V2.00.16.2.zip: no room
+";
+        assert_eq!(draw_list(&[package], 80).paint(false), expected);
+        assert!(draw_list(&[], 80).paint(false).contains("grayfin package add"));
+    }
+}

@@ -1,0 +1,141 @@
+use grayfin_types::{known_problems::Evidence, why::Reason};
+
+use super::*;
+use crate::cli::tests::plans::sample_plan;
+
+fn finding(stop: bool, code: Code) -> Finding {
+    let reasons = vec![Reason {
+        code,
+        subject: "db1".to_owned(),
+        evidence: "seen".to_owned(),
+        remedy: "do".to_owned(),
+    }];
+    let decision = if stop { Decision::Block { reasons } } else { Decision::Wait { reasons } };
+    Finding { gate: "g".to_owned(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+}
+
+#[test]
+fn what_a_person_must_fix_goes_before_what_clears_by_itself() {
+    let asked = PlanRequest::new("trade".parse().unwrap(), "2.00.8.12".to_owned());
+    let findings = [finding(false, Code::FactStale), finding(true, Code::NodeDown)];
+    let error = not_started(&asked, &findings);
+    assert_eq!((error.code, error.exit), (Some(Code::NodeDown), Exit::Refused));
+    let error = not_started(&asked, &findings[..1]);
+    assert_eq!((error.code, error.exit), (Some(Code::FactStale), Exit::Held));
+}
+
+#[test]
+fn the_question_names_cluster_version_and_hosts() {
+    let mut plan = sample_plan();
+    plan.hosts[0].already_done = true;
+    let expected = "Upgrade trade to 2.00.8.12 now, 2 hosts, one at a time?";
+    assert_eq!(question(&plan), expected);
+}
+
+#[test]
+fn a_verdict_is_done_refused_or_held() {
+    let answer = |ready, findings| PlanAnswer {
+        plan: None,
+        findings,
+        ready,
+        assessment: None,
+        preflight: None,
+    };
+    assert_eq!(verdict(&answer(true, vec![finding(false, Code::FactStale)])), Exit::Done);
+    assert_eq!(verdict(&answer(false, vec![finding(true, Code::NodeDown)])), Exit::Refused);
+    assert_eq!(verdict(&answer(false, vec![finding(false, Code::NodeDown)])), Exit::Held);
+    let mut plan = sample_plan();
+    plan.hosts.iter_mut().for_each(|host| host.already_done = true);
+    let refused = answer(false, vec![finding(true, Code::PackageMissing)]);
+    let done = PlanAnswer { plan: Some(plan), ..refused };
+    assert_eq!(verdict(&done), Exit::Done, "there is nothing to do");
+}
+
+fn asked() -> PlanArgs {
+    use clap::Parser;
+
+    use crate::cli::{Cli, Command};
+    let line = ["grayfin", "plan", "trade", "--to", "2.00.8.12", "--soak", "2s"];
+    let Command::Plan { plan, .. } = Cli::try_parse_from(line).unwrap().command else {
+        panic!("`plan` was not understood");
+    };
+    plan
+}
+
+#[test]
+fn the_command_line_becomes_a_request() {
+    let request = request(&asked(), "trade".parse().unwrap());
+    assert_eq!(request.soak_ms, Some(2_000));
+    assert_eq!(request.canary, CanarySpec::New { rows_per_second: 100 });
+    assert_eq!((request.mode, request.mode_of_hosts), (UpgradeMode::Native, true));
+}
+
+fn assessment(risks: Vec<Risk>) -> Assessment {
+    Assessment {
+        cluster: "trade".parse().unwrap(),
+        from: vec!["3.00.4.1".parse().unwrap()],
+        to: "3.00.5".parse().unwrap(),
+        compatibility: Compatibility {
+            level: Some(1),
+            patch: false,
+            why: "3.00.05: level 1".to_owned(),
+            evidence: None,
+        },
+        complete: risks.iter().all(|risk| risk.severity != Severity::Unknown),
+        risks,
+    }
+}
+
+fn risk(severity: Severity) -> Risk {
+    Risk {
+        id: "cache".to_owned(),
+        severity,
+        what: "the cache is too large".to_owned(),
+        effect: "the node does not start".to_owned(),
+        evidence: vec![Evidence {
+            host: Some("db1".parse().unwrap()),
+            subject: "n1 (cluster.cfg)".to_owned(),
+            value: "OLAPCacheEngineSize=8, maxMemSize=8".to_owned(),
+        }],
+        remedy: "lower it to half of the memory or less".to_owned(),
+        source: "https://vendor/page".to_owned(),
+    }
+}
+
+fn drawn(risks: Vec<Risk>, width: usize) -> String {
+    draw_assessment(&assessment(risks), width).paint(false)
+}
+
+#[test]
+fn each_risk_says_what_where_and_what_to_do() {
+    let expected = "\
+trade: 3.00.4.1 to 3.00.5
+          compatibility: level 1 of 5
+          (3.00.05: level 1)
+
+BLOCKS    the cache is too large
+  effect  the node does not start
+  here    db1 n1 (cluster.cfg):
+          OLAPCacheEngineSize=8,
+          maxMemSize=8
+  do      lower it to half of the memory
+          or less
+  page    https://vendor/page
+
+1 problem to fix first
+";
+    assert_eq!(drawn(vec![risk(Severity::Blocks)], 40), expected);
+}
+
+#[test]
+fn nothing_speaks_against_it_only_if_all_is_known() {
+    let fine = "no known problem";
+    assert!(drawn(Vec::new(), 80).ends_with(&format!("\n{fine}\n")));
+    assert!(drawn(vec![risk(Severity::Note)], 80).contains(fine));
+    for severity in [Severity::Blocks, Severity::Unknown, Severity::Risk] {
+        assert!(!drawn(vec![risk(severity)], 80).contains(fine), "{severity:?}");
+    }
+    let both = assessment(vec![risk(Severity::Unknown), risk(Severity::Note)]);
+    let short = short(&both, 80).paint(false);
+    assert!(short.contains("UNKNOWN   the cache") && short.contains("and has 1 note\n"), "{short}");
+}

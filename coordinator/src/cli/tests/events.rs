@@ -1,0 +1,217 @@
+//! Events as plain lines, lists, explanations and locks.
+
+use grayfin_types::{
+    Code, RolloutId, Seq, Token,
+    events::{Body, Event},
+    host_sequence::{Happened, Report, SequenceState, Step},
+    rollout::{CanaryStatus, Explanation, HostPhase, LockStatus, RolloutState, RolloutStatus},
+    why::Reason,
+};
+use jiff::tz::TimeZone;
+
+use super::{START_MS, halted as halted_in_words, running, status as halted, waiting};
+use crate::cli::{
+    show, situation,
+    tests::plans::sample_plan,
+    text::{clock, day},
+    watch,
+};
+
+fn events() -> Vec<Event> {
+    let report = |step, happened, seen: &str| Body::Reported {
+        report: Report {
+            host: "db2".parse().unwrap(),
+            token: Token(7),
+            cluster: None,
+            step,
+            undo: false,
+            happened,
+            seen: seen.to_owned(),
+            position: 1,
+            chain: String::new(),
+            at_ms: 0,
+        },
+    };
+    let db2 = || "db2".parse().unwrap();
+    let reason = Reason {
+        code: Code::ChunksRecovering,
+        subject: "/db/1".to_owned(),
+        evidence: "chunk c1 is RECOVERING at version 3".to_owned(),
+        remedy: "it is waited for".to_owned(),
+    };
+    let bodies = vec![
+        (0, Body::Started { plan: Box::new(sample_plan()) }),
+        (100, Body::State { state: RolloutState::Running }),
+        (1_000, Body::TokenAllotted { host: db2(), token: Token(7) }),
+        (1_100, Body::Promised { host: "db1".parse().unwrap(), token: Token(7) }),
+        (1_200, Body::Granted { host: db2(), token: Token(7), reason: "db2 is first".to_owned() }),
+        (2_000, report(Step::Stop, Happened::Started, "")),
+        (
+            2_500,
+            Body::Go {
+                host: db2(),
+                token: Token(7),
+                action: "controller ctl2".to_owned(),
+                allowed: true,
+                reasons: Vec::new(),
+            },
+        ),
+        (
+            3_000,
+            report(Step::Stop, Happened::Finished { took_ms: 1_000, backup: None }, "3 of 3 gone"),
+        ),
+        (
+            4_000,
+            report(
+                Step::Backup,
+                Happened::Progress { done: 1 << 20, total: 3 << 20, unit: "bytes".to_owned() },
+                "",
+            ),
+        ),
+        (9_000, report(Step::Join, Happened::State { state: SequenceState::Up }, "")),
+        (9_500, Body::Waiting { reasons: vec![reason] }),
+        (10_000, Body::LeaderChanged { from: Some("ctl1".to_owned()), to: "ctl3".to_owned() }),
+        (
+            10_500,
+            Body::Canary {
+                canary: CanaryStatus {
+                    state: "writing".to_owned(),
+                    host: Some("db1".parse().unwrap()),
+                    acknowledged: 1_050,
+                    verified: 1_000,
+                    p99_ms: 12,
+                    longest_gap_ms: 340,
+                    ..CanaryStatus::default()
+                },
+            },
+        ),
+    ];
+    bodies
+        .into_iter()
+        .zip(1..)
+        .map(|((ms, body), seq)| Event {
+            rollout: RolloutId::new("4f1c").unwrap(),
+            seq: Seq(seq),
+            at_ms: START_MS + ms,
+            by: "ann".to_owned(),
+            signed_with: String::new(),
+            body,
+            previous: String::new(),
+            hash: String::new(),
+        })
+        .collect()
+}
+
+#[test]
+fn events_as_plain_lines() {
+    let lines: Vec<_> = events().iter().map(|e| watch::line(e, &TimeZone::UTC)).collect();
+    let expected = "\
+22:13:20    1  started by ann: trade to 2.00.8.12, 3 hosts
+22:13:20    2  the rollout is running
+22:13:21    3  db2 is next; the other hosts must agree, token 7
+22:13:21    4  db1 agrees, token 7
+22:13:21    5  db2: upgrade begins, token 7; db2 is first
+22:13:22    6  db2: stopping
+22:13:22    7  db2: may stop controller ctl2
+22:13:23    8  db2: stopping took 1.0 s (3 of 3 gone)
+22:13:24    9  db2: backing up, 1.0 of 3.0 MiB
+22:13:29   10  db2: is up on the new version
+22:13:29   11  waits: /db/1: chunk c1 is RECOVERING at version 3 (GF0405)
+22:13:30   12  the leading DolphinDB controller changed from ctl1 to ctl3
+22:13:30   13  canary: 0 lost of 1,000 rows read back, longest gap 0.3 s";
+    assert_eq!(lines.join("\n"), expected);
+}
+
+#[test]
+fn a_wait_is_told_again_in_the_same_words() {
+    let still = |status: RolloutStatus, since_ms| {
+        let status = RolloutStatus { waiting_since_ms: since_ms, ..status };
+        watch::still(&status, &situation::of(&status), &TimeZone::UTC)
+    };
+    let wait = "Waiting for a stable DolphinDB leader: 6 of 16 s (GF0409)";
+    // The step has lasted for longer.
+    let since_ms = Some(START_MS + 446_000);
+    assert_eq!(still(waiting(), since_ms), format!("22:20:50       has waited for 4.0 s: {wait}"));
+    assert_eq!(still(waiting(), None), format!("22:20:50       still waits: {wait}"));
+    let text = still(halted_in_words(), Some(START_MS + 430_000));
+    assert!(text.starts_with("22:20:50       halted for 20 s: db3: `node3` did not"), "{text}");
+    assert!(text.ends_with("; `grayfin explain 4f1c` says what you can do"), "{text}");
+}
+
+#[test]
+fn rollouts_in_a_list() {
+    let expected = "\
+ID    CLUSTER  TARGET     STATE    HOSTS   STARTED      TIME    BY
+4f1c  trade    2.00.8.12  running  1 of 3  11-14 22:13  7m 30s  ann
+4f1c  trade    2.00.8.12  halted   1 of 3  11-14 22:13  9m 00s  ann
+";
+    // The first one says itself how late it is.
+    let list = show::draw_list(&[running(), halted()], START_MS + 540_000, &TimeZone::UTC, 80);
+    assert_eq!(list.paint(false), expected);
+    // Started again, it found two hosts on the new version.
+    let mut ended = running();
+    ended.state = RolloutState::Succeeded;
+    ended.hosts.iter_mut().skip(1).for_each(|host| host.phase = HostPhase::Skipped);
+    let text = show::draw_list(&[ended], START_MS + 540_000, &TimeZone::UTC, 80).paint(false);
+    assert!(text.contains("  succeeded  3 of 3  "), "{text}");
+}
+
+#[test]
+fn locks_and_explanations() {
+    let locks = [LockStatus {
+        cluster: "trade".parse().unwrap(),
+        token: Token(7),
+        host: Some("db2".parse().unwrap()),
+        rollout: Some(RolloutId::new("4f1c").unwrap()),
+        state: "asking".to_owned(),
+        promised: vec!["db1".parse().unwrap()],
+        awaited: vec!["db3".parse().unwrap()],
+        debts: vec!["debt 1: recovery is suspended".to_owned()],
+    }];
+    let expected = "\
+CLUSTER  TOKEN  STATE   HOST  ROLLOUT
+trade    7      asking  db2   4f1c
+trade: 1 of 2 hosts have agreed; waiting for db3
+trade: not restored yet: debt 1: recovery is suspended
+";
+    assert_eq!(show::draw_locks(&locks, 80).paint(false), expected);
+    let mut explained = Explanation {
+        rollout: RolloutId::new("4f1c").unwrap(),
+        state: RolloutState::Paused,
+        waiting: Vec::new(),
+        next: Some(("db3".parse().unwrap(), "its turn is now".to_owned())),
+        way_back: "not needed".to_owned(),
+        way_forward: vec!["controller `ctl3`: retry".to_owned()],
+        commands: vec!["grayfin rollout resume 4f1c".to_owned()],
+        gates: Vec::new(),
+        situation: None,
+    };
+    let expected = "\
+rollout 4f1c: paused
+Nothing blocks it.
+
+next:     db3, its turn is now
+way back: not needed
+repair:   controller `ctl3`: retry
+
+YOU CAN
+  grayfin rollout resume 4f1c
+";
+    assert_eq!(show::draw_explanation(&explained, 80).paint(false), expected);
+    explained.situation = waiting().situation;
+    let text = show::draw_explanation(&explained, 80).paint(false);
+    let head = "\
+rollout 4f1c: checking the cluster after db3, host 2 of 3
+this step: 10 s, 1h 00m at most; about 7 min left
+";
+    assert!(text.starts_with(head), "{text}");
+    let wait = "\nWaiting for a stable DolphinDB leader: 6 of 16 s (GF0409)\n  wait: it catches";
+    assert!(text.contains(wait), "{text}");
+}
+
+#[test]
+fn moments_are_told_in_the_readers_zone() {
+    assert_eq!(clock(START_MS, &TimeZone::UTC), "22:13:20");
+    assert_eq!(clock(u64::MAX, &TimeZone::UTC), "--:--:--");
+    assert_eq!(day(START_MS, &TimeZone::UTC), "11-14 22:13");
+}

@@ -1,0 +1,396 @@
+//! Fleets on any terminal: what a campaign would do, where it stands, what became of it.
+
+use grayfin_types::{
+    Code,
+    fleet::{
+        Act, CampaignState, CampaignStatus, ClusterPlan, ClusterState, ClusterStatus, FleetPlan,
+        Readiness, WavePlan, WaveState, WaveStatus,
+    },
+    why::Who,
+};
+use jiff::tz::TimeZone;
+
+use super::{START_MS, ensure_colours_say_nothing, ensure_fits};
+use crate::cli::fleet_drawn::{self, Frame, ROWS_EACH, campaign};
+
+const MINUTE_MS: u64 = 60_000;
+
+fn frame(width: usize) -> Frame {
+    Frame { width, rows_each: ROWS_EACH, later_ms: 0, zone: TimeZone::UTC }
+}
+
+fn drawn(status: &CampaignStatus, width: usize) -> String {
+    campaign(status, &frame(width)).paint(false)
+}
+
+fn cluster(name: &str, state: ClusterState, text: &str) -> ClusterStatus {
+    ClusterStatus {
+        cluster: name.parse().unwrap(),
+        state,
+        text: text.to_owned(),
+        code: None,
+        who: None,
+        remedy: String::new(),
+        until_ms: None,
+        rollout: None,
+        hosts_done: 0,
+        hosts: 3,
+        started_ms: None,
+        ended_ms: None,
+        predicted_ms: Some(15 * MINUTE_MS),
+        took_ms: None,
+    }
+}
+
+fn stands((code, who): (Code, Who), remedy: &str, cluster: ClusterStatus) -> ClusterStatus {
+    ClusterStatus { code: Some(code), who: Some(who), remedy: remedy.to_owned(), ..cluster }
+}
+
+fn wave(name: &str, state: WaveState, text: &str, clusters: Vec<ClusterStatus>) -> WaveStatus {
+    WaveStatus { name: name.to_owned(), state, text: text.to_owned(), clusters }
+}
+
+/// The second of three clusters waits for its window.
+pub(crate) fn fleet() -> CampaignStatus {
+    let first = ClusterStatus {
+        started_ms: Some(START_MS + MINUTE_MS),
+        ended_ms: Some(START_MS + 14 * MINUTE_MS),
+        took_ms: Some(13 * MINUTE_MS),
+        ..cluster("trade", ClusterState::Succeeded, "every node runs 2.00.8.12")
+    };
+    let waits = "no maintenance window is open; the next one that fits opens Sat 2023-11-18 22:00 (Asia/Shanghai)";
+    let second = stands(
+        (Code::WindowClosed, Who::Itself),
+        "it goes on when one opens",
+        cluster("risk", ClusterState::Waiting, waits),
+    );
+    let third = cluster("research", ClusterState::Waiting, "others of its wave come first");
+    CampaignStatus {
+        id: "7a01".parse().unwrap(),
+        target: "2.00.8.12".parse().unwrap(),
+        strategy: String::new(),
+        by: "ann".to_owned(),
+        started_ms: START_MS,
+        ended_ms: None,
+        at_ms: START_MS + 20 * MINUTE_MS,
+        state: CampaignState::Running,
+        text: "wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12".to_owned(),
+        code: None,
+        who: None,
+        remedy: String::new(),
+        ends_ms: Some(START_MS + 6_000 * MINUTE_MS),
+        waves: vec![
+            wave("first", WaveState::Over, "1 of 1 cluster done", vec![first]),
+            wave("others", WaveState::Running, "0 of 2 clusters done", vec![second, third]),
+        ],
+        acts: vec![
+            Act {
+                at_ms: START_MS,
+                by: "ann".to_owned(),
+                signed_with: String::new(),
+                what: "start".to_owned(),
+                reason: String::new(),
+            },
+            Act {
+                at_ms: START_MS + 15 * MINUTE_MS,
+                by: "bob".to_owned(),
+                signed_with: String::new(),
+                what: "freeze add".to_owned(),
+                reason: "end of the quarter".to_owned(),
+            },
+        ],
+    }
+}
+
+/// The new version does not join in the first wave.
+pub(crate) fn halted() -> CampaignStatus {
+    let fix = "fix the cause, then `grayfin rollout retry 4f1c`";
+    let text = "`node43` has ended after its start: <ERROR> :The license has expired.";
+    let halted =
+        stands((Code::JoinFailed, Who::You), fix, cluster("trade", ClusterState::Halted, text));
+    let held = format!("trade speaks against 2.00.8.12: {text}");
+    let others = ["risk", "research"].map(|name| {
+        stands((Code::CampaignHeld, Who::You), "x", cluster(name, ClusterState::Waiting, &held))
+    });
+    CampaignStatus {
+        state: CampaignState::Halted,
+        text: held,
+        code: Some(Code::CampaignHeld),
+        who: Some(Who::You),
+        remedy: format!("{fix}; then `grayfin fleet resume`, or `grayfin fleet stop`"),
+        ends_ms: None,
+        waves: vec![
+            wave("first", WaveState::Running, "0 of 1 cluster done", vec![halted]),
+            wave("others", WaveState::ToCome, "0 of 2 clusters done", others.to_vec()),
+        ],
+        ..fleet()
+    }
+}
+
+/// Five hundred clusters, of which some need somebody.
+pub(crate) fn large() -> CampaignStatus {
+    let one = |number: usize| {
+        let name = format!("c{number:03}");
+        match number {
+            ..180 => cluster(&name, ClusterState::Succeeded, "every node runs 2.00.8.12"),
+            180..184 => {
+                let text = format!("{} of 5 hosts on 2.00.8.12", number % 5);
+                cluster(&name, ClusterState::Running, &text)
+            }
+            184..187 => {
+                let text =
+                    "not every host agent is connected: the cluster waits, and nobody waits for it";
+                let remedy = "start its host agents; `grayfin hosts` names them";
+                stands(
+                    (Code::AgentMissing, Who::HostAdmin),
+                    remedy,
+                    cluster(&name, ClusterState::Waiting, text),
+                )
+            }
+            187 => {
+                let text = "room: 3 GiB are free and 7 GiB are needed";
+                let remedy = "make room, then `grayfin fleet retry c187`";
+                stands(
+                    (Code::DiskTooSmall, Who::HostAdmin),
+                    remedy,
+                    cluster(&name, ClusterState::Halted, text),
+                )
+            }
+            188..300 => cluster(&name, ClusterState::Waiting, "others of its wave come first"),
+            _ => {
+                let text = format!("the next window that fits opens on day {}", number % 30);
+                stands(
+                    (Code::WindowClosed, Who::Itself),
+                    "",
+                    cluster(&name, ClusterState::Waiting, &text),
+                )
+            }
+        }
+    };
+    let clusters: Vec<ClusterStatus> = (1..=500).map(one).collect();
+    let (first, others) = clusters.split_at(20);
+    CampaignStatus {
+        text: "wave `others`: 4 under way; 179 of 500 clusters on 2.00.8.12".to_owned(),
+        waves: vec![
+            wave("first", WaveState::Over, "20 of 20 clusters done", first.to_vec()),
+            wave("others", WaveState::Running, "159 of 480 clusters done", others.to_vec()),
+        ],
+        ..fleet()
+    }
+}
+
+#[test]
+fn one_that_runs_and_waits_for_a_window() {
+    let expected = "\
+wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12
+campaign 7a01 to 2.00.8.12 by ann: 20m 00s, done about 11-19 02:13
+
+WAVE    CLUSTER   STATE
+first             over     1 of 1 cluster done
+        trade     done     every node runs 2.00.8.12
+others            running  0 of 2 clusters done
+        risk      waiting  no maintenance window is open; the next one that fits
+                           opens Sat 2023-11-18 22:00 (Asia/Shanghai)
+        research  waiting  others of its wave come first
+";
+    assert_eq!(drawn(&fleet(), 80), expected);
+    ensure_fits(|width| drawn(&fleet(), width));
+    assert_eq!(drawn(&fleet(), 200), drawn(&fleet(), 100), "longer lines are hard to read");
+}
+
+#[test]
+fn one_that_halted_says_why_once() {
+    let expected = "\
+trade speaks against 2.00.8.12: `node43` has ended after its start: <ERROR> :The
+license has expired. (GF0812)
+  you: fix the cause, then `grayfin rollout retry 4f1c`; then
+       `grayfin fleet resume`, or `grayfin fleet stop`
+campaign 7a01 to 2.00.8.12 by ann: 20m 00s
+
+WAVE    CLUSTER   STATE
+first             running  0 of 1 cluster done
+        trade     halted   `node43` has ended after its start: <ERROR> :The
+                           license has expired. (GF0506)
+others            to come  0 of 2 clusters done
+        risk      waiting  for the same reason
+        research  waiting  for the same reason
+";
+    assert_eq!(drawn(&halted(), 80), expected);
+    ensure_fits(|width| drawn(&halted(), width));
+}
+
+#[test]
+fn five_hundred_clusters_fit_a_screen() {
+    let expected = "\
+wave `others`: 4 under way; 179 of 500 clusters on 2.00.8.12
+campaign 7a01 to 2.00.8.12 by ann: 20m 00s, done about 11-19 02:13
+
+WAVE    CLUSTER       STATE
+first                 over     20 of 20 clusters done
+others                running  159 of 480 clusters done
+        c187          halted   room: 3 GiB are free and 7 GiB are needed
+                               (GF0307)
+                               host admin: make room, then
+                               `grayfin fleet retry c187`
+        3 clusters    waiting  c184, c185, c186: not every host agent is
+                               connected: the cluster waits, and nobody waits
+                               for it (GF0205)
+                               host admin: start its host agents;
+                               `grayfin hosts` names them
+        c180          running  0 of 5 hosts on 2.00.8.12
+        c181          running  1 of 5 hosts on 2.00.8.12
+        c182          running  2 of 5 hosts on 2.00.8.12
+        c183          running  3 of 5 hosts on 2.00.8.12
+        112 clusters  waiting  others of its wave come first
+        7 clusters    waiting  the next window that fits opens on day 0
+        7 clusters    waiting  the next window that fits opens on day 1
+        187 clusters  waiting  c302, c332, c362, c392, c422, 182 more
+";
+    assert_eq!(drawn(&large(), 80), expected);
+    let short = "\
+wave `others`: 4 under way; 179 of 500 clusters on 2.00.8.12
+campaign 7a01 to 2.00.8.12 by ann: 20m 00s, done about 11-19 02:13
+
+WAVE    CLUSTER       STATE
+first                 over     20 of 20 clusters done
+others                running  159 of 480 clusters done
+        c187          halted   room: 3 GiB are free and 7 GiB are needed
+                               (GF0307)
+                               host admin: make room, then
+                               `grayfin fleet retry c187`
+        3 clusters    waiting  c184, c185, c186: not every host agent is
+                               connected: the cluster waits, and nobody waits
+                               for it (GF0205)
+                               host admin: start its host agents;
+                               `grayfin hosts` names them
+        4 clusters    running  c180, c181, c182, c183
+        313 clusters  waiting  c188, c189, c190, c191, c192, 308 more
+";
+    assert_eq!(campaign(&large(), &Frame { rows_each: 1, ..frame(80) }).paint(false), short);
+}
+
+#[test]
+fn a_report_holds_predictions_against_what_came() {
+    let expected = "\
+campaign 7a01 to 2.00.8.12: wave `others`: 0 under way; 1 of 3 clusters on
+2.00.8.12
+11-14 22:13 until now, 11-14 22:33: 20m 00s
+
+WAVE    CLUSTER   STATE    STARTED      TOOK     PREDICTED
+first   trade     done     11-14 22:14  13m 00s  15 min
+others  risk      waiting                        15 min
+others  research  waiting                        15 min
+
+Hosts took 13m 00s together; 15 min was predicted.
+risk: no maintenance window is open; the next one that fits opens Sat 2023-11-18
+      22:00 (Asia/Shanghai) (GF0416)
+research: others of its wave come first
+
+WHEN         WHO  DID         WHY
+11-14 22:13  ann  start
+11-14 22:28  bob  freeze add  end of the quarter
+";
+    assert_eq!(fleet_drawn::report(&fleet(), &TimeZone::UTC, 80).paint(false), expected);
+}
+
+fn planned(name: &str, readiness: Readiness, text: &str) -> ClusterPlan {
+    ClusterPlan {
+        cluster: name.parse().unwrap(),
+        hosts: 3,
+        readiness,
+        text: text.to_owned(),
+        code: None,
+        who: None,
+        remedy: String::new(),
+        takes_ms: Some(15 * MINUTE_MS),
+        begins_ms: Some(START_MS),
+        ends_ms: Some(START_MS + 15 * MINUTE_MS),
+        not_before_freeze: None,
+    }
+}
+
+fn three() -> FleetPlan {
+    let late = ClusterPlan {
+        begins_ms: Some(START_MS + 5_985 * MINUTE_MS),
+        ends_ms: Some(START_MS + 6_000 * MINUTE_MS),
+        not_before_freeze: Some(3),
+        ..planned("risk", Readiness::Ready, "ready")
+    };
+    let blocked = ClusterPlan {
+        code: Some(Code::CompatRisk),
+        who: Some(Who::You),
+        remedy: "ask the vendor; then `--accept-compat-risk REASON` accepts it".to_owned(),
+        ..planned(
+            "research",
+            Readiness::Blocked,
+            "compat: 2.00.6.4 to 2.00.8.12 is level 1; rolling upgrade is supported from level 4 on",
+        )
+    };
+    let first = WavePlan {
+        name: "first".to_owned(),
+        at_once: 1,
+        soak_ms: 60 * MINUTE_MS,
+        approval: false,
+        tolerate: 0,
+        begins_ms: Some(START_MS),
+        ends_ms: Some(START_MS + 15 * MINUTE_MS),
+        clusters: vec![planned("trade", Readiness::Ready, "ready")],
+    };
+    let others = WavePlan {
+        name: "others".to_owned(),
+        at_once: 2,
+        soak_ms: 0,
+        approval: true,
+        clusters: vec![blocked, late],
+        ..first
+    };
+    FleetPlan {
+        at_ms: START_MS,
+        target: "2.00.8.12".parse().unwrap(),
+        strategy: "careful".to_owned(),
+        text:
+            "3 clusters: 2 ready, 1 to be fixed first; 1 cluster cannot be done before the freeze"
+                .to_owned(),
+        ready: true,
+        ends_ms: Some(START_MS + 6_000 * MINUTE_MS),
+        waves: vec![first, others],
+        proven_on: None,
+        left_out: vec!["lab".parse().unwrap()],
+    }
+}
+
+#[test]
+fn a_plan_names_windows_freezes_and_who_has_to_mend_what() {
+    let expected = "\
+3 clusters: 2 ready, 1 to be fixed first; 1 cluster cannot be done before the
+freeze
+to 2.00.8.12, strategy careful; done about 11-19 02:13, within all windows
+
+wave first: 1 cluster, watched for 1h 00m afterwards
+CLUSTER  BEGINS       DONE         PREFLIGHT
+trade    11-14 22:13  11-14 22:28  ready
+
+wave others: 2 clusters, 2 at a time; it waits for `grayfin fleet approve`
+CLUSTER   BEGINS       DONE         PREFLIGHT
+research  11-14 22:13  11-14 22:28  compat: 2.00.6.4 to 2.00.8.12 is level 1;
+                                    rolling upgrade is supported from level 4 on
+                                    (GF0302)
+                                    you: ask the vendor; then
+                                    `--accept-compat-risk REASON` accepts it
+risk      11-19 01:58  11-19 02:13  ready
+
+not done before freeze 3: risk
+
+in no wave, left as they are: lab
+";
+    let drawn = |width| fleet_drawn::plan(&three(), &TimeZone::UTC, width).paint(false);
+    assert_eq!(drawn(80), expected);
+    ensure_fits(drawn);
+}
+
+#[test]
+fn colours_only_repeat_what_the_words_say() {
+    for status in [fleet(), halted(), large()] {
+        ensure_colours_say_nothing(&campaign(&status, &frame(80)));
+    }
+}

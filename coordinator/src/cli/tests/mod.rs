@@ -1,0 +1,277 @@
+//! Whole texts as people see them.
+
+mod events;
+pub(crate) mod fleets;
+pub(crate) mod plans;
+mod rollouts;
+
+use grayfin_types::{
+    Code, Seq,
+    host_sequence::{SequenceState, Step},
+    rollout::{CanaryStatus, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    situation::{
+        Estimate, HostGroup, HostNow, OperatorAction, Progress, Situation, Standing, Wait,
+    },
+    why::{Reason, Who},
+};
+use unicode_width::UnicodeWidthStr;
+
+use super::*;
+use crate::cli::text::Text;
+
+/// Checks that narrower and wider terminals show the same words, in lines that fit.
+fn ensure_fits(drawn: impl Fn(usize) -> String) {
+    let usual = drawn(80);
+    for width in [60, 100] {
+        let text = drawn(width);
+        assert!(text.split_whitespace().eq(usual.split_whitespace()), "{width} columns:\n{text}");
+        assert!(text.lines().all(|line| line.width() <= width), "{width} columns:\n{text}");
+    }
+}
+
+/// Checks that whoever sees no colours misses nothing.
+fn ensure_colours_say_nothing(text: &Text) {
+    let mut painted = text.paint(true);
+    assert!(painted.contains("\x1b["), "{painted}");
+    for code in ["0", "1", "2", "31", "32", "33"] {
+        painted = painted.replace(&format!("\x1b[{code}m"), "");
+    }
+    assert_eq!(painted, text.paint(false));
+}
+
+const START_MS: u64 = 1_700_000_000_000;
+
+fn host_status(host: &str, phase: HostPhase, started_ms: Option<u64>) -> HostStatus {
+    HostStatus {
+        host: host.parse().unwrap(),
+        phase,
+        sequence: None,
+        started_ms,
+        ended_ms: None,
+        backup: None,
+    }
+}
+
+/// A rollout as an older coordinator tells it: halted, without a word of what is going on.
+pub(crate) fn status() -> RolloutStatus {
+    let mut failed = host_status("db3", HostPhase::Failed, Some(START_MS + 330_000));
+    failed.sequence = Some(SequenceState::Failed {
+        step: Step::Start,
+        code: Code::StartFailed,
+        message: "node3 exited".to_owned(),
+        first_start: true,
+    });
+    let mut done = host_status("db2", HostPhase::Done, Some(START_MS + 70_000));
+    done.ended_ms = Some(START_MS + 320_000);
+    RolloutStatus {
+        id: RolloutId::new("4f1c").unwrap(),
+        cluster: "trade".parse().unwrap(),
+        target: "2.00.8.12".parse().unwrap(),
+        plan_hash: "0".repeat(64),
+        state: RolloutState::Halted,
+        hosts: vec![done, failed, host_status("db1", HostPhase::Staged, None)],
+        waiting: vec![Reason {
+            code: Code::StartFailed,
+            subject: "db3".to_owned(),
+            evidence: "node3 exited".to_owned(),
+            remedy: "`grayfin rollout retry 4f1c`".to_owned(),
+        }],
+        waiting_since_ms: Some(START_MS + 430_000),
+        canary: CanaryStatus {
+            state: "writing".to_owned(),
+            verified: 12_000,
+            longest_gap_ms: 340,
+            ..CanaryStatus::default()
+        },
+        leader_changes: 0,
+        last_seq: Seq(42),
+        by: "ann".to_owned(),
+        started_ms: START_MS,
+        ended_ms: None,
+        stale: false,
+        situation: None,
+    }
+}
+
+fn host_now(host: &str, group: HostGroup, step: &str) -> HostNow {
+    HostNow {
+        host: host.parse().unwrap(),
+        group,
+        step: step.to_owned(),
+        progress: None,
+        started_ms: None,
+        ended_ms: None,
+        left_ms: None,
+        leads: false,
+    }
+}
+
+/// The second of three hosts is being backed up.
+pub(crate) fn running() -> RolloutStatus {
+    let mut done = host_now("db2", HostGroup::Done, "done");
+    (done.started_ms, done.ended_ms) = (Some(START_MS + 70_000), Some(START_MS + 320_000));
+    let mut turn = host_now("db3", HostGroup::InTurn, "backing up, 1.2 of 3.4 GiB");
+    (turn.started_ms, turn.left_ms) = (Some(START_MS + 330_000), Some(130_000));
+    let mut last = host_now("db1", HostGroup::ToCome, "prepared, waits for its turn");
+    (last.left_ms, last.leads) = (Some(250_000), true);
+    let now = Situation {
+        at_ms: START_MS + 450_000,
+        standing: Standing::Works,
+        now: "upgrading db3, host 2 of 3".to_owned(),
+        since_ms: Some(START_MS + 388_000),
+        limit_ms: Some(1_860_000),
+        left: Some(Estimate { ms: 370_000, basis: "as long as 1 host took".to_owned() }),
+        hosts: vec![done, turn, last],
+        leader: Some("ctl1".to_owned()),
+        canary: "0 lost of 12,000 rows read back, longest gap 0.3 s".to_owned(),
+        waits: Vec::new(),
+        actions: Vec::new(),
+        unsent: Vec::new(),
+    };
+    RolloutStatus {
+        state: RolloutState::Running,
+        waiting: Vec::new(),
+        waiting_since_ms: None,
+        situation: Some(now),
+        ..status()
+    }
+}
+
+fn changed(status: RolloutStatus, change: impl FnOnce(&mut Situation)) -> RolloutStatus {
+    let mut now = status.situation.clone().unwrap();
+    change(&mut now);
+    RolloutStatus { situation: Some(now), ..status }
+}
+
+/// The second host is up, and the cluster is not whole yet.
+fn waiting() -> RolloutStatus {
+    changed(running(), |now| {
+        "checking the cluster after db3, host 2 of 3".clone_into(&mut now.now);
+        now.standing = Standing::Waits;
+        (now.since_ms, now.limit_ms) = (Some(START_MS + 440_000), Some(3_600_000));
+        "up, being checked".clone_into(&mut now.hosts[1].step);
+        now.waits.push(Wait {
+            code: Code::NotCaughtUp,
+            text: "Waiting for a stable DolphinDB leader: 6 of 16 s".to_owned(),
+            progress: Some(Progress { done: 6_000, total: 16_000, unit: "ms".to_owned() }),
+            who: Who::Itself,
+            remedy: "it catches up by itself".to_owned(),
+        });
+    })
+}
+
+/// The second host did not start with the new version.
+fn halted() -> RolloutStatus {
+    let action = |command: &str, effect: &str| OperatorAction {
+        command: command.to_owned(),
+        effect: effect.to_owned(),
+    };
+    let halted = changed(running(), |now| {
+        "halted, db3 failed while starting".clone_into(&mut now.now);
+        now.standing = Standing::Halted;
+        (now.since_ms, now.limit_ms, now.left) = (Some(START_MS + 430_000), None, None);
+        now.hosts[1].group = HostGroup::Failed;
+        "failed while starting".clone_into(&mut now.hosts[1].step);
+        now.hosts.iter_mut().for_each(|host| host.left_ms = None);
+        now.waits.push(Wait {
+            code: Code::StartFailed,
+            text: "db3: `node3` did not start in 3 attempts; its log node3.log says: <ERROR> :The license has expired.".to_owned(),
+            progress: None,
+            who: Who::You,
+            remedy: "fix the cause, then `grayfin rollout retry 4f1c`; if that does not help, see `grayfin explain 4f1c`".to_owned(),
+        });
+        now.actions = vec![
+            action("grayfin rollout retry 4f1c", "try db3 again from where it failed"),
+            action("grayfin rollout abort 4f1c", "start db3 with 2.00.8.12, then end the rollout"),
+        ];
+    });
+    RolloutStatus { state: RolloutState::Halted, ..halted }
+}
+
+/// The sixty-second of a hundred hosts is worked on.
+pub(crate) fn hundred() -> RolloutStatus {
+    let mut many = running();
+    let now = many.situation.as_mut().unwrap();
+    now.leader = None;
+    now.hosts = (1..=100)
+        .map(|number| {
+            let (group, step) = match number {
+                ..62 => (HostGroup::Done, "done"),
+                62 => (HostGroup::InTurn, "stopping the data nodes"),
+                _ => (HostGroup::ToCome, "prepared, waits for its turn"),
+            };
+            let mut host = host_now(&format!("db{number}"), group, step);
+            match group {
+                HostGroup::Done => {
+                    (host.started_ms, host.ended_ms) = (Some(START_MS), Some(START_MS + 250_000));
+                }
+                HostGroup::InTurn => {
+                    (host.started_ms, host.left_ms) = (Some(START_MS + 330_000), Some(130_000));
+                }
+                HostGroup::ToCome | HostGroup::LeftOut | HostGroup::Failed | HostGroup::Other => {
+                    host.left_ms = Some(250_000);
+                }
+            }
+            host
+        })
+        .collect();
+    many
+}
+
+fn refused(line: &str) -> clap::Error {
+    let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+    in_our_words(Cli::try_parse_from(&args).unwrap_err(), &args)
+}
+
+#[test]
+fn a_command_of_the_other_program_is_named_with_it() {
+    for (line, meant) in [
+        ("grayfin join db1:7430", "'grayfin-agent join'"),
+        ("grayfin doctor", "'grayfin-agent doctor'"),
+        ("grayfin pause", "'rollout pause'"),
+        ("grayfin rollout status 4f1c —json", "tip: `—` is not `-`"),
+    ] {
+        let text = refused(line).to_string();
+        assert!(text.contains(meant), "{text}");
+    }
+    let other = refused("grayfin rollout abort --reason 停止，重启 --jsn").to_string();
+    assert!(!other.contains("type it anew"), "{other}");
+}
+
+#[test]
+fn a_bad_command_line_is_a_document_for_programs() {
+    let error = for_programs(&refused("grayfin --json join"));
+    assert_eq!(error.message, "unrecognized subcommand 'join'");
+    assert!(error.hints.concat().contains("'grayfin-agent join'"), "{error:?}");
+    let error = for_programs(&refused("grayfin --json preflight trade"));
+    assert!(error.message.contains("--to <VERSION>"), "{error:?}");
+    assert_eq!((error.exit, error.code), (Exit::Usage, None));
+    let error = for_programs(&refused("grayfin --json rollout"));
+    assert!(error.message.contains("command"), "{error:?}");
+}
+
+#[test]
+fn the_command_line_is_well_formed() {
+    Cli::command().debug_assert();
+}
+
+/// Scripts of sites have them.
+#[test]
+fn command_lines_of_the_first_builds_are_understood() {
+    for line in include_str!("../../../tests/earlier/commands.txt").lines() {
+        let words = join_canary(line.split_whitespace().map(OsString::from));
+        let read = Cli::try_parse_from(words);
+        assert!(read.is_ok(), "{line}: {}", read.unwrap_err());
+    }
+}
+
+#[test]
+fn a_canary_table_takes_two_words_and_swallows_no_third() {
+    let line = ["grayfin", "plan", "--canary", "table", "dfs://c.t", "trade", "--to", "1"];
+    let joined = join_canary(line.map(OsString::from));
+    assert_eq!(joined[3], "table:dfs://c.t");
+    let cli = Cli::try_parse_from(joined).unwrap();
+    assert!(
+        matches!(cli.command, Command::Plan { plan, .. } if plan.cluster == "trade".parse().ok())
+    );
+}

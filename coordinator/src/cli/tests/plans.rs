@@ -1,0 +1,308 @@
+//! Plans and preflights, as the coordinator's core puts them into words.
+
+use grayfin_types::{
+    Code,
+    host::{BackupClass, BackupPart, MemoryObject, NodeSpec},
+    ids::NodeRole,
+    plan::{
+        CanarySpec, HostPlan, Override, Package, PauseAfter, Plan, PlanAnswer, Policy, StaysAlive,
+        UpgradeMode,
+    },
+    proofs::Compatibility,
+    situation::{Estimate, HostTime},
+    why::{Decision, Finding, Probe, Reason},
+};
+
+use crate::cli::{plan, situation};
+
+fn host_plan(host: &str, number: u8, leads: bool) -> HostPlan {
+    let node = |name: &str, role| NodeSpec {
+        alias: format!("{name}{number}").parse().unwrap(),
+        role,
+        address: "10.0.0.1".to_owned(),
+        port: 8920,
+        compute_group: String::new(),
+    };
+    let part = |node: &str, class, what: &str, path: &str, size| BackupPart {
+        node: node.to_owned(),
+        class,
+        what: what.to_owned(),
+        path: path.to_owned(),
+        bytes: size,
+    };
+    let reason = if leads {
+        "last, because it has the leading DolphinDB controller, ctl1"
+    } else {
+        "before the host of the leading DolphinDB controller, ctl1"
+    };
+    HostPlan {
+        host: host.parse().unwrap(),
+        reason: reason.to_owned(),
+        from: Some("2.00.8.10".parse().unwrap()),
+        already_done: false,
+        nodes: vec![node("ctl", NodeRole::Controller), node("node", NodeRole::DataNode)],
+        has_leader: leads,
+        stays: StaysAlive {
+            controllers: 2,
+            controllers_of: 3,
+            data_nodes: 2,
+            data_nodes_of: 3,
+            replicas_min: Some(1),
+            groups: vec![("streaming 2".to_owned(), 2, 3)],
+        },
+        backup: vec![
+            part("ctl1", BackupClass::Must, "Raft log", "/d/raft", Probe::Known(Some(3 << 20))),
+            part("", BackupClass::Should, "web folder", "/d/web", Probe::Known(Some(512))),
+            part("node1", BackupClass::Must, "PKEY metadata", "/d/pkey", Probe::Known(None)),
+        ],
+        backup_dir: "/backup".to_owned(),
+        memory: Vec::new(),
+        may_kill: Vec::new(),
+        mode: None,
+    }
+}
+
+pub(crate) fn sample_plan() -> Plan {
+    Plan {
+        hash: "0123456789abcdef".repeat(4),
+        cluster: "trade".parse().unwrap(),
+        target: "2.00.8.12".parse().unwrap(),
+        mode: UpgradeMode::Native,
+        package: Package {
+            file: "DolphinDB_V2.00.8.12.zip".to_owned(),
+            sha256: "ab".repeat(32),
+            bytes: 12 << 20,
+        },
+        compatibility: Compatibility {
+            level: None,
+            patch: true,
+            why: "2.00.8.10 to 2.00.8.12 changes the fourth number alone".to_owned(),
+            evidence: None,
+        },
+        hosts: vec![
+            host_plan("db2", 2, false),
+            host_plan("db3", 3, false),
+            host_plan("db1", 1, true),
+        ],
+        overrides: Vec::new(),
+        down: None,
+        accepted_losses: Vec::new(),
+        policy: Policy::default(),
+        canary: CanarySpec::New { rows_per_second: 100 },
+        windows: Vec::new(),
+        pause_after: PauseAfter::Never,
+        point_of_no_return: "start: the new version rewrites the metadata".to_owned(),
+    }
+}
+
+fn finding(gate: &str, decision: Decision) -> Finding {
+    Finding { gate: gate.to_owned(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+}
+
+fn reason(code: Code, subject: &str, evidence: &str, remedy: &str) -> Reason {
+    Reason {
+        code,
+        subject: subject.to_owned(),
+        evidence: evidence.to_owned(),
+        remedy: remedy.to_owned(),
+    }
+}
+
+/// What a coordinator answers that says how long it takes.
+fn answer(plan: Plan) -> PlanAnswer {
+    let findings = vec![finding("agents-connected", Decision::Pass)];
+    let answer =
+        PlanAnswer { plan: Some(plan), findings, ready: true, assessment: None, preflight: None };
+    let mut said = situation::preflight_of(&answer);
+    let basis = "estimated from the size of the backups and the waits in between".to_owned();
+    said.time = Some(Estimate { ms: 510_000, basis });
+    let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
+    said.hosts = hosts.map(|host| HostTime { host: host.host.clone(), ms: 150_000 }).collect();
+    PlanAnswer { preflight: Some(said), ..answer }
+}
+
+#[test]
+fn a_plan_names_what_people_notice_meanwhile() {
+    let mut answer = answer(sample_plan());
+    let notes = ["programs that know only one node fail", "compute group `g1` is away"];
+    answer.preflight.as_mut().unwrap().notes = notes.map(str::to_owned).to_vec();
+    let text = plan::draw_plan(&answer, false, 80).paint(false);
+    let last = "the cluster must be healthy for 1m 00s\n\
+        note            programs that know only one node fail\n\
+        note            compute group `g1` is away\n\
+        After the new version has started on a host, this host cannot go back";
+    assert!(text.contains(last), "{text}");
+}
+
+#[test]
+fn a_plan_fits_on_one_screen() {
+    let expected = "\
+trade to 2.00.8.12: 3 hosts, one at a time, about 9 min
+time: estimated from the size of the backups and the waits in between
+
+   HOST  TIME   CONTROLLERS  DATA NODES  COPIES
+1  db2   3 min  2 of 3 up    2 of 3 up   1 left
+2  db3   3 min  2 of 3 up    2 of 3 up   1 left
+3  db1   3 min  2 of 3 up    2 of 3 up   1 left
+db2, db3: before the host of the leading DolphinDB controller, ctl1
+db1: last, because it has the leading DolphinDB controller, ctl1
+
+package         DolphinDB_V2.00.8.12.zip, 12.0 MiB
+compatibility   only the fourth number changes: DolphinDB supports that
+canary          writes 100 rows a second into a database of its own
+after each host the cluster must be healthy for 1m 00s
+After the new version has started on a host, this host cannot go back
+
+Ready: a rollout can start now
+";
+    let mut sample = sample_plan();
+    sample.point_of_no_return.push_str(". Before it every step is undone by itself");
+    let drawn = plan::draw_plan(&answer(sample.clone()), false, 80);
+    assert_eq!(drawn.paint(false), expected);
+    assert!(drawn.height() < 20, "what is known about the versions stands below");
+    // Names of hosts are longer than here.
+    sample
+        .hosts
+        .iter_mut()
+        .for_each(|it| it.host = format!("dolphindb-{}", it.host).parse().unwrap());
+    let narrow = plan::draw_plan(&answer(sample), false, 60).paint(false);
+    assert!(
+        narrow.contains("\n1  dolphindb-db2  3 min  2 of 3 up    2 of 3 up   1 left\n"),
+        "{narrow}"
+    );
+}
+
+#[test]
+fn a_plan_names_every_folder_if_asked() {
+    let mut sample = sample_plan();
+    sample.hosts[0].backup.push(BackupPart {
+        node: "node2".to_owned(),
+        class: BackupClass::Optional,
+        what: "folder that Grayfin does not know".to_owned(),
+        path: "/d/graphs".to_owned(),
+        bytes: Probe::Unknown("it is not backed up".to_owned()),
+    });
+    let answer = answer(sample);
+    assert!(!plan::draw_plan(&answer, false, 80).paint(false).contains("/d/"));
+    let text = plan::draw_plan(&answer, true, 100).paint(false);
+    let row = text.lines().find(|line| line.contains("/d/graphs")).unwrap();
+    assert!(row.contains("left out") && !row.contains("unknown"), "{row}");
+    assert!(text.contains("  backed up      3.0 MiB to /backup\n"), "{text}");
+    assert!(text.contains("3.0 MiB   ctl1          /d/raft (Raft log)\n"), "{text}");
+}
+
+#[test]
+fn what_an_operator_accepted_is_never_left_out() {
+    let mut sample = sample_plan();
+    sample.overrides.push(Override {
+        gate: "partition-capacity".to_owned(),
+        reason: "no new partitions".to_owned(),
+        by: "ann".to_owned(),
+    });
+    sample.accepted_losses.push("node1/stream_table/ticks".to_owned());
+    sample.hosts[0].mode = Some(UpgradeMode::Script);
+    sample.hosts[0].may_kill.push("ctl2".parse().unwrap());
+    sample.hosts[0].memory.push(MemoryObject {
+        node: "node2".parse().unwrap(),
+        kind: "stream_table".to_owned(),
+        name: "quotes".to_owned(),
+        provided_for: false,
+    });
+    let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
+    for line in [
+        "replaced by     your upgrade script on db2, Grayfin on the others",
+        "SIGKILL         only ctl2, which may not end without it",
+        "ignored check   partition-capacity: no new partitions (ann)",
+        "accepted loss   node1/stream_table/ticks",
+        "will be lost    node2/stream_table/quotes",
+    ] {
+        assert!(text.contains(line), "no `{line}` in {text}");
+    }
+}
+
+#[test]
+fn where_every_node_runs_the_target_there_is_nothing_to_do() {
+    let mut sample = sample_plan();
+    sample.hosts.iter_mut().for_each(|host| host.already_done = true);
+    let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
+    assert_eq!(text, "Nothing to do: all 6 nodes run 2.00.8.12\n");
+}
+
+#[test]
+fn alike_hosts_of_a_large_cluster_share_a_row() {
+    let mut sample = sample_plan();
+    sample.hosts = (1..=100)
+        .map(|number| {
+            let mut host = host_plan("db", 1, number == 100);
+            host.host = format!("db{number}").parse().unwrap();
+            host.stays.controllers = if number > 98 { 2 } else { 3 };
+            host
+        })
+        .collect();
+    let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
+    assert!(text.contains("\n1   db1 to db98 (98 hosts)  3 min  3 of 3 "), "{text}");
+    assert!(text.contains("\n99  db99, db100             3 min  2 of 3 "), "{text}");
+    assert!(text.lines().count() < 24, "{text}");
+}
+
+fn preflight_of(findings: Vec<Finding>) -> String {
+    let answer =
+        PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
+    situation::whole(&answer, 80).paint(false)
+}
+
+#[test]
+fn a_preflight_lists_what_blocks_first() {
+    let package = reason(
+        Code::PackageMissing,
+        "db2",
+        "no package of 2.00.8.12 is there",
+        "put the vendor's zip of 2.00.8.12 into its package folder",
+    );
+    let chunk = reason(
+        Code::ChunksRecovering,
+        "/db/1",
+        "chunk c1 is RECOVERING at version 3",
+        "it is waited for",
+    );
+    let room = reason(Code::PartitionCapacity, "db1", "1 live data node would stay", "accept it");
+    let aside = Finding {
+        overridden: Some("no new partitions (`ann`)".to_owned()),
+        ..finding("partition-capacity", Decision::Block { reasons: vec![room] })
+    };
+    let expected = "\
+CHECK               RESULT   WHAT WAS SEEN
+package             BLOCK    db2: no package of 2.00.8.12 is there (GF0303)
+  host admin: put the vendor's zip of 2.00.8.12 into its package folder
+chunks-settled      WAIT     /db/1: chunk c1 is RECOVERING at version 3 (GF0405)
+  wait: it is waited for
+partition-capacity  ignored  reason: no new partitions (`ann`); db1: 1 live data
+                             node would stay
+agents-connected    pass     every host agent is connected
+
+Not ready: 1 check blocks the rollout
+";
+    let findings = vec![
+        finding("agents-connected", Decision::Pass),
+        aside,
+        finding("chunks-settled", Decision::Wait { reasons: vec![chunk] }),
+        finding("package", Decision::Block { reasons: vec![package] }),
+    ];
+    assert_eq!(preflight_of(findings), expected);
+}
+
+#[test]
+fn checks_that_say_the_same_say_it_once() {
+    let away = |host: &str| {
+        reason(Code::AgentMissing, host, "its host agent is not connected", "start it")
+    };
+    let reasons = vec![away("db2"), away("db3")];
+    let findings = vec![
+        finding("agents-connected", Decision::Block { reasons: reasons.clone() }),
+        finding("facts-fresh", Decision::Wait { reasons }),
+    ];
+    let text = preflight_of(findings);
+    assert!(text.contains("db2, db3: its host agent is not connected (GF0205)\n"), "{text}");
+    assert!(text.contains("facts-fresh       WAIT    the same as agents-connected"), "{text}");
+    assert_eq!(text.matches("start it").count(), 1, "{text}");
+}

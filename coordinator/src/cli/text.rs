@@ -1,0 +1,504 @@
+//! Text in lines that fit, with a tone for each line. Colours only repeat what the words say.
+
+use grayfin_proto::command_line::{harmless_line, wrap};
+use jiff::{Timestamp, tz::TimeZone};
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+
+/// A column of text that is narrower than this is no pleasure to read.
+const ROOM_MIN: usize = 20;
+
+/// So far in a text stands that has no room behind its label.
+const INDENT: usize = 4;
+
+/// What a line is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tone {
+    /// Nothing special.
+    Plain,
+    /// A heading.
+    Title,
+    /// It goes well.
+    Good,
+    /// Something is waited for.
+    Wait,
+    /// Something failed.
+    Bad,
+    /// Of little weight.
+    Faint,
+}
+
+impl Tone {
+    const fn colour(self) -> Option<&'static str> {
+        match self {
+            Self::Plain => None,
+            Self::Title => Some("1"),
+            Self::Good => Some("32"),
+            Self::Wait => Some("33"),
+            Self::Bad => Some("31"),
+            Self::Faint => Some("2"),
+        }
+    }
+}
+
+/// A row of a table.
+#[derive(Debug, Clone)]
+pub(crate) struct Row {
+    tone: Tone,
+    pub(crate) cells: Vec<String>,
+    /// What stands below it as a paragraph: its label and its text.
+    below: Option<(String, String)>,
+}
+
+impl Row {
+    /// Makes a row.
+    pub(crate) fn new<const N: usize>(tone: Tone, cells: [&str; N]) -> Self {
+        Self::of(tone, cells.map(str::to_owned).to_vec())
+    }
+
+    /// Makes a row of any number of cells.
+    pub(crate) fn of(tone: Tone, cells: Vec<String>) -> Self {
+        Self { tone, cells, below: None }
+    }
+
+    /// Puts a label with a text below the row, over its whole width.
+    pub(crate) fn with(self, label: &str, text: &str) -> Self {
+        Self { below: Some((label.to_owned(), text.to_owned())), ..self }
+    }
+}
+
+/// Lines of text.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Text {
+    lines: Vec<(Tone, String)>,
+}
+
+impl Text {
+    /// Adds a line. Whatever is drawn passes here, and leaves behind what a terminal would obey.
+    pub(crate) fn line(&mut self, tone: Tone, text: impl AsRef<str>) {
+        self.lines.push((tone, harmless_line(text.as_ref()).into_owned()));
+    }
+
+    /// Adds an empty line, unless there is one or nothing yet.
+    pub(crate) fn gap(&mut self) {
+        if self.lines.last().is_some_and(|(_, last)| !last.is_empty()) {
+            self.line(Tone::Plain, "");
+        }
+    }
+
+    /// Adds a label with a text behind it, in lines of at most `width` columns. A long text stands below a label that
+    /// takes more than half of them.
+    pub(crate) fn paragraph(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
+        let indent = label.width();
+        let is_narrow = indent > width / 2 && indent.saturating_add(text.width()) > width;
+        if is_narrow && indent > INDENT {
+            self.line(tone, label.trim_end());
+            self.paragraph(tone, &" ".repeat(INDENT), text, width);
+            return;
+        }
+        for (at, part) in wrap(text, width.saturating_sub(indent)).into_iter().enumerate() {
+            let line =
+                if at == 0 { format!("{label}{part}") } else { format!("{:indent$}{part}", "") };
+            self.line(tone, line.trim_end());
+        }
+    }
+
+    /// Adds a table, the first row of which is its head. The column `flex` takes the room that the others
+    /// leave. Where that is too little, a long text stands below its row, and short cells become a list. The last cell
+    /// of a row that has fewer than the others runs on over the columns that it lacks.
+    pub(crate) fn table(&mut self, rows: &[Row], flex: usize, width: usize) {
+        let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
+        let runs_on = |row: &Row, at: usize| row.cells.len() < columns && at + 1 == row.cells.len();
+        let cell = |row: &Row, at: usize| {
+            row.cells.get(at).filter(|_| !runs_on(row, at)).map_or(0, |cell| cell.width())
+        };
+        let mut widths: Vec<usize> = (0..columns)
+            .map(|at| rows.iter().map(|row| cell(row, at)).max().unwrap_or(0))
+            .collect();
+        let others: usize =
+            widths.iter().enumerate().filter(|(at, _)| *at != flex).map(|(_, w)| w + 2).sum();
+        let wanted = widths.get(flex).copied().unwrap_or(0);
+        let room = width.saturating_sub(others).min(wanted);
+        // A name is never broken.
+        let is_text =
+            rows.iter().any(|row| row.cells.get(flex).is_some_and(|cell| cell.contains(' ')));
+        let beside = room >= if is_text { wanted.min(ROOM_MIN) } else { wanted };
+        let below = is_text && wanted > ROOM_MIN && others <= width.saturating_add(2);
+        if !beside && !below {
+            self.list(rows, width);
+            return;
+        }
+        if let Some(own) = widths.get_mut(flex) {
+            *own = if beside { room } else { 0 };
+        }
+        for (number, row) in rows.iter().enumerate() {
+            let text = row.cells.get(flex).map_or("", String::as_str);
+            let mut parts = if beside { wrap(text, room) } else { vec![String::new()] };
+            let first = if parts.is_empty() { String::new() } else { parts.remove(0) };
+            self.line(row.tone, laid_out(&row.cells, &widths, flex, &first));
+            for part in parts {
+                self.line(row.tone, laid_out(&[], &widths, flex, &part));
+            }
+            if !beside && number > 0 {
+                for part in
+                    wrap(text, width.saturating_sub(4)).iter().filter(|part| !part.is_empty())
+                {
+                    self.line(row.tone, format!("    {part}"));
+                }
+            }
+            self.below(row, width);
+        }
+    }
+
+    fn below(&mut self, row: &Row, width: usize) {
+        if let Some((label, text)) = &row.below {
+            self.paragraph(Tone::Plain, label, text, width);
+        }
+    }
+
+    /// Adds the rows of a table that is too wide: the first cell of each, and the others behind it in lines that
+    /// fit.
+    fn list(&mut self, rows: &[Row], width: usize) {
+        let first = |row: &Row| row.cells.first().map_or(0, |cell| cell.trim_end().width());
+        let longest = rows.iter().map(first).max().unwrap_or(0);
+        // Longer names have lines of their own.
+        let beside = longest <= width / 3;
+        for row in rows {
+            let Some((name, others)) = row.cells.split_first() else { continue };
+            let name = name.trim_end();
+            let others = in_line(others, name.is_empty());
+            if beside {
+                let pad = longest + 2 - name.width();
+                self.paragraph(row.tone, &format!("{name}{:pad$}", ""), &others, width);
+                self.below(row, width);
+                continue;
+            }
+            if !name.is_empty() {
+                self.line(row.tone, name);
+            }
+            if !others.is_empty() {
+                self.paragraph(row.tone, "    ", &others, width);
+            }
+            self.below(row, width);
+        }
+    }
+
+    /// Adds the lines of another text.
+    pub(crate) fn append(&mut self, other: Self) {
+        self.lines.extend(other.lines);
+    }
+
+    /// Returns the number of lines.
+    pub(crate) fn height(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Returns how many columns its longest line takes.
+    pub(crate) fn width(&self) -> usize {
+        self.lines.iter().map(|(_, line)| line.width()).max().unwrap_or(0)
+    }
+
+    /// Drops what is below so many lines.
+    pub(crate) fn keep(&mut self, lines: usize) {
+        self.lines.truncate(lines);
+    }
+
+    /// Returns every line, cut to so many columns, in its colour if wanted.
+    pub(crate) fn cut(&self, columns: usize, colour: bool) -> impl Iterator<Item = String> {
+        self.lines.iter().map(move |(tone, line)| {
+            let line = cut(line, columns);
+            match tone.colour().filter(|_| colour && !line.is_empty()) {
+                Some(code) => format!("\x1b[{code}m{line}\x1b[0m"),
+                None => line,
+            }
+        })
+    }
+
+    /// Writes all of it.
+    pub(crate) fn paint(&self, colour: bool) -> String {
+        self.cut(usize::MAX, colour).map(|line| line + "\n").collect()
+    }
+}
+
+/// Writes cells one after the other. An empty one between others has a dash, so that nobody takes one column for
+/// another; a row that `continues` the one before begins with what is new.
+fn in_line(cells: &[String], continues: bool) -> String {
+    let is_full = |cell: &String| !cell.trim().is_empty();
+    let end = cells.iter().rposition(is_full).map_or(0, |last| last + 1);
+    let begin = if continues { cells.iter().position(is_full).unwrap_or(0) } else { 0 };
+    let shown = cells.get(begin..end).unwrap_or_default().iter();
+    let words: Vec<&str> =
+        shown.map(|cell| if is_full(cell) { cell.trim() } else { "-" }).collect();
+    words.join("; ")
+}
+
+/// Puts cells side by side, two columns apart; nothing trails.
+fn laid_out(cells: &[String], widths: &[usize], flex: usize, part: &str) -> String {
+    let mut line = String::new();
+    for (at, width) in widths.iter().enumerate() {
+        let cell = if at == flex { part } else { cells.get(at).map_or("", String::as_str) };
+        if at == flex && *width == 0 {
+            continue;
+        }
+        line.push_str(cell);
+        line.extend(std::iter::repeat_n(' ', width.saturating_sub(cell.width()) + 2));
+    }
+    line.trim_end().to_owned()
+}
+
+/// Cuts a line to so many columns; a Chinese letter takes two.
+fn cut(line: &str, columns: usize) -> String {
+    let mut taken = 0;
+    let fits = |letter: &char| {
+        taken += letter.width().unwrap_or(0);
+        taken <= columns
+    };
+    line.chars().take_while(fits).collect()
+}
+
+// ----
+// Results as people read them. Nothing here talks to anybody: values in, text out.
+
+/// Writes the time of day of a wall clock's milliseconds.
+pub(crate) fn clock(ms: u64, zone: &TimeZone) -> String {
+    formatted(ms, zone, "%H:%M:%S").unwrap_or_else(|| "--:--:--".to_owned())
+}
+
+/// Writes the day and the time of a wall clock's milliseconds.
+pub(crate) fn day(ms: u64, zone: &TimeZone) -> String {
+    formatted(ms, zone, "%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
+}
+
+/// Writes the same with the year.
+pub(crate) fn date(ms: u64, zone: &TimeZone) -> String {
+    formatted(ms, zone, "%Y-%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
+}
+
+fn formatted(ms: u64, zone: &TimeZone, form: &str) -> Option<String> {
+    let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
+    Some(at.to_zoned(zone.clone()).strftime(form).to_string())
+}
+
+// ----
+// A block of lines that is drawn over again on a terminal.
+
+/// How large a terminal is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) rows: usize,
+    pub(crate) columns: usize,
+}
+
+/// What is on the terminal now.
+#[derive(Debug, Default)]
+pub(crate) struct Screen {
+    lines: usize,
+    /// Columns of its longest line.
+    columns: usize,
+}
+
+impl Screen {
+    /// Returns how large the terminal is, or a usual size where it does not say.
+    pub(crate) fn size() -> Size {
+        rustix::termios::tcgetwinsize(std::io::stdout())
+            .ok()
+            .filter(|size| size.ws_row > 1 && size.ws_col > 1)
+            .map_or(Size { rows: 24, columns: 80 }, |size| Size {
+                rows: usize::from(size.ws_row),
+                columns: usize::from(size.ws_col),
+            })
+    }
+
+    /// Returns what to write so that `text` stands where the block before stood. What would wrap is cut, or counting
+    /// lines fails.
+    pub(crate) fn frame(&mut self, text: &Text, size: Size, colour: bool) -> String {
+        self.draw(text, size, size.columns.saturating_sub(1), colour)
+    }
+
+    /// Returns the same for the text that stays there: nothing is cut.
+    pub(crate) fn last(&mut self, text: &Text, size: Size, colour: bool) -> String {
+        self.draw(text, size, usize::MAX, colour)
+    }
+
+    fn draw(&mut self, text: &Text, size: Size, columns: usize, colour: bool) -> String {
+        let mut out = String::new();
+        if self.columns > size.columns {
+            // The terminal became narrower, and nobody knows how many lines it has made of the block: all that it
+            // shows moves up and out.
+            let lines = "\n".repeat(size.rows);
+            out.push_str(&format!("\x1b[{}B{lines}\x1b[H", size.rows));
+        } else if self.lines > 0 {
+            // Up to the block's first line, which may have scrolled out of a terminal that became smaller.
+            out.push_str(&format!("\x1b[{}A", self.lines.min(size.rows.saturating_sub(1))));
+        }
+        out.push('\r');
+        self.lines = 0;
+        self.columns = text.width().min(columns);
+        for line in text.cut(columns, colour) {
+            out.push_str("\x1b[2K");
+            out.push_str(&line);
+            out.push('\n');
+            self.lines += 1;
+        }
+        // What the block before had below.
+        out.push_str("\x1b[0J");
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rows() -> [Row; 3] {
+        [
+            Row::new(Tone::Title, ["HOST", "STEP", "TIME"]),
+            Row::new(Tone::Plain, ["db1", "backing up, 1.2 of 3.4 GiB", "2m 10s"]),
+            Row::new(Tone::Plain, ["db2", "", ""]),
+        ]
+    }
+
+    #[test]
+    fn a_table_breaks_its_widest_column_or_puts_it_below() {
+        let drawn = |width| {
+            let mut text = Text::default();
+            text.table(&rows(), 1, width);
+            text.paint(false)
+        };
+        let wide = "\
+HOST  STEP                        TIME
+db1   backing up, 1.2 of 3.4 GiB  2m 10s
+db2
+";
+        assert_eq!(drawn(80), wide);
+        assert_eq!(drawn(40), wide);
+        let narrow = "\
+HOST  STEP                  TIME
+db1   backing up, 1.2 of    2m 10s
+      3.4 GiB
+db2
+";
+        assert_eq!(drawn(34), narrow);
+        let below = "HOST  TIME\ndb1   2m 10s\n    backing up, 1.2 of 3.4\n    GiB\ndb2\n";
+        assert_eq!(drawn(28), below);
+    }
+
+    /// Host names with a domain are long, and a terminal cuts or breaks what does not fit.
+    #[test]
+    fn a_table_that_is_too_wide_becomes_a_list() {
+        let drawn = |names: [&str; 2], width| {
+            let [first, second] = names;
+            let rows = [
+                Row::new(Tone::Title, ["HOST", "NODE", "ROLE", "VERSION"]),
+                Row::new(Tone::Plain, [first, "node1", "data node", "2.00.8.10"]),
+                Row::new(Tone::Plain, ["", "ctl1", "controller", "2.00.8.10"]),
+                Row::new(Tone::Plain, [second, "", "data node", ""]),
+            ];
+            let mut text = Text::default();
+            text.table(&rows, 3, width);
+            text.paint(false)
+        };
+        let short = "\
+HOST    NODE; ROLE; VERSION
+server  node1; data node;
+        2.00.8.10
+        ctl1; controller;
+        2.00.8.10
+db2     -; data node
+";
+        assert_eq!(drawn(["server", "db2"], 28), short);
+        let long = "\
+HOST
+    NODE; ROLE; VERSION
+db1.trade.example
+    node1; data node; 2.00.8.10
+    ctl1; controller; 2.00.8.10
+db2
+    -; data node
+";
+        assert_eq!(drawn(["db1.trade.example", "db2"], 36), long);
+    }
+
+    #[test]
+    fn a_name_moves_no_cursor_and_makes_no_line_of_its_own() {
+        let name = "/data\x1b[1A\x1b[2K\nhost db9  done";
+        let mut text = Text::default();
+        text.line(Tone::Plain, name);
+        text.paragraph(Tone::Plain, "folder: ", name, 80);
+        text.table(&[Row::new(Tone::Plain, [name, "x"]).with(name, name)], 1, 80);
+        let drawn = text.paint(false);
+        assert!(!drawn.contains('\x1b') && drawn.lines().count() == text.height(), "{drawn:?}");
+    }
+
+    #[test]
+    fn chinese_letters_take_two_columns() {
+        let mut text = Text::default();
+        text.line(Tone::Bad, "升级ab");
+        assert_eq!(text.cut(5, false).collect::<Vec<_>>(), ["升级a"]);
+        assert_eq!(text.cut(3, true).collect::<Vec<_>>(), ["\x1b[31m升\x1b[0m"]);
+    }
+
+    #[test]
+    fn a_paragraph_hangs_behind_its_label() {
+        let mut text = Text::default();
+        text.paragraph(Tone::Plain, "  you: ", "start it and look again", 20);
+        text.gap();
+        text.gap();
+        assert_eq!(text.paint(true), "  you: start it and\n       look again\n\n");
+        let mut text = Text::default();
+        text.paragraph(Tone::Plain, "db1.trade.example: ", "it is not connected", 24);
+        assert_eq!(text.paint(false), "db1.trade.example:\n    it is not connected\n");
+    }
+
+    #[test]
+    fn what_stands_below_a_row_has_its_whole_width() {
+        let command = "`grayfin rollout retry 4f1c`";
+        let rows = [
+            Row::new(Tone::Title, ["CHECK", "WHAT WAS SEEN"]),
+            Row::new(Tone::Bad, ["nodes-up", "node3 is down"]).with("  you: ", command),
+        ];
+        let drawn = |width| {
+            let mut text = Text::default();
+            text.table(&rows, 1, width);
+            text.paint(false)
+        };
+        let below = format!("nodes-up  node3 is down\n  you: {command}\n");
+        assert!(drawn(40).ends_with(&below), "{}", drawn(40));
+        assert!(drawn(20).contains("\n  you: `grayfin"), "{}", drawn(20));
+    }
+
+    fn text(lines: &[&str]) -> Text {
+        let mut text = Text::default();
+        lines.iter().for_each(|line| text.line(Tone::Plain, *line));
+        text
+    }
+
+    #[test]
+    fn a_block_is_drawn_over_the_one_before() {
+        let (mut screen, size) = (Screen::default(), Size { rows: 10, columns: 10 });
+        let first = screen.frame(&text(&["a", "b", "c"]), size, false);
+        assert_eq!(first, "\r\x1b[2Ka\n\x1b[2Kb\n\x1b[2Kc\n\x1b[0J");
+        assert_eq!(screen.frame(&text(&["d"]), size, false), "\x1b[3A\r\x1b[2Kd\n\x1b[0J");
+        assert!(screen.frame(&text(&["e"]), size, false).starts_with("\x1b[1A"));
+    }
+
+    #[test]
+    fn what_does_not_fit_is_cut() {
+        let (mut screen, size) = (Screen::default(), Size { rows: 3, columns: 4 });
+        let drawn = screen.frame(&text(&["äbcdef", "second"]), size, false);
+        assert_eq!(drawn, "\r\x1b[2Käbc\n\x1b[2Ksec\n\x1b[0J");
+        let drawn = screen.last(&text(&["äbcdef"]), size, false);
+        assert_eq!(drawn, "\x1b[2A\r\x1b[2Käbcdef\n\x1b[0J");
+    }
+
+    /// Terminals break its lines anew then, or cut them.
+    #[test]
+    fn a_block_begins_anew_on_a_terminal_that_became_narrower() {
+        let (mut screen, wide) = (Screen::default(), Size { rows: 2, columns: 10 });
+        screen.frame(&text(&["12345678", "b"]), wide, false);
+        let same = screen.frame(&text(&["12345678"]), Size { columns: 8, ..wide }, false);
+        assert!(same.starts_with("\x1b[1A\r"), "it has room: {same:?}");
+        screen.frame(&text(&["12345678"]), wide, false);
+        let anew = screen.frame(&text(&["c"]), Size { columns: 7, ..wide }, false);
+        assert_eq!(anew, "\x1b[2B\n\n\x1b[H\r\x1b[2Kc\n\x1b[0J");
+    }
+}

@@ -1,0 +1,505 @@
+//! What is declared of a fleet: settings, freezes, and the windows that follow from them.
+
+use std::path::Path;
+
+use clap::Subcommand;
+use grayfin_proto::{
+    MESSAGE_MAX,
+    documents::{self, REQUEST_MAX},
+    v1::{Empty, FleetSettings, FreezeWish, fleet_client::FleetClient},
+};
+use grayfin_types::{
+    ClusterId, Code,
+    fleet::{ClusterLine, FleetShown, Settings, Strategy, Wave},
+    text::{bytes, duration, some},
+    windows::{self, Selector, Span},
+};
+use jiff::{Timestamp, Zoned, civil, tz::TimeZone};
+use serde_json::json;
+use tonic::transport::Channel;
+
+use crate::cli::{
+    client::{Client, new_id},
+    fleet_drawn::names,
+    output::{Error, Exit, Output, accepted},
+    rollout::CONTROL_MAX,
+    show::READ_MAX,
+    text::{Row, Text, Tone, day},
+};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Freeze {
+    /// Forbid upgrades for some time, also in maintenance windows
+    Add {
+        /// When it begins: `now`, `2026-12-24`, `2026-12-24T18:00`, with `+08:00` behind it in another zone than
+        /// this machine's
+        #[arg(long, value_name = "TIME", default_value = "now", value_parser = Moment::start)]
+        from: Moment,
+        /// When it ends; a day counts whole
+        #[arg(long, value_name = "TIME", value_parser = Moment::end)]
+        until: Moment,
+        /// The reason; everybody whose upgrade waits for this freeze sees it
+        #[arg(long)]
+        reason: String,
+        /// Only clusters with these labels, such as `env=prod,region=sh`
+        #[arg(long, value_name = "LABEL=VALUE", default_value = "", hide_default_value = true)]
+        select: Selector,
+    },
+    /// List freezes that have not ended
+    List,
+    /// End one now
+    End {
+        /// Its number
+        id: u64,
+        /// The reason
+        #[arg(long, default_value = "")]
+        reason: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Window {
+    /// Show when hosts may be stopped next
+    Next {
+        /// Only this cluster, with more than one window
+        cluster: Option<ClusterId>,
+    },
+}
+
+pub(super) fn service(channel: Channel) -> FleetClient<Channel> {
+    FleetClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
+}
+
+/// `fleet apply`.
+pub(super) async fn apply(client: &Client, file: &Path, output: Output) -> Result<Exit, Error> {
+    let settings =
+        crate::fleet::file::read(file).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+    let request = to_apply(file, &settings)?;
+    let answer = client
+        .call(CONTROL_MAX, async |channel| service(channel).apply(request.clone()).await)
+        .await?;
+    accepted(answer, format!("`{}` was refused", file.display()))?;
+    show(client, output).await
+}
+
+/// Makes the request to apply settings. No coordinator would take one that is too large.
+fn to_apply(file: &Path, settings: &Settings) -> Result<FleetSettings, Error> {
+    let settings = Some(documents::wrap(settings));
+    let request = FleetSettings { request_id: new_id(), settings };
+    let size = documents::size(&request);
+    if size <= REQUEST_MAX {
+        return Ok(request);
+    }
+    let [size, max] = [size, REQUEST_MAX].map(|size| bytes(size as u64));
+    let text = format!(
+        "the settings in `{}` are too large: they take {size}, and {max} are allowed",
+        file.display()
+    );
+    Err(Error::usage(text).hint(
+        "drop past trading days from calendars, share one calendar, and select clusters by their labels",
+    ))
+}
+
+/// `fleet show`.
+pub(super) async fn show(client: &Client, output: Output) -> Result<Exit, Error> {
+    let shown = look(client).await?;
+    output.view(&shown, |width| crate::cli::windows::shown(&shown, &TimeZone::system(), width))?;
+    Ok(Exit::Done)
+}
+
+/// Asks what is declared, and what follows from it.
+pub(super) async fn look(client: &Client) -> Result<FleetShown, Error> {
+    client
+        .document("FleetShown", READ_MAX, async |channel| service(channel).show(Empty {}).await)
+        .await
+}
+
+/// Runs a verb of `freeze`.
+pub(crate) async fn freeze(client: &Client, verb: &Freeze, output: Output) -> Result<Exit, Error> {
+    match verb {
+        Freeze::List => {
+            let shown = look(client).await?;
+            output.view(&shown.freezes, |width| frozen(&shown, width))?;
+        }
+        Freeze::Add { from, until, reason, select } => {
+            let wish = FreezeWish {
+                request_id: new_id(),
+                end: 0,
+                from_ms: from.ms,
+                until_ms: until.ms,
+                reason: reason.clone(),
+                select: select.to_string(),
+            };
+            change(client, wish, "the freeze").await?;
+            // Its number is in the list, and so is whatever else is in force.
+            let shown = look(client).await?;
+            output.view(&shown.freezes, |width| frozen(&shown, width))?;
+            let counts = |line: &ClusterLine| select.matches(&line.labels);
+            if !select.is_empty() && !shown.clusters.iter().any(counts) {
+                output.note(&format!(
+                    "This freeze protects no cluster: none has the labels `{select}`. `grayfin fleet show` lists them."
+                ));
+            }
+        }
+        Freeze::End { id, reason } => {
+            let wish = FreezeWish {
+                request_id: new_id(),
+                end: *id,
+                reason: reason.clone(),
+                ..FreezeWish::default()
+            };
+            change(client, wish, &format!("the end of freeze {id}")).await?;
+            let document = json!({ "freeze": id, "action": "end", "accepted": true });
+            output.either(&document, || format!("Freeze {id} has ended.\n"))?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn frozen(shown: &FleetShown, width: usize) -> Text {
+    let mut text = Text::default();
+    freezes(&mut text, &shown.freezes, shown.at_ms, &TimeZone::system(), width);
+    text
+}
+
+async fn change(client: &Client, wish: FreezeWish, what: &str) -> Result<(), Error> {
+    let answer = client
+        .call(CONTROL_MAX, async |channel| service(channel).change_freeze(wish.clone()).await)
+        .await?;
+    accepted(answer, format!("{what} was refused"))
+}
+
+/// Runs a verb of `window`.
+pub(crate) async fn window(client: &Client, verb: &Window, output: Output) -> Result<Exit, Error> {
+    let Window::Next { cluster } = verb;
+    let shown = look(client).await?;
+    let wanted = |line: &&ClusterLine| cluster.as_ref().is_none_or(|name| *name == line.cluster);
+    let lines: Vec<&ClusterLine> = shown.clusters.iter().filter(wanted).collect();
+    if let (Some(cluster), []) = (cluster, lines.as_slice()) {
+        return Err(Error::refused(Code::NoSuchObject, format!("there is no cluster {cluster}"))
+            .hint("`grayfin fleet show` lists the clusters"));
+    }
+    output.view(&lines, |width| windows(&lines, shown.at_ms, &TimeZone::system(), width))?;
+    Ok(Exit::Done)
+}
+
+/// Draws windows. Of one cluster alone there is room to say what its DolphinDB tells of the calendar.
+fn windows(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
+    let mut text = draw_windows(lines, now_ms, zone, width);
+    if let [ClusterLine { calendar, .. }] = lines
+        && !calendar.is_empty()
+    {
+        text.gap();
+        text.paragraph(Tone::Plain, "", calendar, width);
+    }
+    text
+}
+
+// ----
+// Moments as people write them.
+
+/// A point in time, milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Moment {
+    ms: u64,
+}
+
+impl Moment {
+    /// Reads when something begins.
+    pub(super) fn start(text: &str) -> Result<Self, String> {
+        Self::read(text, false, &TimeZone::system())
+    }
+
+    /// Reads when something ends: a day that is named alone belongs to it.
+    pub(super) fn end(text: &str) -> Result<Self, String> {
+        Self::read(text, true, &TimeZone::system())
+    }
+
+    fn read(text: &str, whole_day: bool, zone: &TimeZone) -> Result<Self, String> {
+        let local = |time: civil::DateTime| time.to_zoned(zone.clone()).ok();
+        let at = if text == "now" {
+            Some(Timestamp::now())
+        } else if let Ok(zoned) = text.parse::<Zoned>() {
+            Some(zoned.timestamp())
+        } else if let Ok(stamp) = text.parse::<Timestamp>() {
+            Some(stamp)
+        } else if text.len() == "2026-12-24".len()
+            && let Ok(day) = text.parse::<civil::Date>()
+        {
+            let day = if whole_day { day.tomorrow().ok() } else { Some(day) };
+            day.and_then(|day| local(day.into())).map(|at| at.timestamp())
+        } else {
+            text.parse().ok().and_then(local).map(|at| at.timestamp())
+        };
+        let ms = at.and_then(|at| u64::try_from(at.as_millisecond()).ok());
+        ms.map(|ms| Self { ms }).ok_or_else(|| {
+            format!(
+                "`{text}` is not a time: write `now`, `2026-12-24`, `2026-12-24T18:00` or `2026-12-24T18:00+08:00`"
+            )
+        })
+    }
+}
+
+// ----
+// What is declared of a fleet, and when hosts may be taken down.
+
+/// Draws what was declared, and what follows from it now.
+pub(crate) fn shown(shown: &FleetShown, zone: &TimeZone, width: usize) -> Text {
+    let mut out = Text::default();
+    match shown.applied_ms {
+        Some(at_ms) => {
+            out.line(Tone::Plain, format!("applied by {}, {}", shown.applied_by, day(at_ms, zone)));
+        }
+        None => {
+            let text = "Nothing was declared yet: hosts may be taken down at any time. `grayfin fleet apply FILE` declares labels, windows and strategies.";
+            out.paragraph(Tone::Plain, "", text, width);
+        }
+    }
+    out.gap();
+    let mut rows = vec![Row::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
+    for line in &shown.clusters {
+        let hosts = if line.hosts == 0 {
+            // Somebody may have misspelt it, and its partner would not be protected.
+            "none yet".to_owned()
+        } else if line.connected == line.hosts {
+            line.hosts.to_string()
+        } else {
+            format!("{} of {}", line.connected, line.hosts)
+        };
+        let labels: Vec<String> =
+            line.labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
+        let there = line.hosts > 0 && line.connected == line.hosts;
+        let tone = if there { Tone::Plain } else { Tone::Wait };
+        let now = now(line, shown.at_ms, zone);
+        rows.push(Row::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &now]));
+    }
+    out.table(&rows, 3, width);
+    for (cluster, declared) in &shown.settings.clusters {
+        // Each names the other.
+        let partners: Vec<_> = declared.never_with.range::<ClusterId, _>(cluster..).collect();
+        if !partners.is_empty() {
+            let label = format!("{cluster} is never upgraded together with: ");
+            out.paragraph(Tone::Plain, &label, &names(&partners), width);
+        }
+    }
+    for (name, strategy) in &shown.settings.strategies {
+        out.gap();
+        out.line(Tone::Title, format!("strategy {name}"));
+        waves(&mut out, strategy, width);
+    }
+    for (name, calendar) in &shown.settings.calendars {
+        let days = &calendar.trading_days;
+        if let (Some(first), Some(last)) = (days.first(), days.last()) {
+            out.gap();
+            let text = format!("{}, {first} to {last}", some(days.len(), "trading day"));
+            out.paragraph(Tone::Plain, &format!("calendar {name}: "), &text, width);
+        }
+    }
+    if !shown.freezes.is_empty() {
+        out.gap();
+        freezes(&mut out, &shown.freezes, shown.at_ms, zone, width);
+    }
+    out
+}
+
+fn waves(out: &mut Text, strategy: &Strategy, width: usize) {
+    let head = ["WAVE", "CLUSTERS", "AT ONCE", "MAY FAIL", "THEN WATCHED", "APPROVAL"];
+    let mut rows = vec![Row::new(Tone::Title, head)];
+    for wave in &strategy.waves {
+        let approval = if wave.approval { "needed" } else { "" };
+        let soak = if wave.soak_ms == 0 { String::new() } else { duration(wave.soak_ms) };
+        let cells: [&str; 6] = [
+            &wave.name,
+            &selected(wave),
+            &wave.at_once.to_string(),
+            &wave.tolerate.to_string(),
+            &soak,
+            approval,
+        ];
+        rows.push(Row::new(Tone::Plain, cells));
+    }
+    out.table(&rows, 1, width);
+}
+
+/// Says which clusters a wave selects.
+fn selected(wave: &Wave) -> String {
+    let named: Vec<_> = wave.clusters.iter().collect();
+    let which = match (wave.select.is_empty(), named.is_empty()) {
+        (true, true) => "all that are left".to_owned(),
+        (true, false) => names(&named),
+        (false, true) => wave.select.to_string(),
+        (false, false) => format!("{}, and {}", wave.select, names(&named)),
+    };
+    match wave.take {
+        Some(take) => format!("{take} of {which}"),
+        None => which,
+    }
+}
+
+/// Draws freezes, the next one first.
+pub(crate) fn freezes(
+    out: &mut Text,
+    freezes: &[windows::Freeze],
+    now_ms: u64,
+    zone: &TimeZone,
+    width: usize,
+) {
+    if freezes.is_empty() {
+        out.line(Tone::Plain, "There is no freeze.");
+        return;
+    }
+    let head = ["FREEZE", "FROM", "UNTIL", "CLUSTERS", "BY", "WHY"];
+    let mut rows = vec![Row::new(Tone::Title, head)];
+    for freeze in freezes {
+        let clusters =
+            if freeze.select.is_empty() { "all".to_owned() } else { freeze.select.to_string() };
+        let tone = if freeze.from_ms <= now_ms { Tone::Wait } else { Tone::Plain };
+        let cells: [&str; 6] = [
+            &freeze.id.to_string(),
+            &day(freeze.from_ms, zone),
+            &day(freeze.until_ms, zone),
+            &clusters,
+            &freeze.by,
+            &freeze.reason,
+        ];
+        rows.push(Row::new(tone, cells));
+    }
+    out.table(&rows, 5, width);
+}
+
+/// Draws when hosts of each cluster may be taken down next.
+pub(crate) fn draw_windows(
+    lines: &[&ClusterLine],
+    now_ms: u64,
+    zone: &TimeZone,
+    width: usize,
+) -> Text {
+    let mut out = Text::default();
+    let mut rows = vec![Row::new(Tone::Title, ["CLUSTER", "WINDOW"])];
+    for line in lines {
+        let tone = if line.window.open { Tone::Good } else { Tone::Plain };
+        rows.push(Row::new(tone, [line.cluster.as_str(), &now(line, now_ms, zone)]));
+        if let [_] = lines {
+            // The present one is in the first line.
+            let next = line.window.next.iter().skip(usize::from(line.window.open));
+            rows.extend(next.map(|span| Row::new(Tone::Plain, ["", &words(span, zone)])));
+        }
+    }
+    out.table(&rows, 1, width);
+    out
+}
+
+/// Says when a cluster's hosts may be taken down.
+fn now(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
+    match line.window.next.first() {
+        _ if !line.window.open => line.window.text.clone(),
+        Some(span) if span.until_ms < u64::MAX => {
+            let left = duration(span.until_ms.saturating_sub(now_ms));
+            format!("open until {}, {left} more", day(span.until_ms, zone))
+        }
+        Some(_) | None => "always open".to_owned(),
+    }
+}
+
+fn words(span: &Span, zone: &TimeZone) -> String {
+    if span.until_ms == u64::MAX {
+        return format!("from {} on", day(span.from_ms, zone));
+    }
+    let length = duration(span.until_ms.saturating_sub(span.from_ms));
+    format!("{} to {}, {length}", day(span.from_ms, zone), day(span.until_ms, zone))
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_proto::documents;
+    use grayfin_types::fleet::{Calendar, WindowNow};
+
+    use super::*;
+
+    #[test]
+    fn the_calendar_of_one_cluster_is_told_below_its_windows() {
+        let closed = "no maintenance window is open; the next one that fits opens Sat 2026-12-26 18:00 (UTC)";
+        let line = |name: &str| ClusterLine {
+            cluster: name.parse().unwrap(),
+            labels: std::collections::BTreeMap::new(),
+            hosts: 3,
+            connected: 3,
+            window: WindowNow {
+                open: false,
+                text: closed.to_owned(),
+                next: vec![Span { from_ms: 1_798_308_000_000, until_ms: 1_798_329_600_000 }],
+            },
+            calendar: "calendar `XSHG` of its DolphinDB ends on 2026-12-31".to_owned(),
+        };
+        let expected = "\
+CLUSTER  WINDOW
+trade    no maintenance window is open; the next one that fits opens Sat 2026-12-26 18:00 (UTC)
+         12-26 18:00 to 12-27 00:00, 6h 00m
+
+calendar `XSHG` of its DolphinDB ends on 2026-12-31
+";
+        let (trade, risk) = (line("trade"), line("risk"));
+        let drawn = |lines: &[&ClusterLine]| windows(lines, 0, &TimeZone::UTC, 100).paint(false);
+        assert_eq!(drawn(&[&trade]), expected);
+        assert!(!drawn(&[&trade, &risk]).contains("XSHG"));
+    }
+
+    /// So many clusters, each with all that can be declared of one, and the trading days of ten years.
+    fn settings(clusters: usize) -> Settings {
+        let one = r#"
+[cluster.trade]
+labels = { env = "production", region = "shanghai", tier = "1", owner = "market-data" }
+window = [
+  { zone = "Asia/Shanghai", days = ["trading"], start = "18:00", duration = "6h" },
+  { zone = "Asia/Shanghai", days = ["closed", "sat", "sun"], start = "08:00", duration = "12h" },
+]
+calendar = "sse"
+never_with = ["recovery-of-trade"]
+[calendar.sse]
+trading_days = [2026-12-21]
+"#;
+        let mut settings = crate::fleet::file::parse(Path::new("fleet.toml"), one).unwrap();
+        let declared = settings.clusters[&ClusterId::new("trade").unwrap()].clone();
+        let name = |number| ClusterId::new(format!("cluster-{number:05}")).unwrap();
+        settings.clusters = (0..clusters).map(|number| (name(number), declared.clone())).collect();
+        let days =
+            (2026..2036).flat_map(|year| (1..=250).map(move |day| format!("{year}-{day:05}")));
+        settings.calendars.insert("sse".to_owned(), Calendar { trading_days: days.collect() });
+        settings
+    }
+
+    #[test]
+    fn five_hundred_clusters_are_far_below_the_limit() {
+        let size = documents::size(&to_apply(Path::new("fleet.toml"), &settings(500)).unwrap());
+        assert!(size * 3 < REQUEST_MAX, "{size}");
+    }
+
+    #[test]
+    fn settings_that_are_too_large_are_refused_with_file_size_and_remedy_before_they_are_sent() {
+        let refused = to_apply(Path::new("/etc/fleet.toml"), &settings(5_000)).unwrap_err();
+        assert!(refused.message.contains("`/etc/fleet.toml` are too large"), "{refused:?}");
+        assert!(refused.message.ends_with("1.0 MiB are allowed"), "{refused:?}");
+        assert!(refused.hints[0].contains("labels"), "{refused:?}");
+    }
+
+    #[test]
+    fn a_moment_has_a_day_and_perhaps_a_time_and_a_zone() {
+        let shanghai = TimeZone::get("Asia/Shanghai").unwrap();
+        for (text, whole_day, utc) in [
+            ("2026-12-24", false, "2026-12-23T16:00:00Z"),
+            ("2026-12-24", true, "2026-12-24T16:00:00Z"),
+            ("2026-12-24T18:00", true, "2026-12-24T10:00:00Z"),
+            ("2026-12-24 18:00", false, "2026-12-24T10:00:00Z"),
+            ("2026-12-24T18:00+01:00", true, "2026-12-24T17:00:00Z"),
+            ("2026-12-24T18:00Z", true, "2026-12-24T18:00:00Z"),
+            ("2026-12-24T18:00[Europe/Berlin]", true, "2026-12-24T17:00:00Z"),
+        ] {
+            let expected: Timestamp = utc.parse().unwrap();
+            let read = Moment::read(text, whole_day, &shanghai).unwrap().ms;
+            assert_eq!(read, u64::try_from(expected.as_millisecond()).unwrap(), "{text}");
+        }
+        for bad in ["", "tomorrow", "18:00", "2026-13-01", "2026-12-24T25:00", "1969-01-01"] {
+            assert!(Moment::read(bad, false, &shanghai).is_err(), "{bad}");
+        }
+    }
+}

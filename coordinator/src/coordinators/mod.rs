@@ -1,0 +1,450 @@
+//! The group of coordinators, for operators: who is there, and changes.
+
+pub mod service;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use grayfin_coordinator_core::{
+    Cmd, Response, State,
+    state::{Act, GroupAct, joining::CoordinatorsWish},
+};
+use grayfin_proto::{
+    certificate_files,
+    certificates::{self, Identity},
+    v1::{
+        ControlAnswer, CoordinatorLine, CoordinatorsAct, CoordinatorsAction, CoordinatorsAnswer,
+        CoordinatorsRequest, Empty, Introduction, group_client::GroupClient,
+    },
+};
+use grayfin_types::Code;
+use tokio::task::JoinSet;
+use tonic::{Request, Status};
+
+use crate::{
+    calls::{self, check_reason, check_request_id, control_answer},
+    raft::{Change, Member, Refused, Store},
+    shared::Shared,
+};
+
+/// Fails unless this coordinator leads, confirmed now, and drives.
+pub(crate) async fn must_lead(shared: &Shared) -> Result<(), Status> {
+    let Err(why) = leads(shared).await else { return Ok(()) };
+    if matches!(why, Refused::NoQuorum | Refused::NotLeader { leader: None })
+        && let Some(missing) = missing(shared).await
+    {
+        let why = format!("the coordinators have no majority: {missing}");
+        return Err(calls::of(Code::NoQuorum, tonic::Code::Unavailable, &why));
+    }
+    Err(calls::refused(&why))
+}
+
+/// Confirms that this coordinator leads and drives.
+pub(crate) async fn leads(shared: &Shared) -> Result<(), Refused> {
+    shared.store.linearizable().await?;
+    // It may lead and not be ready: it drives only after its lead was recorded.
+    if shared.drives() { Ok(()) } else { Err(Refused::NotLeader { leader: None }) }
+}
+
+/// A change waits for a newcomer to catch up, a minute at most, and then for two majorities.
+pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(90);
+
+/// The longest address that is stored.
+const ADDRESS_MAX: usize = 4_096;
+
+/// Describes the group as it is seen from here.
+pub(crate) async fn describe(shared: &Shared) -> CoordinatorsAnswer {
+    let members = shared.store.members();
+    let (confirmed, reached) = tokio::join!(
+        shared.store.linearizable(),
+        reach(&shared.config.tls, shared.store.as_ref(), &members)
+    );
+    let leadership = shared.leadership();
+    let state = shared.store.state();
+    let line = |member: Member| {
+        let found = reached.iter().find(|reached| reached.id == member.id);
+        let silent = found.and_then(|reached| reached.silent.clone());
+        CoordinatorLine {
+            id: member.id,
+            address: member.address,
+            voter: member.voter,
+            reached: silent.is_none(),
+            why: silent.unwrap_or_default(),
+            behind: member.behind.unwrap_or(0),
+        }
+    };
+    CoordinatorsAnswer {
+        answering: shared.store.id(),
+        leader: leadership.leader.map_or(0, |(id, _)| id),
+        term: leadership.term.0,
+        coordinators: members.into_iter().map(line).collect(),
+        group: state.group.clone(),
+        incarnation: state.incarnation.0,
+        confirmed: confirmed.is_ok(),
+        acts: state.coordinators.acts.iter().map(act).collect(),
+    }
+}
+
+fn act(act: &Act) -> CoordinatorsAct {
+    CoordinatorsAct {
+        at_ms: act.at_ms,
+        by: act.by.clone(),
+        signed_with: act.signed_with.clone(),
+        what: act.what.to_string(),
+        id: act.id,
+        address: act.address.clone(),
+        certificate: act.certificate.clone(),
+        reason: act.reason.clone(),
+    }
+}
+
+/// Says which coordinators a group without a majority misses; none if there is nothing to say.
+async fn missing(shared: &Shared) -> Option<String> {
+    let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
+    if voters.len() < 2 {
+        return None;
+    }
+    let silent: Vec<String> = reach(&shared.config.tls, shared.store.as_ref(), &voters)
+        .await
+        .into_iter()
+        .filter_map(|reached| {
+            let why = reached.silent?;
+            let member = voters.iter().find(|member| member.id == reached.id)?;
+            Some(format!("coordinator {} at {} ({why})", member.id, member.address))
+        })
+        .collect();
+    let needed = voters.len() / 2 + 1;
+    let here = voters.len() - silent.len();
+    (here < needed).then(|| {
+        format!(
+            "{here} of {} coordinators answer and {needed} are needed; missing: {}",
+            voters.len(),
+            silent.join(", ")
+        )
+    })
+}
+
+/// Changes the group, step by step; a repeat goes on where the first one ended.
+pub(crate) async fn change(
+    shared: &Shared,
+    wish: CoordinatorsRequest,
+    by: calls::Operator,
+) -> Result<ControlAnswer, Status> {
+    check_request_id(&wish.request_id)?;
+    check_reason(&wish.reason)?;
+    if wish.address.len() > ADDRESS_MAX {
+        let why = format!("an address has {ADDRESS_MAX} bytes at most");
+        return Err(calls::bad_request(&why));
+    }
+    must_lead(shared).await?;
+    let done = match wish.action() {
+        CoordinatorsAction::Add => add(shared, wish, by).await,
+        CoordinatorsAction::Remove => remove(shared, wish, by).await,
+        CoordinatorsAction::TransferLead => transfer(shared, wish, by).await,
+        CoordinatorsAction::Revoke => revoke(shared, wish, by).await,
+        CoordinatorsAction::Unspecified => {
+            return Err(calls::bad_request("the action is missing or unknown"));
+        }
+    };
+    match done {
+        Ok(()) => Ok(control_answer(Response::Done)),
+        Err(Refused::Group(why)) => {
+            Ok(control_answer(Response::Refused { code: Code::GroupChange, why }))
+        }
+        Err(refused) => Err(calls::refused(&refused)),
+    }
+}
+
+/// Learner first, then voter: a newcomer that is still empty must not be counted on.
+async fn add(
+    shared: &Shared,
+    wish: CoordinatorsRequest,
+    by: calls::Operator,
+) -> Result<(), Refused> {
+    let (id, address) = (wish.id, wish.address.clone());
+    let revoked = revoked(shared.store.as_ref());
+    let who = introduce(&shared.config.tls, &address, revoked).await.map_err(|why| {
+        Refused::Group(format!(
+            "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with `id = {id}`, `join = true` and an empty state folder"
+        ))
+    })?;
+    check_newcomer(shared, &wish, &who)?;
+    record(shared, wish, GroupAct::Add, by).await?;
+    let known = || shared.store.members().into_iter().find(|member| member.id == id);
+    if known().is_none() {
+        tracing::info!(coordinator = id, address, "a newcomer learns the log");
+        let instance = who.instance;
+        let address = address.clone();
+        shared.store.change(Change::Learn { id, address, instance }).await?;
+    }
+    if known().is_some_and(|member| member.address != address) {
+        tracing::info!(coordinator = id, address, "it is reached at another address");
+        shared.store.change(Change::Move { id, address }).await?;
+    }
+    if known().is_some_and(|member| !member.voter) {
+        shared.store.change(Change::Vote(id)).await?;
+    }
+    tracing::info!(coordinator = id, "it votes");
+    Ok(())
+}
+
+fn check_newcomer(
+    shared: &Shared,
+    wish: &CoordinatorsRequest,
+    who: &Introduction,
+) -> Result<(), Refused> {
+    let (id, address) = (wish.id, &wish.address);
+    if who.id != id {
+        return Err(Refused::Group(format!(
+            "coordinator {} answers at `{address}`, not coordinator {id}",
+            who.id
+        )));
+    }
+    match shared.store.members().into_iter().find(|member| member.id == id) {
+        Some(known) if known.instance == who.instance => Ok(()),
+        Some(_) => Err(Refused::Group(format!(
+            "coordinator {id} has another state folder than before, and may have forgotten its votes: remove it from the group, and add the new one under a number that was never used"
+        ))),
+        None if who.grouped => Err(Refused::Group(format!(
+            "coordinator {id} at `{address}` is, or was, part of a group (`{}`): give it an empty state folder and `join = true`",
+            who.group
+        ))),
+        None => Ok(()),
+    }
+}
+
+async fn remove(
+    shared: &Shared,
+    wish: CoordinatorsRequest,
+    by: calls::Operator,
+) -> Result<(), Refused> {
+    let id = wish.id;
+    let members = shared.store.members();
+    let gone = shared.store.state().coordinators.removed.contains(&id);
+    let Some(member) = members.iter().find(|member| member.id == id) else {
+        return if gone {
+            Ok(())
+        } else {
+            Err(Refused::Group(format!("there is no coordinator {id} in the group")))
+        };
+    };
+    if id == shared.store.id() {
+        return Err(Refused::Group(format!(
+            "coordinator {id} leads: `grayfin coordinator transfer-lead` first"
+        )));
+    }
+    if member.voter {
+        let rest: Vec<Member> =
+            members.iter().filter(|it| it.voter && it.id != id).cloned().collect();
+        let reached = reach(&shared.config.tls, shared.store.as_ref(), &rest).await;
+        let silent: Vec<u64> =
+            reached.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
+        if rest.len() - silent.len() < rest.len() / 2 + 1 {
+            return Err(Refused::Group(format!(
+                "the group would lose its majority: of the {} that stay, coordinators {silent:?} do not answer",
+                rest.len()
+            )));
+        }
+    }
+    record(shared, wish, GroupAct::Remove, by).await?;
+    shared.store.change(Change::Drop(id)).await?;
+    tracing::info!(coordinator = id, "it was removed from the group");
+    Ok(())
+}
+
+async fn transfer(
+    shared: &Shared,
+    mut wish: CoordinatorsRequest,
+    by: calls::Operator,
+) -> Result<(), Refused> {
+    let own = shared.store.id();
+    if is_handed_over(&shared.store.state(), own, &wish.request_id) {
+        // A repeat would go on from one to the next.
+        return Ok(());
+    }
+    let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
+    let reached = reach(&shared.config.tls, shared.store.as_ref(), &voters).await;
+    let alive = reached.iter().filter(|it| it.silent.is_none()).count();
+    // They elect one of them with this one silent, though it still votes.
+    if voters.len() < 2 || alive < voters.len() / 2 + 1 || alive < 2 {
+        return Err(Refused::Group(format!(
+            "nobody could take over: {alive} of {} coordinators answer",
+            voters.len()
+        )));
+    }
+    wish.id = own;
+    record(shared, wish, GroupAct::TransferLead, by).await?;
+    shared.store.change(Change::StepAside).await
+}
+
+/// Tells whether another coordinator has handed the lead over by this request. A hand-over is recorded first, and may
+/// fail then: the one that led still does.
+fn is_handed_over(state: &State, own: u64, request_id: &str) -> bool {
+    let mut newest_first = state.coordinators.acts.iter().rev();
+    let last = newest_first.find(|act| act.what == GroupAct::TransferLead);
+    state.remembered(request_id).is_some() && last.is_some_and(|act| act.id != own)
+}
+
+/// Every coordinator refuses it from then on, and host agents are told at their next hello.
+async fn revoke(
+    shared: &Shared,
+    mut wish: CoordinatorsRequest,
+    by: calls::Operator,
+) -> Result<(), Refused> {
+    wish.certificate = certificates::normal_serial(&wish.certificate).ok_or_else(|| {
+        Refused::Group(format!("`{}` is not the serial number of a certificate", wish.certificate))
+    })?;
+    let agent = |holder: &str| matches!(holder.parse(), Ok(Identity::HostAgent { .. }));
+    if !wish.holder.is_empty() && !agent(&wish.holder) {
+        return Err(Refused::Group(format!("`{}` is not a host agent", wish.holder)));
+    }
+    let own = shared.config.tls.serial().map_err(|e| Refused::Group(e.to_string()))?;
+    if own == wish.certificate {
+        return Err(Refused::Group(
+            "it is the certificate of the coordinator that leads: copy the file, give the coordinator another key and certificate, then revoke the copy"
+                .to_owned(),
+        ));
+    }
+    record(shared, wish, GroupAct::Revoke, by).await?;
+    // Some of these are read-only because of what the holder said.
+    let state = shared.store.state();
+    for host in state.hosts.values().filter(|it| it.stale_ledger.is_some()) {
+        shared
+            .agent_sessions
+            .end(&host.host, Status::unavailable("a certificate was revoked: connect again"));
+    }
+    Ok(())
+}
+
+/// Brings the group's knowledge of this coordinator's address in line with its configuration.
+pub(crate) async fn correct_address(shared: &Shared) {
+    let (id, address) = (shared.store.id(), shared.config.advertise.clone());
+    let members = shared.store.members();
+    if members.iter().all(|member| member.id != id || member.address == address) {
+        return;
+    }
+    match shared.store.change(Change::Move { id, address: address.clone() }).await {
+        Ok(()) => tracing::info!(address, "others reach this coordinator at another address now"),
+        Err(error) => tracing::warn!(%error, address, "the group keeps the old address for now"),
+    }
+}
+
+/// Returns a number that no coordinator of the group ever had.
+pub(crate) fn next_number(shared: &Shared) -> u64 {
+    let state = shared.store.state();
+    let members = shared.store.members().into_iter().map(|member| member.id);
+    let given = state.coordinators.removed.iter().chain(&state.joining.coordinators).copied();
+    members.chain(given).max().unwrap_or_default().saturating_add(1)
+}
+
+/// Who wished it and when is durable before it is done.
+async fn record(
+    shared: &Shared,
+    wish: CoordinatorsRequest,
+    what: GroupAct,
+    by: calls::Operator,
+) -> Result<(), Refused> {
+    tracing::info!(%what, coordinator = wish.id, by = by.name, reason = wish.reason, "operator's request");
+    let command = Cmd::Coordinators(CoordinatorsWish {
+        request_id: wish.request_id,
+        what,
+        id: wish.id,
+        address: wish.address,
+        certificate: wish.certificate,
+        holder: wish.holder,
+        reason: wish.reason,
+        by: by.name,
+    });
+    let answer = control_answer(shared.store.propose_signed(&by.certificate, command).await?);
+    if answer.accepted { Ok(()) } else { Err(Refused::Group(answer.why)) }
+}
+
+// ----
+// Asking another coordinator who it is, and whether it is there at all.
+
+/// For the answer of a peer that lives: it needs no disk.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Whether a member answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reached {
+    /// The member's number.
+    pub id: u64,
+    /// Why not, if it did not.
+    pub silent: Option<String>,
+}
+
+/// Returns the certificates that no coordinator may show any more.
+pub fn revoked(store: &dyn Store) -> Arc<BTreeSet<String>> {
+    Arc::new(store.state().coordinators.revoked.clone())
+}
+
+/// Asks the coordinator at an address who it is. One whose certificate was revoked is not heard.
+pub async fn introduce(
+    files: &certificate_files::Files,
+    address: &str,
+    revoked: Arc<BTreeSet<String>>,
+) -> Result<Introduction, String> {
+    ask(files, address, revoked).await.map_err(|refused| calls::words(&refused))
+}
+
+/// Asks the coordinator at an address whether it takes this one for removed; returns its words if so. One whose
+/// certificate was revoked is not heard.
+async fn refusal(
+    files: &certificate_files::Files,
+    address: &str,
+    revoked: Arc<BTreeSet<String>>,
+) -> Option<String> {
+    let refused = ask(files, address, revoked).await.err()?;
+    let removed = refused.code() == tonic::Code::PermissionDenied
+        && calls::has(&refused, Code::CoordinatorRefused);
+    removed.then(|| refused.message().to_owned())
+}
+
+async fn ask(
+    files: &certificate_files::Files,
+    address: &str,
+    revoked: Arc<BTreeSet<String>>,
+) -> Result<Introduction, Status> {
+    let channel = files.channel_without(address, revoked);
+    let channel = channel.map_err(|e| Status::unavailable(e.to_string()))?;
+    let mut request = Request::new(Empty {});
+    request.set_timeout(ANSWER_MAX);
+    let call = async move { GroupClient::new(channel).introduce(request).await };
+    match tokio::time::timeout(ANSWER_MAX, call).await {
+        Ok(answer) => answer.map(tonic::Response::into_inner),
+        Err(_) => {
+            let why = format!("no answer within {} s", ANSWER_MAX.as_secs());
+            Err(Status::deadline_exceeded(why))
+        }
+    }
+}
+
+/// Asks these members at the same time whether they are there; the answers come in the members' order.
+pub async fn reach(
+    files: &certificate_files::Files,
+    store: &dyn Store,
+    members: &[Member],
+) -> Vec<Reached> {
+    let (own, revoked) = (store.id(), revoked(store));
+    let mut asked = JoinSet::new();
+    for member in members.iter().filter(|member| member.id != own).cloned() {
+        let (files, revoked) = (files.clone(), Arc::clone(&revoked));
+        asked.spawn(async move {
+            let silent = match introduce(&files, &member.address, revoked).await {
+                Ok(who) if who.id != member.id => {
+                    Some(format!("coordinator {} answers there", who.id))
+                }
+                Ok(who) if who.instance != member.instance => {
+                    Some("it has another state folder than the group knows".to_owned())
+                }
+                Ok(_) => None,
+                Err(why) => Some(why),
+            };
+            Reached { id: member.id, silent }
+        });
+    }
+    let mut all = asked.join_all().await;
+    all.push(Reached { id: own, silent: None });
+    all.sort_by_key(|reached| reached.id);
+    all
+}

@@ -1,0 +1,377 @@
+//! The called side: what other coordinators of the group may ask.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    io::Cursor,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_proto::{
+    certificate_files,
+    v1::{Empty, Introduction, Known, Sealed, group_client::GroupClient, group_server::Group},
+};
+use grayfin_types::Code;
+use openraft::{
+    Snapshot, SnapshotMeta, Vote,
+    raft::{AppendEntriesRequest, VoteRequest},
+};
+use tokio::{sync::watch, task::JoinSet};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    calls,
+    coordinators::{refusal, revoked},
+    raft::{Member, NodeInfo, Raft, Replicated, Store, TypeConfig, network},
+};
+
+/// The largest snapshot that is taken in; it is held in memory while it is installed.
+const SNAPSHOT_MAX: usize = 1 << 30;
+
+/// A change of the group is known everywhere in this coordinator after milliseconds.
+const SETTLES_IN: Duration = Duration::from_secs(2);
+
+/// The `Group` service of this coordinator.
+#[derive(Clone)]
+pub struct GroupService {
+    store: Replicated,
+    raft: Raft,
+    instance: String,
+    tls: certificate_files::Files,
+    strangers: Arc<Strangers>,
+    /// Who takes this coordinator for a member of a group that it does not know.
+    claimed_by: watch::Sender<Option<u64>>,
+}
+
+impl fmt::Debug for GroupService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupService").field("instance", &self.instance).finish_non_exhaustive()
+    }
+}
+
+impl GroupService {
+    /// Serves the engine of this store; `tls` is for asking the others about a stranger.
+    pub fn new(store: &Replicated, tls: &certificate_files::Files) -> Self {
+        Self {
+            store: store.clone(),
+            raft: store.raft().clone(),
+            instance: store.instance().to_owned(),
+            tls: tls.clone(),
+            strangers: Arc::default(),
+            claimed_by: watch::Sender::default(),
+        }
+    }
+
+    /// Waits until it is clear that the state folder is an older copy, and says so. A coordinator alone in its group
+    /// leads that, and would answer operators from a state that is long past.
+    pub async fn is_old_copy(&self) -> String {
+        let mut claims = self.claimed_by.subscribe();
+        loop {
+            let claim = claims.wait_for(Option::is_some).await.map_or(None, |claim| *claim);
+            // It may have added the caller just now.
+            tokio::time::sleep(SETTLES_IN).await;
+            if let Some(id) = claim
+                && !self.store.members().iter().any(|member| member.id == id)
+            {
+                return format!(
+                    "{}: coordinator {id} calls this one as a member of its group, which this one does not know: its \
+                     state folder is an older copy",
+                    Code::CoordinatorRefused
+                );
+            }
+            self.claimed_by.send_replace(None);
+        }
+    }
+
+    /// Lets in coordinators that were not removed, and returns the caller's id.
+    fn check_caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+        let id = calls::coordinator(request)?;
+        let removed = self.store.state().coordinators.removed.contains(&id);
+        if removed { Err(self.refuse_removed(id)) } else { Ok(id) }
+    }
+
+    /// Tells a removed coordinator to end, but only when it is out of the group. A removal is recorded before it
+    /// is done, and until then the vote of this coordinator may be needed for it.
+    fn refuse_removed(&self, id: u64) -> Status {
+        let (kind, why) = if self.store.applied_members().contains(&id) {
+            (tonic::Code::FailedPrecondition, "is being removed from the group")
+        } else {
+            (tonic::Code::PermissionDenied, "was removed from the group: stop it")
+        };
+        calls::of(Code::CoordinatorRefused, kind, &format!("coordinator {id} {why}"))
+    }
+
+    /// Both ends must have the state folder that the group knows: a wiped voter under its old id may have
+    /// forgotten a vote or acknowledged entries.
+    fn check_instances(&self, caller: u64, message: &Sealed) -> Result<(), Status> {
+        if message.to_instance != self.instance {
+            return Err(Status::failed_precondition(format!(
+                "the group knows this coordinator as instance `{}`, but its state folder is `{}`: remove it from the group and add it again",
+                message.to_instance, self.instance
+            )));
+        }
+        let metrics = self.raft.metrics().borrow().clone();
+        let known = metrics.membership_config.membership().get_node(&caller).cloned();
+        match known {
+            Some(NodeInfo { instance, .. }) if instance != message.from_instance => {
+                Err(Status::failed_precondition(format!(
+                    "coordinator {caller} is known as instance `{instance}`, but the call comes from `{}`: remove it from the group and add it again",
+                    message.from_instance
+                )))
+            }
+            Some(_) => Ok(()),
+            None => self.check_stranger(caller, &message.from_instance),
+        }
+    }
+
+    /// A coordinator without a group accepts any caller. In a group it accepts one that the others have added.
+    fn check_stranger(&self, caller: u64, instance: &str) -> Result<(), Status> {
+        let members = self.store.members();
+        if members.is_empty() {
+            return Ok(());
+        }
+        let own = self.store.id();
+        let others: Vec<Member> = members.into_iter().filter(|member| member.id != own).collect();
+        if others.is_empty() {
+            // It is alone in its group, and has not added the caller. That one knows this very folder, which no other
+            // group can have but one that it belonged to.
+            self.claimed_by.send_replace(Some(caller));
+            return Err(never_added(caller));
+        }
+        let ask = Ask { files: self.tls.clone(), revoked: revoked(&self.store), others };
+        self.strangers.check(ask, caller, instance)
+    }
+}
+
+/// A message says in whose name it is sent; it must be the caller's.
+fn check_voice(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
+    let named = vote.leader_id().node_id;
+    if named == caller {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!(
+        "GF0708: coordinator {caller} sent a message in the name of coordinator {named}"
+    )))
+}
+
+#[tonic::async_trait]
+impl Group for GroupService {
+    async fn append(&self, request: Request<Sealed>) -> Result<Response<Sealed>, Status> {
+        let caller = self.check_caller(&request)?;
+        let message = request.into_inner();
+        self.check_instances(caller, &message)?;
+        let rpc: AppendEntriesRequest<TypeConfig> = network::unwrap(&message)?;
+        check_voice(caller, &rpc.vote)?;
+        let outcome = self.raft.append_entries(rpc).await;
+        network::wrap(&outcome, &self.instance, &message.from_instance).map(Response::new)
+    }
+
+    async fn vote(&self, request: Request<Sealed>) -> Result<Response<Sealed>, Status> {
+        let caller = self.check_caller(&request)?;
+        let message = request.into_inner();
+        self.check_instances(caller, &message)?;
+        let rpc: VoteRequest<u64> = network::unwrap(&message)?;
+        check_voice(caller, &rpc.vote)?;
+        let outcome = self.raft.vote(rpc).await;
+        network::wrap(&outcome, &self.instance, &message.from_instance).map(Response::new)
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<Sealed>>,
+    ) -> Result<Response<Sealed>, Status> {
+        let caller = self.check_caller(&request)?;
+        let mut stream = request.into_inner();
+        let head = stream
+            .message()
+            .await?
+            .ok_or_else(|| Status::invalid_argument("a snapshot without a head"))?;
+        self.check_instances(caller, &head)?;
+        let (vote, meta): (Vote<u64>, SnapshotMeta<u64, NodeInfo>) = network::unwrap(&head)?;
+        check_voice(caller, &vote)?;
+        let mut data = Vec::new();
+        while let Some(piece) = stream.message().await? {
+            if data.len() + piece.data.len() > SNAPSHOT_MAX {
+                return Err(Status::resource_exhausted("the snapshot is larger than 1 GiB"));
+            }
+            data.extend_from_slice(&piece.data);
+        }
+        let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(data)) };
+        let outcome = self.raft.install_full_snapshot(vote, snapshot).await;
+        network::wrap(&outcome, &self.instance, &head.from_instance).map(Response::new)
+    }
+
+    async fn knows(&self, request: Request<Introduction>) -> Result<Response<Known>, Status> {
+        self.check_caller(&request)?;
+        let who = request.into_inner();
+        let members = self.store.members();
+        let member = members.iter().any(|it| it.id == who.id && it.instance == who.instance);
+        Ok(Response::new(Known { member }))
+    }
+
+    async fn introduce(&self, request: Request<Empty>) -> Result<Response<Introduction>, Status> {
+        self.check_caller(&request)?;
+        let grouped = self.raft.is_initialized().await;
+        let grouped = grouped.map_err(|e| Status::internal(format!("GF9999: {e}")))?;
+        Ok(Response::new(Introduction {
+            id: self.store.id(),
+            instance: self.instance.clone(),
+            grouped,
+            group: self.store.state().group.clone(),
+        }))
+    }
+}
+
+// ----
+// Callers that this coordinator does not know: added while it was away, or never.
+
+/// For one member's answer, from its memory.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// How long the others' answer counts. A caller that was really added is known here soon after its first message.
+const HOLDS_FOR: Duration = Duration::from_secs(10);
+
+/// Strangers that are remembered; more ask in vain until some are forgotten.
+const KEPT: usize = 64;
+
+/// What the other members say of a stranger.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Asking,
+    /// One of them knows it, or nobody could be asked.
+    Welcome,
+    Refused,
+}
+
+/// Who is asked about a stranger, and how.
+#[derive(Debug)]
+struct Ask {
+    pub(crate) files: certificate_files::Files,
+    /// Whoever shows one of these certificates is not heard.
+    pub(crate) revoked: Arc<BTreeSet<String>>,
+    others: Vec<Member>,
+}
+
+/// Remembers them.
+#[derive(Debug, Default)]
+struct Strangers {
+    verdicts: Mutex<BTreeMap<(u64, String), (Verdict, Instant)>>,
+}
+
+impl Strangers {
+    /// Refuses a caller that the group never added. The first call only has the others asked: the engine
+    /// calls again before long, and must not wait.
+    fn check(self: &Arc<Self>, ask: Ask, caller: u64, instance: &str) -> Result<(), Status> {
+        let key = (caller, instance.to_owned());
+        let mut verdicts = self.lock();
+        verdicts.retain(|_, (verdict, at)| *verdict == Verdict::Asking || at.elapsed() < HOLDS_FOR);
+        match verdicts.get(&key) {
+            Some((Verdict::Welcome, _)) => return Ok(()),
+            Some((Verdict::Refused, _)) => return Err(never_added(caller)),
+            Some((Verdict::Asking, _)) => {}
+            None if verdicts.len() < KEPT => {
+                verdicts.insert(key.clone(), (Verdict::Asking, Instant::now()));
+                let strangers = Arc::clone(self);
+                tokio::spawn(async move {
+                    let verdict = ask.about(&key).await;
+                    strangers.lock().insert(key, (verdict, Instant::now()));
+                });
+            }
+            None => {}
+        }
+        Err(Status::unavailable(format!(
+            "coordinator {caller} is not known here: the others are asked"
+        )))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, String), (Verdict, Instant)>> {
+        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Refuses a coordinator that no member knows.
+fn never_added(caller: u64) -> Status {
+    let why = format!(
+        "coordinator {caller} was never added to the group: `grayfin coordinator add` does it"
+    );
+    calls::of(Code::CoordinatorRefused, tonic::Code::FailedPrecondition, &why)
+}
+
+impl Ask {
+    /// Asks all at once. One that knows it is enough; with nobody there to ask, it may be the one that keeps the
+    /// group alive.
+    async fn about(self, who: &(u64, String)) -> Verdict {
+        let mut asked = JoinSet::new();
+        for member in self.others.into_iter().filter(|member| member.id != who.0) {
+            let (files, revoked) = (self.files.clone(), Arc::clone(&self.revoked));
+            let (id, instance) = who.clone();
+            asked.spawn(async move {
+                let channel = files.channel_without(&member.address, revoked).ok()?;
+                let who = Introduction { id, instance, ..Introduction::default() };
+                let call = async move { GroupClient::new(channel).knows(Request::new(who)).await };
+                let answer = tokio::time::timeout(ANSWER_MAX, call).await.ok()?.ok()?;
+                Some(answer.into_inner().member)
+            });
+        }
+        let answers: Vec<bool> = asked.join_all().await.into_iter().flatten().collect();
+        if answers.is_empty() || answers.contains(&true) {
+            Verdict::Welcome
+        } else {
+            Verdict::Refused
+        }
+    }
+}
+
+// ----
+// Finding out that this coordinator was removed from its group.
+//
+// The others send a removed coordinator nothing more, not even the news of its removal. Without an answer
+// it would stand for election for ever, or believe that it leads. So it asks the others, and ends.
+
+/// Between two questions. A removed coordinator decides nothing in this time: it has no majority.
+const ASK_EVERY: Duration = Duration::from_secs(2);
+
+/// Waits until a member of the group says that this coordinator was removed, and returns its words.
+/// Nobody is asked while a leader is followed, or while a majority follows this one.
+pub async fn removed(store: &Replicated, files: &certificate_files::Files) -> String {
+    loop {
+        tokio::time::sleep(ASK_EVERY).await;
+        let now = store.leadership().borrow().clone();
+        let follows = now.leader.as_ref().is_some_and(|(id, _)| *id != store.id());
+        if follows || now.leads && store.linearizable().await.is_ok() {
+            continue;
+        }
+        let revoked = revoked(store);
+        let others = store.members().into_iter().filter(|member| member.id != store.id());
+        for member in others {
+            if let Some(words) = refusal(files, &member.address, Arc::clone(&revoked)).await {
+                return words;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_proto::certificate_files;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn who_is_asked_about_waits_and_is_let_in_when_nobody_else_is_there() {
+        let ask = || Ask {
+            files: certificate_files::Files { ca: "a".into(), cert: "b".into(), key: "c".into() },
+            revoked: Arc::default(),
+            others: Vec::new(),
+        };
+        let strangers = Arc::new(Strangers::default());
+        let refused = strangers.check(ask(), 4, "x").unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::Unavailable);
+        while strangers.lock().values().any(|(verdict, _)| *verdict == Verdict::Asking) {
+            tokio::task::yield_now().await;
+        }
+        assert!(strangers.check(ask(), 4, "x").is_ok());
+        assert!(strangers.check(ask(), 4, "another folder").is_err());
+    }
+}

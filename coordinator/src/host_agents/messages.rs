@@ -1,0 +1,680 @@
+//! What host agents say: checked, then committed in order. And who is refused.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use grayfin_coordinator_core::{
+    Cmd, Response, State, TOKEN_LEAP, permit,
+    state::commands::{CanaryReported, Enrol, LedgerSaid, OrderAnswered, PromiseAnswered},
+    view::{Connection, Fence},
+};
+use grayfin_proto::{
+    WIRE, documents,
+    v1::{self, Hello, to_host},
+};
+use grayfin_types::{
+    ClusterId, Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Token,
+    cluster::ClusterFacts,
+    host::HostFacts,
+    host_sequence::{Happened, Report, SequenceState},
+    lost_state::LedgerMark,
+    rollout::CanaryStatus,
+    rule::broken,
+    why::Reason,
+};
+use tokio::sync::mpsc::{self, error::TrySendError};
+use tonic::Status;
+
+use crate::{
+    calls,
+    raft::{Refused, monotonic_ms},
+    shared::{
+        Shared,
+        host_agents::{Outgoing, committed, to_host},
+    },
+};
+
+// ----
+// From the wire's words to the core's: everything a host agent says is checked here.
+
+/// Texts of host agents are cut at this many bytes before they are stored.
+const WHY_MAX: usize = 4_096;
+
+/// More clusters on one machine are a mistake or an attack.
+const CLUSTERS_MAX: usize = 64;
+
+/// More hosts of one cluster are one, too.
+const HELD_MAX: usize = 4_096;
+
+/// More nodes in one request for a permit are one, too.
+const NODES_MAX: usize = 1_024;
+
+/// Why a message is not accepted; the session ends.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// It speaks for somebody else.
+    #[error("GF0103: {0}")]
+    Identity(String),
+    /// It is malformed.
+    #[error("GF0703: {0}")]
+    Malformed(String),
+}
+
+impl Error {
+    /// Returns the gRPC status that ends the session.
+    pub(crate) fn status(&self) -> Status {
+        match self {
+            Self::Identity(_) => Status::permission_denied(self.to_string()),
+            Self::Malformed(_) => Status::invalid_argument(self.to_string()),
+        }
+    }
+}
+
+fn malformed(error: impl std::fmt::Display) -> Error {
+    Error::Malformed(error.to_string())
+}
+
+/// Whose certificate it is.
+#[derive(Debug, Clone)]
+pub(crate) struct Holder {
+    pub(crate) host: HostId,
+    pub(crate) generation: Generation,
+    /// The clusters that it names; none in certificates that are good for any.
+    pub(crate) clusters: Vec<String>,
+}
+
+/// Who is at the other end, proven by its certificate and its hello.
+#[derive(Debug, Clone)]
+pub(crate) struct Peer {
+    pub(crate) host: HostId,
+    pub(crate) generation: Generation,
+    pub(crate) clusters: BTreeSet<ClusterId>,
+}
+
+impl Peer {
+    /// Checks a hello against the certificate's identity.
+    pub(crate) fn greet(holder: Holder, hello: &Hello) -> Result<Self, Error> {
+        let Holder { host, generation, clusters: named } = holder;
+        if hello.wire != WIRE {
+            return Err(Error::Malformed(format!(
+                "the host agent of `{host}` does not fit this coordinator (wire version {}, not {WIRE}): upgrade the older side",
+                hello.wire
+            )));
+        }
+        if hello.host != host.as_str() {
+            return Err(Error::Identity(format!(
+                "the certificate is of `{host}`, but the host agent says it is on `{}`: correct `host` in its configuration, or issue a certificate for that host",
+                cut(&hello.host, 128)
+            )));
+        }
+        if hello.clusters.len() > CLUSTERS_MAX {
+            return Err(Error::Malformed(format!("more than {CLUSTERS_MAX} clusters")));
+        }
+        if let Some(other) =
+            hello.clusters.iter().find(|it| !named.is_empty() && !named.contains(it))
+        {
+            return Err(Error::Identity(format!(
+                "the certificate of `{host}` is for {}, but its host agent has an installation of `{}`: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with `--cluster` for each, or type `grayfin-agent join --replace` there",
+                named.join(", "),
+                cut(other, 128)
+            )));
+        }
+        let clusters = hello
+            .clusters
+            .iter()
+            .map(|c| ClusterId::new(c.clone()))
+            .collect::<Result<_, _>>()
+            .map_err(malformed)?;
+        Ok(Self { host, generation, clusters })
+    }
+
+    /// Makes the enrolment of a hello.
+    pub(crate) fn enrol(&self, hello: &Hello, proof: Option<LedgerMark>) -> Result<Enrol, Error> {
+        let fences = self.fences(hello)?;
+        let said = LedgerSaid {
+            chain: chain(&hello.ledger_chain),
+            proof,
+            floor: fences.values().map(|fence| fence.floor).max().unwrap_or_default(),
+            open_lock: fences.values().find_map(|fence| fence.open_lock),
+            readmitted: Some(cut(&hello.readmitted, 128)).filter(|act| !act.is_empty()),
+            own: Token(hello.own_token),
+            promised_for: promised_for(hello)?,
+            lost: Some(cut(&hello.ledger_lost, WHY_MAX)).filter(|why| !why.is_empty()),
+        };
+        Ok(Enrol {
+            host: self.host.clone(),
+            clusters: self.clusters.clone(),
+            generation: self.generation,
+            ledger_id: LedgerId::new(hello.ledger_id.clone()).map_err(malformed)?,
+            ledger_position: hello.ledger_position,
+            agent_version: cut(&hello.agent_version, 64),
+            last_orders: fences.into_iter().map(|(c, fence)| (c, fence.last_order)).collect(),
+            // A host agent that is older than the running hash does not say it.
+            ledger: (!hello.ledger_chain.is_empty()).then_some(said),
+        })
+    }
+
+    /// Makes what the view keeps of a hello; the session has no number yet.
+    pub(crate) fn connection(&self, hello: &Hello, now_ms: u64) -> Result<Connection, Error> {
+        Ok(Connection {
+            session: 0,
+            since_ms: now_ms,
+            ledger_id: LedgerId::new(hello.ledger_id.clone()).map_err(malformed)?,
+            fences: self.fences(hello)?,
+        })
+    }
+
+    fn fences(&self, hello: &Hello) -> Result<BTreeMap<ClusterId, Fence>, Error> {
+        hello
+            .fences
+            .iter()
+            .map(|fence| {
+                Ok((
+                    self.cluster(&fence.cluster)?,
+                    Fence {
+                        floor: Token(fence.floor),
+                        open_lock: token(fence.open_lock),
+                        last_order: OrderNumber(fence.last_order),
+                    },
+                ))
+            })
+            .collect()
+    }
+
+    /// Reads facts about the host itself.
+    pub(crate) fn host_facts(&self, facts: &v1::Document) -> Result<HostFacts, Error> {
+        let facts: HostFacts = documents::read("HostFacts", Some(facts)).map_err(malformed)?;
+        self.own(&facts.host)?;
+        self.cluster(facts.cluster.as_str())?;
+        if facts.standing.generation != self.generation {
+            return Err(Error::Identity(format!(
+                "`{}` reports generation {}, its certificate has {}",
+                self.host, facts.standing.generation, self.generation
+            )));
+        }
+        Ok(facts)
+    }
+
+    /// Reads facts about a whole cluster.
+    pub(crate) fn cluster_facts(&self, facts: &v1::Document) -> Result<ClusterFacts, Error> {
+        let facts: ClusterFacts =
+            documents::read("ClusterFacts", Some(facts)).map_err(malformed)?;
+        self.own(&facts.seen_from)?;
+        self.cluster(facts.cluster.as_str())?;
+        Ok(facts)
+    }
+
+    /// Reads a report.
+    pub(crate) fn report(&self, report: &v1::Document) -> Result<Report, Error> {
+        let mut report: Report = documents::read("Report", Some(report)).map_err(malformed)?;
+        self.own(&report.host)?;
+        report.texts_mut().into_iter().for_each(shorten);
+        Ok(report)
+    }
+
+    /// Reads the answer to a promise request.
+    pub(crate) fn promise(&self, answer: &v1::PromiseAnswer) -> Result<Cmd, Error> {
+        Ok(Cmd::RecordPromise(PromiseAnswered {
+            host: self.host.clone(),
+            cluster: self.cluster(&answer.cluster)?,
+            token: Token(answer.token),
+            promised: answer.promised,
+            code: code(&answer.code),
+            why: cut(&answer.why, WHY_MAX),
+            ledger_position: answer.ledger_position,
+            chain: chain(&answer.ledger_chain),
+        }))
+    }
+
+    /// Reads the answer to an order.
+    pub(crate) fn order(&self, answer: &v1::OrderAnswer) -> Result<Cmd, Error> {
+        let read = |state| documents::read("SequenceState", Some(state)).map_err(malformed);
+        let mut state: Option<SequenceState> = answer.state.as_ref().map(read).transpose()?;
+        state.iter_mut().filter_map(SequenceState::message_mut).for_each(shorten);
+        Ok(Cmd::OrderAnswered(OrderAnswered {
+            host: self.host.clone(),
+            cluster: self.cluster(&answer.cluster)?,
+            number: OrderNumber(answer.number),
+            token: Token(answer.token),
+            accepted: answer.accepted,
+            code: code(&answer.code),
+            why: cut(&answer.why, WHY_MAX),
+            ledger_position: answer.ledger_position,
+            chain: chain(&answer.ledger_chain),
+            state,
+        }))
+    }
+
+    /// Reads a request for a permit.
+    pub(crate) fn go(&self, request: &v1::GoRequest) -> Result<permit::Request, Error> {
+        if request.nodes.len() > NODES_MAX {
+            return Err(Error::Malformed(format!("more than {NODES_MAX} nodes")));
+        }
+        Ok(permit::Request {
+            cluster: self.cluster(&request.cluster)?,
+            host: self.host.clone(),
+            token: Token(request.token),
+            request: request.request,
+            nodes: request
+                .nodes
+                .iter()
+                .map(|alias| alias.parse())
+                .collect::<Result<_, _>>()
+                .map_err(malformed)?,
+        })
+    }
+
+    /// Reads a canary's report.
+    pub(crate) fn canary(&self, report: &v1::CanaryReport) -> Result<CanaryReported, Error> {
+        self.cluster(&report.cluster)?;
+        let status: CanaryStatus =
+            documents::read("CanaryStatus", report.status.as_ref()).map_err(malformed)?;
+        Ok(CanaryReported {
+            rollout: RolloutId::new(report.rollout.clone()).map_err(malformed)?,
+            host: self.host.clone(),
+            epoch: report.epoch,
+            order: OrderNumber(report.order),
+            status,
+        })
+    }
+
+    fn own(&self, host: &HostId) -> Result<(), Error> {
+        if host == &self.host {
+            Ok(())
+        } else {
+            Err(Error::Identity(format!("`{}` sent a message in the name of `{host}`", self.host)))
+        }
+    }
+
+    fn cluster(&self, text: &str) -> Result<ClusterId, Error> {
+        self.clusters.iter().find(|cluster| cluster.as_str() == text).cloned().ok_or_else(|| {
+            Error::Identity(format!(
+                "`{}` has records of cluster `{}`, which its agent.toml does not name: if the cluster was renamed there, change it back",
+                self.host,
+                cut(text, 128)
+            ))
+        })
+    }
+}
+
+/// Reads for which hosts tokens were promised away.
+fn promised_for(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error> {
+    if hello.promised_for.len() > HELD_MAX {
+        return Err(Error::Malformed(format!("promises for more than {HELD_MAX} hosts")));
+    }
+    let read = |said: &v1::PromisedFor| {
+        Ok((HostId::new(said.host.clone()).map_err(malformed)?, Token(said.token)))
+    };
+    hello.promised_for.iter().map(read).collect()
+}
+
+/// A running hash has 32 characters; it is only ever compared.
+pub(crate) fn chain(text: &str) -> String {
+    cut(text, 64)
+}
+
+fn token(number: u64) -> Option<Token> {
+    (number > 0).then_some(Token(number))
+}
+
+fn code(text: &str) -> Option<Code> {
+    // A newer host agent may know codes that we do not; its words still count.
+    (!text.is_empty()).then(|| Code::from_text(text).unwrap_or(Code::Internal))
+}
+
+fn shorten(text: &mut String) {
+    text.truncate(text.floor_char_boundary(WHY_MAX));
+}
+
+fn cut(text: &str, max: usize) -> String {
+    text.get(..text.floor_char_boundary(max)).unwrap_or_default().to_owned()
+}
+
+// ----
+// What a host agent says for good, committed in the order in which it was said.
+
+/// The most items taken at once; their commands become one log entry.
+const BATCH_MAX: usize = 256;
+
+/// A request for a permit waits so long for facts that are missing (after a failover, in an election):
+/// less than the 10 s after which the host agent asks again.
+const GO_WAITS_MAX: Duration = Duration::from_secs(8);
+
+/// Between two looks at whether they are there.
+const GO_AGAIN: Duration = Duration::from_millis(250);
+
+/// Something that a host agent said.
+#[derive(Debug)]
+pub(crate) enum Item {
+    /// To be committed.
+    Command(Box<Cmd>),
+    /// A request for a permit, which is judged after everything that was said before it.
+    Go(permit::Request),
+}
+
+/// Commits until the session's end. Returns why it cannot go on: then the host agent connects again, and says and asks
+/// once more what has no answer.
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    peer: Peer,
+    mut queue: mpsc::Receiver<Item>,
+    out: Outgoing,
+) -> Status {
+    let committer = Committer { shared, peer, out };
+    let mut taken = Vec::new();
+    while queue.recv_many(&mut taken, BATCH_MAX).await > 0 {
+        let mut batch = Vec::new();
+        for item in taken.drain(..) {
+            match item {
+                Item::Command(command) => batch.push(*command),
+                Item::Go(ask) => {
+                    let answered = match committer.commit(&mut batch).await {
+                        Ok(()) => committer.answer_go(ask).await,
+                        failed => failed,
+                    };
+                    if let Err(end) = answered {
+                        return end;
+                    }
+                }
+            }
+        }
+        if let Err(end) = committer.commit(&mut batch).await {
+            return end;
+        }
+    }
+    Status::cancelled("the session ended")
+}
+
+struct Committer {
+    shared: Arc<Shared>,
+    peer: Peer,
+    out: Outgoing,
+}
+
+impl Committer {
+    async fn commit(&self, batch: &mut Vec<Cmd>) -> Result<(), Status> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let commands = std::mem::take(batch);
+        let telling = commands.iter().any(changes_the_cluster);
+        let responses = self.shared.store.propose_all(commands).await;
+        let responses = responses.map_err(|refused| calls::refused(&refused))?;
+        if telling {
+            // The nodes are just up, or down: what comes next depends on how the cluster looks now.
+            self.peer.clusters.iter().for_each(|cluster| self.shared.agent_sessions.hurry(cluster));
+        }
+        let mut position = None;
+        for response in responses {
+            match response {
+                Response::Committed { position: p } => position = position.max(Some(p)),
+                Response::Ignored { why } => {
+                    tracing::debug!(host = %self.peer.host, %why, "ignored");
+                }
+                Response::Refused { code, why } => {
+                    tracing::warn!(host = %self.peer.host, %code, %why, "refused");
+                }
+                Response::Done
+                | Response::Enrolled { .. }
+                | Response::Started { .. }
+                | Response::Allotted { .. }
+                | Response::Go { .. } => {}
+            }
+        }
+        position.map_or(Ok(()), |position| tell(&self.out, committed(position)))
+    }
+
+    /// Confirms the lead, decides, commits the decision, and only then answers (Commitment).
+    async fn answer_go(&self, ask: permit::Request) -> Result<(), Status> {
+        let (allowed, reasons) = match self.judge(&ask).await {
+            Ok(Some(judged)) => judged,
+            // What is missing was not seen in time: no answer, the host agent asks again.
+            Ok(None) => return Ok(()),
+            Err(refused) => (false, vec![no_go(&ask, &refused)]),
+        };
+        tracing::info!(
+            host = %ask.host,
+            cluster = %ask.cluster,
+            token = %ask.token,
+            request = ask.request,
+            nodes = ?ask.nodes,
+            allowed,
+            "permit answered"
+        );
+        let answer = v1::GoAnswer {
+            authority: Some(self.shared.authority()),
+            cluster: ask.cluster.to_string(),
+            token: ask.token.0,
+            request: ask.request,
+            allowed,
+            reasons: Some(documents::wrap(&reasons)),
+        };
+        tell(&self.out, to_host(to_host::Message::Go(answer)))
+    }
+
+    /// Judges, and commits the judgement. None when facts were missing all the time.
+    async fn judge(&self, ask: &permit::Request) -> Result<Option<(bool, Vec<Reason>)>, Refused> {
+        let store = &self.shared.store;
+        let waits_since = tokio::time::Instant::now();
+        loop {
+            if !broken("lead-confirmed") {
+                store.linearizable().await?;
+            }
+            let state = store.state();
+            let answer = self.shared.view.read(|view| permit(&state, view, ask, monotonic_ms()));
+            drop(state);
+            if answer.wait {
+                if waits_since.elapsed() > GO_WAITS_MAX {
+                    tracing::info!(host = %ask.host, reasons = ?answer.reasons, "permit waits");
+                    return Ok(None);
+                }
+                self.shared.agent_sessions.hurry(&ask.cluster);
+                tokio::time::sleep(GO_AGAIN).await;
+                continue;
+            }
+            let Some(record) = answer.record else {
+                // Without a lock there is nothing to record, and nothing to allow either.
+                return Ok(Some((false, answer.reasons)));
+            };
+            let recorded = store.propose(record).await?;
+            if let Response::Go { allowed, reasons } = recorded {
+                return Ok(Some((allowed, reasons)));
+            }
+            tracing::warn!(host = %ask.host, ?recorded, "a permit was not recorded");
+            return Ok(Some((false, answer.reasons)));
+        }
+    }
+}
+
+/// Sends an answer. Nothing may be missing behind it, and nobody waits for a host agent that does not read: its session
+/// ends. One that is gone has nobody to be told; what it has said is committed all the same.
+fn tell(out: &Outgoing, message: v1::ToHost) -> Result<(), Status> {
+    match out.try_send(Ok(message)) {
+        Ok(()) | Err(TrySendError::Closed(_)) => Ok(()),
+        Err(TrySendError::Full(_)) => {
+            Err(Status::resource_exhausted("the host agent does not read its session"))
+        }
+    }
+}
+
+fn no_go(ask: &permit::Request, refused: &Refused) -> Reason {
+    Reason {
+        code: Code::NoGo,
+        subject: ask.host.to_string(),
+        evidence: refused.to_string(),
+        remedy: "it is asked again when a coordinator leads and has a majority".to_owned(),
+    }
+}
+
+fn changes_the_cluster(command: &Cmd) -> bool {
+    matches!(
+        command,
+        Cmd::Reported { report }
+            if matches!(report.happened, Happened::State { .. } | Happened::Node { .. })
+    )
+}
+
+// ----
+// Host agents that are not let in, though their certificates are good: what they say would lead the others astray.
+
+/// A certificate that names no clusters is good for those with which its host enrolled. Whether it may speak for
+/// another one, an operator says with a new certificate.
+pub(super) fn another_cluster(shared: &Shared, peer: &Peer) -> Result<(), Status> {
+    let state = shared.store.state();
+    let known = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
+    let another = known.and_then(|known| peer.clusters.difference(&known.clusters).next());
+    let Some(another) = another else { return Ok(()) };
+    let why = format!(
+        "`{}` has not enrolled for `{another}`, and its certificate names no clusters: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with `--cluster` for each of its clusters, or type `grayfin-agent join --replace` there",
+        peer.host
+    );
+    Err(calls::of(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
+}
+
+/// Refuses another host agent under the name of one that is there: it has a ledger of its own. The
+/// one that is there keeps its session; were it the wrong one, an operator would have to say so.
+pub(super) fn a_double(shared: &Shared, hello: &Enrol) -> Result<(), Status> {
+    let state = shared.store.state();
+    let Some(known) = state.hosts.get(&hello.host) else { return Ok(()) };
+    let double = known.generation == hello.generation
+        && known.ledger_id != hello.ledger_id
+        && known.stale_ledger.is_none()
+        && shared.view.read(|view| view.is_connected(&hello.host));
+    if !double {
+        return Ok(());
+    }
+    shared.refusals.note_double(
+        &hello.host,
+        "a second host agent comes with its certificate and another ledger, and is refused: find the server that has a copy of `/etc/grayfin`, and type `sudo grayfin-agent leave --alone` there; then it may join under its own name",
+    );
+    let why = format!(
+        "another host agent is connected as `{}`, with ledger `{}`: give each host a name and a certificate of its own; if this one is to take its place, stop the other first",
+        hello.host, known.ledger_id
+    );
+    Err(calls::of(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
+}
+
+/// Others would be told to refuse all tokens up to the largest one that is known. No host agent can know of one that
+/// these coordinators did not come near: restoring their state takes them past all that were allotted.
+pub(super) fn made_up_tokens(shared: &Shared, hello: &Hello) -> Result<(), Status> {
+    let last = shared.store.state().last_token;
+    let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);
+    let promised = hello.promised_for.iter().map(|said| said.token);
+    let largest = fences.chain(promised).fold(hello.own_token, u64::max);
+    if largest <= last.0.saturating_add(2 * TOKEN_LEAP) {
+        return Ok(());
+    }
+    let why = format!(
+        "`{}` knows of token {largest}, and the newest one here is {last}. If somebody copied an old state back by hand, restore it with `grayfin state restore` instead. If not, revoke this host agent's certificate: `grayfin coordinator revoke`",
+        hello.host
+    );
+    Err(calls::of(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
+}
+
+/// For which hosts it has promised tokens away is remembered for good, so it may not make up names without end.
+pub(super) fn made_up_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
+    let is_new = |said: &&v1::PromisedFor| {
+        let host = HostId::new(said.host.clone());
+        host.is_ok_and(|host| !state.witnessed.contains_key(&host))
+    };
+    let new = hello.promised_for.iter().filter(is_new).count();
+    let its_own = || state.witnessed.values().filter(|word| word.by.as_str() == hello.host).count();
+    if new == 0 || its_own() + new <= HELD_MAX {
+        return Ok(());
+    }
+    let why = format!(
+        "`{}` has promised tokens away for more than {HELD_MAX} hosts, which no genuine host agent does: revoke its certificate with `grayfin coordinator revoke`",
+        hello.host
+    );
+    Err(calls::of(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_coordinator_core::state::Witness;
+
+    use super::*;
+
+    fn hello() -> Hello {
+        Hello {
+            agent_version: "0.1.0".to_owned(),
+            wire: WIRE,
+            host: "db1".to_owned(),
+            clusters: vec!["trade".to_owned()],
+            ledger_id: "l1".to_owned(),
+            ..Hello::default()
+        }
+    }
+
+    fn greet(hello: &Hello) -> Result<Peer, Error> {
+        greet_with(&[], hello)
+    }
+
+    fn greet_with(clusters: &[&str], hello: &Hello) -> Result<Peer, Error> {
+        let clusters = clusters.iter().map(ToString::to_string).collect();
+        let holder =
+            Holder { host: HostId::new("db1").unwrap(), generation: Generation(1), clusters };
+        Peer::greet(holder, hello)
+    }
+
+    #[test]
+    fn a_certificate_that_names_clusters_is_good_for_no_other() {
+        assert!(greet_with(&["trade", "risk"], &hello()).is_ok());
+        let refused = greet_with(&["risk"], &hello()).unwrap_err().to_string();
+        assert!(refused.contains("`trade`") && refused.contains("--cluster"), "{refused}");
+    }
+
+    #[test]
+    fn a_host_agent_speaks_for_its_own_host_and_clusters_only() {
+        assert!(matches!(
+            greet(&Hello { host: "db2".to_owned(), ..hello() }),
+            Err(Error::Identity(_))
+        ));
+        assert!(matches!(greet(&Hello { wire: WIRE + 1, ..hello() }), Err(Error::Malformed(_))));
+        let peer = greet(&hello()).unwrap();
+        let answer = v1::PromiseAnswer { cluster: "other".to_owned(), ..Default::default() };
+        assert!(matches!(peer.promise(&answer), Err(Error::Identity(_))));
+        let answer = v1::PromiseAnswer { cluster: "trade".to_owned(), ..Default::default() };
+        assert!(peer.promise(&answer).is_ok());
+    }
+
+    #[test]
+    fn long_texts_are_cut_at_a_character() {
+        assert_eq!(cut("äöü", 3), "ä");
+        assert_eq!(cut("abc", 9), "abc");
+    }
+
+    #[test]
+    fn an_answer_that_has_no_room_ends_the_session_and_is_not_lost_in_silence() {
+        let (out, read) = mpsc::channel(1);
+        tell(&out, committed(1)).unwrap();
+        let end = tell(&out, committed(2)).unwrap_err();
+        assert!(end.message().contains("does not read its session"), "{end}");
+        drop(read);
+        tell(&out, committed(3)).unwrap();
+    }
+
+    #[test]
+    fn a_host_agent_names_a_bounded_number_of_hosts_however_often_it_comes() {
+        let mut state = State::default();
+        let mut says = |names: std::ops::Range<usize>| {
+            let names = names.map(|number| format!("h{number}"));
+            let said = names.map(|host| v1::PromisedFor { host, token: 1 }).collect::<Vec<_>>();
+            let hello =
+                Hello { host: "db1".to_owned(), promised_for: said.clone(), ..Hello::default() };
+            made_up_hosts(&state, &hello)?;
+            for one in said {
+                let word = Witness { token: Token(1), by: HostId::new("db1").unwrap() };
+                state.witnessed.insert(HostId::new(one.host).unwrap(), word);
+            }
+            Ok::<_, Status>(())
+        };
+        says(0..HELD_MAX).unwrap();
+        says(0..HELD_MAX).unwrap();
+        let refused = says(HELD_MAX..HELD_MAX + 1).unwrap_err();
+        assert!(refused.message().contains("`db1` has promised tokens away"), "{refused}");
+    }
+}

@@ -1,0 +1,549 @@
+//! The host agents' long-lived streams: who is connected, what they say, what they are sent.
+
+mod messages;
+
+use std::{sync::Arc, time::Duration};
+
+use grayfin_coordinator_core::{Cmd, State, state::commands::CanaryReported, view::Connection};
+use grayfin_proto::{
+    certificates::{self, Identity},
+    documents, outgoing,
+    v1::{
+        self, CalendarsWanted, Certificate, Document, Empty, FetchPackageRequest, FromHost, Hello,
+        PackageChunk, ToHost, Welcome, from_host, host_agent_link_server::HostAgentLink, to_host,
+    },
+};
+use grayfin_types::{
+    Code, HostId,
+    cluster::ClusterFacts,
+    host_sequence::Happened,
+    lost_state::{LedgerMark, Readmit},
+    text::millis,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, mpsc},
+    task::JoinHandle,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use self::messages::{Error, Holder, Item, Peer};
+use crate::{
+    calls::{self, place_of},
+    packages,
+    raft::monotonic_ms,
+    shared::{
+        Shared,
+        host_agents::{Outgoing, come_back_within, to_host},
+    },
+    windows,
+};
+
+// ----
+// The service that host agents call.
+
+/// Messages that wait for one host agent to read them. Orders and promise requests are few, looks
+/// are asked for three times a second at most: a host agent that is so far behind does not read.
+const QUEUE: usize = 256;
+
+/// The `HostAgentLink` service of this coordinator.
+#[derive(Debug, Clone)]
+pub struct HostAgentLinkService {
+    shared: Arc<Shared>,
+}
+
+impl HostAgentLinkService {
+    /// Serves host agents.
+    pub const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+}
+
+#[tonic::async_trait]
+impl HostAgentLink for HostAgentLinkService {
+    type SessionStream = ReceiverStream<Result<ToHost, Status>>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<FromHost>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let (host, generation) = calls::host_agent(&request)?;
+        let holder =
+            Holder { host, generation, clusters: certificates::clusters_of_peer(&request) };
+        let (out, stream) = mpsc::channel(QUEUE);
+        let (shared, counted) = (Arc::clone(&self.shared), place_of(&request));
+        tokio::spawn(async move {
+            run(shared, holder, request.into_inner(), out).await;
+            drop(counted);
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    type FetchPackageStream = ReceiverStream<Result<PackageChunk, Status>>;
+
+    async fn fetch_package(
+        &self,
+        request: Request<FetchPackageRequest>,
+    ) -> Result<Response<Self::FetchPackageStream>, Status> {
+        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        let counted = place_of(&request);
+        packages::send_to_host(&host, &self.shared, request.get_ref(), counted)
+            .await
+            .map(Response::new)
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<Empty>,
+    ) -> Result<Response<Certificate>, Status> {
+        let state = self.shared.store.state();
+        let (host, generation) = calls::enrolled(&request, &state)?;
+        let refused =
+            |why: &str| Status::failed_precondition(format!("{}: {why}", Code::CertificateEnds));
+        let Some(ca) = self.shared.config.issuer_dir.clone() else {
+            return Err(refused(
+                "this coordinator renews no certificates (`issuer_dir`): issue a new one with `grayfin pki issue`",
+            ));
+        };
+        if state.hosts.get(&host).is_none_or(|known| known.generation != generation) {
+            return Err(refused("only the certificate of an enrolled host is renewed"));
+        }
+        let certificates = request.peer_certs().unwrap_or_default();
+        let own = certificates.first().map(|der| der.to_vec()).unwrap_or_default();
+        let renewed =
+            tokio::task::spawn_blocking(move || certificates::renew(&ca, &own, certificates::YEAR))
+                .await;
+        let renewed = renewed.map_err(|e| Status::internal(format!("GF9999: {e}")))?;
+        let pem = renewed.map_err(|e| {
+            tracing::error!(%host, error = %e, "a certificate could not be renewed");
+            refused("the coordinator cannot issue certificates: its log says why")
+        })?;
+        tracing::info!(%host, "its certificate was renewed");
+        Ok(Response::new(Certificate { pem }))
+    }
+
+    async fn calendars(
+        &self,
+        request: Request<Document>,
+    ) -> Result<Response<CalendarsWanted>, Status> {
+        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        windows::calendars_told(&self.shared, &host, request.get_ref()).await.map(Response::new)
+    }
+}
+
+// ----
+// One host agent's session, from its hello to its end.
+
+/// A hello comes right away.
+const HELLO_MAX: Duration = Duration::from_secs(5);
+
+/// A coordinator that just took the lead confirms and records that first.
+const DRIVING_MAX: Duration = Duration::from_secs(5);
+
+/// A host agent sends facts or a ping at every look interval, which is a minute at most.
+const SILENT_MAX: Duration = Duration::from_mins(3);
+
+/// What waits to be committed. A host agent that is further ahead is not read from meanwhile.
+const COMMIT_QUEUE: usize = 256;
+
+/// Facts that are larger are read beside the threads that serve everybody: a scan of chunks from an older host
+/// agent can have tens of megabytes.
+const SMALL_FACTS: usize = 256 << 10;
+
+/// For telling a host agent why its session ends.
+const FAREWELL_MAX: Duration = Duration::from_secs(1);
+
+/// Runs a session to its end.
+async fn run(
+    shared: Arc<Shared>,
+    holder: Holder,
+    mut incoming: Streaming<FromHost>,
+    out: Outgoing,
+) {
+    let host = holder.host.clone();
+    let who = Identity::HostAgent { host: host.clone(), generation: holder.generation };
+    let end = match greet(&shared, holder, &mut incoming, &out).await {
+        Ok(Some(session)) => session.serve(&mut incoming).await,
+        Ok(None) => return,
+        Err(status) => {
+            shared.refusals.note_status(&host, &status);
+            status
+        }
+    };
+    let (code, reason) = (end.code(), end.message());
+    if calls::is_refusal(&end) {
+        let route = "/grayfin.v1.HostAgentLink/Session";
+        tracing::warn!(route, %who, ?code, why = reason, "call refused");
+    } else {
+        tracing::info!(%host, ?code, reason, "host agent's session ended");
+    }
+    // The other end may be gone already, which is a reason like any other.
+    drop(tokio::time::timeout(FAREWELL_MAX, out.send(Err(end))).await);
+}
+
+/// Hello, enrolment, welcome. Returns none for a host agent that was sent to the leader.
+async fn greet(
+    shared: &Arc<Shared>,
+    holder: Holder,
+    incoming: &mut Streaming<FromHost>,
+    out: &Outgoing,
+) -> Result<Option<Session>, Status> {
+    let first = tokio::time::timeout(HELLO_MAX, incoming.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("the host agent sent nothing in time"))??;
+    let Some(from_host::Message::Hello(hello)) = first.and_then(|m| m.message) else {
+        return Err(Status::invalid_argument("GF0703: a session begins with a hello"));
+    };
+    let names_clusters = !holder.clusters.is_empty();
+    let peer = Peer::greet(holder, &hello).map_err(|e| e.status())?;
+    if !drives(shared).await {
+        send(out, welcome(shared, None)).await?;
+        return Ok(None);
+    }
+    messages::made_up_tokens(shared, &hello)?;
+    messages::made_up_hosts(&shared.store.state(), &hello)?;
+    if !names_clusters {
+        messages::another_cluster(shared, &peer)?;
+    }
+    let seat = take_seat(shared, &peer.host)?;
+    let proof = prove(shared, &peer, &hello, incoming, out).await?;
+    let enrol = peer.enrol(&hello, proof).map_err(|e| e.status())?;
+    messages::a_double(shared, &enrol)?;
+    let enrol = Cmd::Enrol(enrol);
+    match shared.store.propose(enrol).await {
+        Ok(grayfin_coordinator_core::Response::Enrolled {
+            stale_ledger,
+            committed_position,
+            readmit,
+        }) => {
+            if let Some(why) = &stale_ledger {
+                tracing::warn!(host = %peer.host, %why, "the host agent is read-only");
+            }
+            let enrolled = Enrolled { stale_ledger, committed_position, readmit };
+            open(shared, peer, &hello, &enrolled, out, seat).await.map(Some)
+        }
+        Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
+        Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
+            Err(calls::of(code, tonic::Code::PermissionDenied, &why))
+        }
+        Ok(other) => Err(Status::internal(format!("GF9999: an enrolment was answered {other:?}"))),
+        Err(refused) => Err(calls::refused(&refused)),
+    }
+}
+
+/// Takes a seat among the host agents that are served. One that comes back, and one whose host is part of a
+/// rollout that is under way, needs none.
+fn take_seat(shared: &Shared, host: &HostId) -> Result<Option<OwnedSemaphorePermit>, Status> {
+    let seat = shared.agent_sessions.take_seat();
+    if seat.is_some() || shared.agent_sessions.has(host) || is_needed(&shared.store.state(), host) {
+        return Ok(seat);
+    }
+    let why = format!(
+        "this coordinator serves {} host agents and has no room for `{host}`: raise `host_agents_max` in its configuration",
+        shared.config.host_agents_max
+    );
+    Err(calls::of(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))
+}
+
+fn is_needed(state: &State, host: &HostId) -> bool {
+    state.unfinished().any(|rollout| rollout.host(host).is_some())
+        || state.broken.iter().any(|broken| &broken.host == host)
+}
+
+/// What an enrolment was answered with.
+struct Enrolled {
+    stale_ledger: Option<String>,
+    committed_position: u64,
+    readmit: Option<Readmit>,
+}
+
+/// Asks what the host agent's ledger holds at the position at which it was known last (S8). None where
+/// nothing is known, or where the host agent does not know of the running hash.
+async fn prove(
+    shared: &Shared,
+    peer: &Peer,
+    hello: &Hello,
+    incoming: &mut Streaming<FromHost>,
+    out: &Outgoing,
+) -> Result<Option<LedgerMark>, Status> {
+    let mark = shared.store.state().hosts.get(&peer.host).and_then(|e| e.mark.clone());
+    let Some(mark) = mark.filter(|_| !hello.ledger_chain.is_empty()) else { return Ok(None) };
+    let position = mark.position;
+    send(out, to_host(to_host::Message::Prove(v1::ProveLedger { position }))).await?;
+    let answer = tokio::time::timeout(HELLO_MAX, incoming.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("no proof of the ledger came"))??;
+    if let Some(from_host::Message::Proof(proof)) = answer.and_then(|m| m.message)
+        && proof.position == position
+    {
+        return Ok(Some(LedgerMark { position, chain: messages::chain(&proof.chain) }));
+    }
+    Err(Status::invalid_argument("GF0703: the proof of the ledger was awaited"))
+}
+
+/// Waits until this coordinator drives, or does not lead.
+async fn drives(shared: &Shared) -> bool {
+    let mut driving = shared.driving.subscribe();
+    // `Shared::drives` would read the same value a second time. With somebody who writes it in between, both
+    // would wait for ever.
+    let settled = driving.wait_for(|term| {
+        let lead = shared.leadership();
+        !lead.leads || *term == Some(lead.term)
+    });
+    drop(tokio::time::timeout(DRIVING_MAX, settled).await);
+    shared.drives()
+}
+
+/// Makes the welcome; one without an enrolment sends to the leader.
+fn welcome(shared: &Shared, enrolled: Option<&Enrolled>) -> ToHost {
+    let leads = enrolled.is_some();
+    let leader = shared.leadership().leader.map(|(_, address)| address);
+    let interval = millis(shared.config.look_interval);
+    let come_back = come_back_within(shared.store.state().hosts.len());
+    to_host(to_host::Message::Welcome(Welcome {
+        authority: Some(shared.authority()),
+        coordinator: shared.store.id(),
+        leads,
+        leader_address: leader.filter(|_| !leads).unwrap_or_default(),
+        coordinators: shared.store.members().into_iter().map(|m| m.address).collect(),
+        committed_position: enrolled.map_or(0, |e| e.committed_position),
+        look_interval_ms: u32::try_from(interval).unwrap_or(u32::MAX),
+        membership: shared.store.membership(),
+        recovery_act: shared.store.state().coordinators.recovery_act.as_ref().map(documents::wrap),
+        stale_ledger: enrolled.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
+        readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::wrap),
+        revoked: shared.store.state().coordinators.revoked.iter().cloned().collect(),
+        come_back_within_ms: u32::try_from(millis(come_back)).unwrap_or(u32::MAX),
+    }))
+}
+
+async fn open(
+    shared: &Arc<Shared>,
+    peer: Peer,
+    hello: &Hello,
+    enrolled: &Enrolled,
+    out: &Outgoing,
+    seat: Option<OwnedSemaphorePermit>,
+) -> Result<Session, Status> {
+    let committed_position = enrolled.committed_position;
+    let connection = peer.connection(hello, monotonic_ms()).map_err(|e| e.status())?;
+    // First of all, so that nothing can be in front of it.
+    send(out, welcome(shared, Some(enrolled))).await?;
+    let registered =
+        shared.agent_sessions.add(&peer.host, out.clone(), enrolled.stale_ledger.is_none());
+    if !shared.drives() {
+        // When the lead was lost, all sessions were ended. Nobody would end this one, and the next leader would wait
+        // for the host.
+        shared.agent_sessions.remove(&peer.host, registered.serial);
+        return Err(shared.sent_on());
+    }
+    let connection = Connection { session: registered.serial, ..connection };
+    shared.view.update(|view| view.connected(&peer.host, connection));
+    // Its promises may show that others' ledgers are old; and theirs, just now, that its own is.
+    let named = hello.promised_for.iter().filter_map(|said| HostId::new(said.host.clone()).ok());
+    shared.agent_sessions.end_stale(&shared.store.state(), named.chain([peer.host.clone()]));
+    tracing::info!(
+        host = %peer.host,
+        version = hello.agent_version,
+        committed_position,
+        "host agent connected"
+    );
+    Ok(Session {
+        shared: Arc::clone(shared),
+        peer,
+        serial: registered.serial,
+        ended: registered.ended,
+        out: out.clone(),
+        last_ping: None,
+        _seat: seat,
+    })
+}
+
+async fn send(out: &Outgoing, message: ToHost) -> Result<(), Status> {
+    out.send(Ok(message)).await.map_err(|_| Status::cancelled("the host agent is gone"))
+}
+
+struct Session {
+    shared: Arc<Shared>,
+    peer: Peer,
+    serial: u64,
+    ended: tokio::sync::oneshot::Receiver<Status>,
+    out: Outgoing,
+    last_ping: Option<u64>,
+    _seat: Option<OwnedSemaphorePermit>,
+}
+
+/// Commits what a host agent says for good. Most of them only ever look, so it begins with the first item. It
+/// outlives the session until everything that was taken in is committed.
+struct Committer {
+    items: mpsc::Sender<Item>,
+    ended: JoinHandle<Status>,
+}
+
+impl Committer {
+    fn start(session: &Session) -> Self {
+        let (items, queue) = mpsc::channel(COMMIT_QUEUE);
+        let (shared, peer) = (Arc::clone(&session.shared), session.peer.clone());
+        Self { items, ended: tokio::spawn(messages::run(shared, peer, queue, session.out.clone())) }
+    }
+
+    /// Waits until it cannot go on, and says why.
+    async fn failed(this: &mut Option<Self>) -> Status {
+        match this {
+            Some(committer) => {
+                let failed = (&mut committer.ended).await;
+                failed.unwrap_or_else(|e| Status::internal(format!("GF9999: {e}")))
+            }
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Session {
+    async fn serve(mut self, incoming: &mut Streaming<FromHost>) -> Status {
+        let mut committer: Option<Committer> = None;
+        let end = loop {
+            let message = tokio::select! {
+                ended = &mut self.ended => {
+                    break ended.unwrap_or_else(|_| Status::aborted("the session was removed"));
+                }
+                failed = Committer::failed(&mut committer) => break failed,
+                () = self.shared.stopped() => break Status::unavailable("the coordinator stops"),
+                message = tokio::time::timeout(SILENT_MAX, incoming.message()) => message,
+            };
+            match message {
+                Err(_) => {
+                    break Status::deadline_exceeded("the host agent was silent for too long");
+                }
+                Ok(Err(status)) => break status,
+                Ok(Ok(None)) => break Status::cancelled("the host agent closed its session"),
+                Ok(Ok(Some(FromHost { message: Some(message) }))) => {
+                    if let Err(status) = self.take(message, &mut committer).await {
+                        break status;
+                    }
+                }
+                // A newer host agent's message that this build does not know.
+                Ok(Ok(Some(FromHost { message: None }))) => {}
+            }
+        };
+        self.shared.agent_sessions.remove(&self.peer.host, self.serial);
+        let (host, session) = (&self.peer.host, self.serial);
+        self.shared.view.update(|view| view.disconnected(host, session, monotonic_ms()));
+        end
+    }
+
+    async fn take(
+        &mut self,
+        message: from_host::Message,
+        committer: &mut Option<Committer>,
+    ) -> Result<(), Status> {
+        if let from_host::Message::Ping(ping) = message {
+            return self.echo(&ping);
+        }
+        if let from_host::Message::Refusal(refusal) = message {
+            let (host, shared) = (&self.peer.host, &self.shared);
+            shared.refusals.note_theirs(host, &refusal, &shared.config);
+            return Err(Status::cancelled("the host agent does not follow this coordinator"));
+        }
+        let read = if let from_host::Message::ClusterFacts(facts) = message {
+            self.look_at(facts).await.map(|()| None)
+        } else {
+            self.read(message)
+        };
+        let item = read.map_err(|e| {
+            tracing::warn!(host = %self.peer.host, error = %e, "message not accepted");
+            e.status()
+        })?;
+        if let Some(item) = item {
+            let started = committer.get_or_insert_with(|| Committer::start(self));
+            if started.items.send(item).await.is_err() {
+                return Err(Committer::failed(committer).await);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a look at a cluster as a whole.
+    async fn look_at(&self, document: Document) -> Result<(), Error> {
+        let facts: ClusterFacts = if document.json.len() <= SMALL_FACTS {
+            self.peer.cluster_facts(&document)?
+        } else {
+            let peer = self.peer.clone();
+            let read = tokio::task::spawn_blocking(move || peer.cluster_facts(&document)).await;
+            read.map_err(|e| Error::Malformed(format!("facts could not be read: {e}")))??
+        };
+        let shared = &self.shared;
+        shared.agent_sessions.looked(&facts.seen_from, &facts.cluster, true);
+        let state = shared.store.state();
+        shared.view.notice(|view| view.cluster_facts(&state, facts, monotonic_ms()));
+        Ok(())
+    }
+
+    /// Puts observations into the view and returns what has to be committed.
+    fn read(&self, message: from_host::Message) -> Result<Option<Item>, Error> {
+        let shared = &self.shared;
+        Ok(match message {
+            from_host::Message::HostFacts(facts) => {
+                let facts = self.peer.host_facts(&facts)?;
+                // A coordinator may live beside them.
+                outgoing::keep_off(facts.nodes.iter().map(|node| node.spec.port));
+                shared.agent_sessions.looked(&facts.host, &facts.cluster, false);
+                let state = shared.store.state();
+                shared.view.notice(|view| view.host_facts(&state, facts, monotonic_ms()));
+                None
+            }
+            from_host::Message::Report(report) => {
+                let report = self.peer.report(&report)?;
+                if report.position == 0 && matches!(report.happened, Happened::Progress { .. }) {
+                    shared.view.update(|view| view.progress(report));
+                    None
+                } else {
+                    shared.view.update_silently(|view| {
+                        view.said(&report);
+                        view.trouble(&report, monotonic_ms());
+                    });
+                    Some(Item::Command(Box::new(Cmd::Reported { report })))
+                }
+            }
+            from_host::Message::Canary(report) => {
+                let report = self.peer.canary(&report)?;
+                if report.order.0 == 0 {
+                    let (state, now) = (shared.store.state(), monotonic_ms());
+                    let CanaryReported { rollout, host, epoch, status, .. } = report;
+                    shared.view.update(|view| {
+                        view.canary_report(&state, &rollout, &host, epoch, status, now);
+                    });
+                    None
+                } else {
+                    Some(Item::Command(Box::new(Cmd::CanaryReported(report))))
+                }
+            }
+            from_host::Message::Promise(answer) => {
+                Some(Item::Command(Box::new(self.peer.promise(&answer)?)))
+            }
+            from_host::Message::Order(answer) => {
+                Some(Item::Command(Box::new(self.peer.order(&answer)?)))
+            }
+            from_host::Message::Go(request) => Some(Item::Go(self.peer.go(&request)?)),
+            from_host::Message::Hello(_) => {
+                return Err(Error::Malformed("a second hello in one session".to_owned()));
+            }
+            from_host::Message::Ping(_)
+            | from_host::Message::Proof(_)
+            | from_host::Message::ClusterFacts(_)
+            | from_host::Message::Refusal(_) => None,
+        })
+    }
+
+    fn echo(&mut self, ping: &v1::Ping) -> Result<(), Status> {
+        // Once per nonce, so that two ends which both echo do not play ping-pong for ever.
+        if self.last_ping.replace(ping.nonce) == Some(ping.nonce) {
+            return Ok(());
+        }
+        let echo = to_host(to_host::Message::Ping(v1::Ping { nonce: ping.nonce }));
+        // Waiting for one that does not read would keep its session from ending.
+        self.out
+            .try_send(Ok(echo))
+            .map_err(|_| Status::resource_exhausted("the host agent does not read its session"))
+    }
+}

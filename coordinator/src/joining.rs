@@ -1,0 +1,660 @@
+//! Who joins with a token, and who leaves.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    fs, io,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use grayfin_coordinator_core::{
+    Cmd, Response as Applied, State, apply,
+    state::{
+        Admits, JoinToken as Kept, JoinToken, Used,
+        commands::Stamped,
+        joining::{Admission, Join, Party},
+    },
+};
+use grayfin_proto::{
+    WIRE,
+    certificates::{self, Identity},
+    documents,
+    incoming::Connection,
+    joining::{self, Fingerprint},
+    running::wall_ms,
+    v1::{
+        ControlAnswer, CoordinatorJoins, Document, Empty, Greeting, HostJoins, HostName,
+        JoinAnswer, JoinRequest, KnownCluster, TokenAnswer, TokenName, TokenRequest,
+        join_request::Who,
+        joining_server::{Joining, JoiningServer},
+    },
+};
+use grayfin_types::{
+    ClusterId, Code, HostId,
+    ids::{MAX_ID_BYTES, NodeRole},
+    rollout::JoinTokenLine,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use crate::{
+    calls::{self, bad_request, bounded, check_reason, control_answer},
+    coordinators::{self, leads, must_lead},
+    operators::CONTROL_MAX,
+    raft::{Refused, sha256_hex},
+    shared::Shared,
+};
+
+// ----
+// The one call that needs no certificate: somebody joins with a token.
+//
+// It has a server of its own, which knows nothing else, and connections that TLS has kept apart from all
+// others (`grayfin_proto::joining`). A wrong token is noticed before anything is written down.
+
+/// For one call, the certificate included.
+const CALL_MAX: Duration = Duration::from_secs(12);
+
+/// The largest request: two requests for certificates have 2 KiB.
+const REQUEST_MAX: usize = 64 << 10;
+
+/// More nodes on one machine are a mistake.
+const ADDRESSES_MAX: usize = 256;
+
+/// More clusters are one, too.
+const CLUSTERS_MAX: usize = 64;
+
+/// The `Joining` service of this coordinator.
+#[derive(Debug, Clone)]
+struct JoiningService {
+    shared: Arc<Shared>,
+}
+
+/// Serves those who have no certificate, until the coordinator is told to stop.
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    joining: ReceiverStream<io::Result<Connection>>,
+) -> Infallible {
+    let service = JoiningServer::new(JoiningService { shared: Arc::clone(&shared) })
+        .max_decoding_message_size(REQUEST_MAX);
+    let served = tonic::transport::Server::builder()
+        .timeout(CALL_MAX)
+        .max_concurrent_streams(Some(1))
+        .concurrency_limit_per_connection(1)
+        .add_service(service)
+        .serve_with_incoming_shutdown(joining, async move { shared.stopped().await })
+        .await;
+    if let Err(error) = served {
+        tracing::error!(%error, "nobody can join any more until this coordinator is started again");
+    }
+    std::future::pending().await
+}
+
+fn refused(why: impl Into<String>) -> JoinAnswer {
+    refused_with(Code::JoinRefused, why)
+}
+
+fn refused_with(code: Code, why: impl Into<String>) -> JoinAnswer {
+    JoinAnswer { code: code.to_string(), why: why.into(), ..JoinAnswer::default() }
+}
+
+/// Reads a file of the CA.
+fn read(file: &Path) -> Result<String, No> {
+    fs::read_to_string(file).map_err(|e| {
+        tracing::error!(error = %e, file = %file.display(), "the CA cannot be read");
+        refused("the coordinator cannot read its CA: its log says why").into()
+    })
+}
+
+/// Why there is no whole answer: one that says no, or none at all.
+enum No {
+    Answer(Box<JoinAnswer>),
+    Call(Status),
+}
+
+impl From<JoinAnswer> for No {
+    fn from(answer: JoinAnswer) -> Self {
+        Self::Answer(Box::new(answer))
+    }
+}
+
+/// Finds out whether somebody could join, on a copy of the state.
+fn ensure_would_join(
+    state: &State,
+    known: &JoinToken,
+    token: &str,
+    party: Party,
+) -> Result<(), No> {
+    let join =
+        Join { token: token.to_owned(), secret: known.secret.clone(), key: String::new(), party };
+    let command = Stamped::new(wall_ms(), Cmd::Admission(Admission::Join(join)));
+    if let Applied::Refused { code, why } =
+        apply(&mut state.clone(), &command, &sha256_hex).response
+    {
+        return Err(refused_with(code, why).into());
+    }
+    Ok(())
+}
+
+impl JoiningService {
+    async fn answer(&self, request: JoinRequest) -> Result<JoinAnswer, No> {
+        if request.wire != WIRE {
+            return Err(refused(format!(
+                "its version of Grayfin does not fit these coordinators (wire version {}, not {WIRE}): install the same version of Grayfin on both sides",
+                request.wire
+            ))
+            .into());
+        }
+        match leads(&self.shared).await {
+            Ok(()) => {}
+            Err(Refused::NotLeader { leader: Some((_, leader)) }) => {
+                return Ok(JoinAnswer { leader, ..JoinAnswer::default() });
+            }
+            Err(other) => return Err(No::Call(calls::refused(&other))),
+        }
+        let state = self.shared.store.state();
+        let secret = joining::hash_of(&request.secret);
+        let known = state.joining.tokens.get(&request.token).filter(|it| it.secret == secret);
+        let Some(known) = known else {
+            tracing::warn!("somebody wants to join with a token that is not known");
+            return Err(refused(
+                "the coordinators do not know this token: it is wrong, or was revoked; `grayfin token create` makes a new one",
+            )
+            .into());
+        };
+        // Or a token would be used up for nothing.
+        self.issuer_file("ca.key")?;
+        match request.who {
+            Some(Who::Host(host)) if request.trial => {
+                self.try_host(&state, known, &request.token, &host)
+            }
+            Some(Who::Host(host)) => self.host(known, &request.token, host).await,
+            Some(Who::Coordinator(_)) if request.trial => self.try_coordinator(known),
+            Some(Who::Coordinator(one)) => self.coordinator(known, &request.token, one).await,
+            None => Err(refused("it does not say who wants to join").into()),
+        }
+    }
+
+    /// What a host should know before it asks its operator anything.
+    fn try_host(
+        &self,
+        state: &State,
+        known: &JoinToken,
+        token: &str,
+        host: &HostJoins,
+    ) -> Result<JoinAnswer, No> {
+        let Admits::Host(only) = &known.admits else {
+            return Err(refused("the token is for a coordinator, not for a host").into());
+        };
+        let named = only.as_ref().map_or(host.name.as_str(), HostId::as_str);
+        if let Some(used) = &known.used {
+            return Err(refused(format!(
+                "the token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
+                used.by
+            ))
+            .into());
+        }
+        if !known.is_open(wall_ms()) {
+            return Err(
+                refused("the token has expired: `grayfin token create` makes a new one").into()
+            );
+        }
+        // An older host agent, and one that has no name yet, do not say which machine it is.
+        if !host.machine.is_empty() {
+            let name = HostId::new(named).map_err(|e| refused(e.to_string()))?;
+            self.ensure_free(&name)?;
+            ensure_would_join(
+                state,
+                known,
+                token,
+                Party::Host {
+                    name,
+                    machine: host.machine.clone(),
+                    addresses: BTreeSet::new(),
+                    replace: host.replace,
+                },
+            )?;
+        }
+        Ok(JoinAnswer {
+            accepted: true,
+            host: named.to_owned(),
+            clusters: self.clusters(state),
+            coordinators: self.addresses(),
+            ..JoinAnswer::default()
+        })
+    }
+
+    /// Refuses a name under which somebody else works now.
+    fn ensure_free(&self, name: &HostId) -> Result<(), No> {
+        if self.shared.view.read(|view| view.is_connected(name)) {
+            return Err(refused(format!(
+                "another host agent is connected as `{name}`: choose another name with `--host`; if this machine is to take its place, stop that one first"
+            ))
+            .into());
+        }
+        self.shared.awaits(name).map_or(Ok(()), |why| Err(refused(why).into()))
+    }
+
+    fn try_coordinator(&self, known: &JoinToken) -> Result<JoinAnswer, No> {
+        let good = known.admits == Admits::Coordinator && known.is_open(wall_ms());
+        if !good {
+            return Err(refused(
+                "the token is not for a coordinator, was used, or has expired: `grayfin token create --coordinator` makes a new one",
+            )
+            .into());
+        }
+        let coordinators = self.addresses();
+        Ok(JoinAnswer { accepted: true, coordinators, ..JoinAnswer::default() })
+    }
+
+    async fn host(
+        &self,
+        known: &JoinToken,
+        token: &str,
+        host: HostJoins,
+    ) -> Result<JoinAnswer, No> {
+        let name = HostId::new(host.name).map_err(|e| refused(e.to_string()))?;
+        let clusters = host.clusters.into_iter().map(ClusterId::new).collect::<Result<Vec<_>, _>>();
+        let clusters = clusters.map_err(|e| refused(e.to_string()))?;
+        let long = host.addresses.iter().any(|it| it.len() > MAX_ID_BYTES * 2);
+        if clusters.len() > CLUSTERS_MAX || host.addresses.len() > ADDRESSES_MAX || long {
+            return Err(refused("it names too many clusters or addresses").into());
+        }
+        if host.machine.len() > MAX_ID_BYTES {
+            return Err(refused("its machine has too long an id").into());
+        }
+        let key = certificates::key_of(&host.request).map_err(|e| refused(e.to_string()))?;
+        // Whoever asks again may be connected already.
+        let again = known.used.as_ref().is_some_and(|used| used.key == key);
+        if !again {
+            self.ensure_free(&name)?;
+        }
+        let party = Party::Host {
+            name: name.clone(),
+            machine: host.machine,
+            addresses: host.addresses.into_iter().collect(),
+            replace: host.replace,
+        };
+        self.join(known, token, key, party).await?;
+        let state = self.shared.store.state();
+        let generation = state.joining.hosts.get(&name).map(|it| it.generation);
+        let generation =
+            generation.ok_or_else(|| refused("the host left in the same moment: try again"))?;
+        let identity = Identity::HostAgent { host: name.clone(), generation };
+        let clusters: Vec<String> = clusters.iter().map(ToString::to_string).collect();
+        let certificate = self.issue(identity, clusters, host.request).await?;
+        tracing::info!(host = %name, %generation, token, "a host has joined");
+        Ok(JoinAnswer {
+            accepted: true,
+            host: name.to_string(),
+            coordinators: self.addresses(),
+            clusters: self.clusters(&state),
+            ca: self.ca()?,
+            certificate,
+            ..JoinAnswer::default()
+        })
+    }
+
+    async fn coordinator(
+        &self,
+        known: &JoinToken,
+        token: &str,
+        one: CoordinatorJoins,
+    ) -> Result<JoinAnswer, No> {
+        let key = certificates::key_of(&one.request).map_err(|e| refused(e.to_string()))?;
+        let operator = Identity::Operator(one.operator.clone());
+        if !matches!(operator.to_string().parse(), Ok(Identity::Operator(_)))
+            || one.operator.len() > MAX_ID_BYTES
+        {
+            return Err(
+                refused(format!("`{}` cannot be the name of an operator", one.operator)).into()
+            );
+        }
+        let next = coordinators::next_number(&self.shared);
+        self.join(known, token, key, Party::Coordinator(next)).await?;
+        // Whoever asks again has a number already.
+        let state = self.shared.store.state();
+        let used = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
+        let id = used.and_then(Used::coordinator);
+        let id = id.ok_or_else(|| refused("the token was revoked in the same moment"))?;
+        let certificate = self.issue(Identity::Coordinator(id), Vec::new(), one.request).await?;
+        let operator_certificate = self.issue(operator, Vec::new(), one.operator_request).await?;
+        tracing::info!(coordinator = id, address = one.address, token, "a coordinator may join");
+        Ok(JoinAnswer {
+            accepted: true,
+            id,
+            coordinators: self.addresses(),
+            ca: self.ca()?,
+            certificate,
+            operator_certificate,
+            issuer_certificate: self.issuer_file("ca.pem")?,
+            issuer_key: self.issuer_file("ca.key")?,
+            ..JoinAnswer::default()
+        })
+    }
+
+    /// Uses the token up: from here on nobody else joins with it.
+    async fn join(
+        &self,
+        known: &JoinToken,
+        token: &str,
+        key: String,
+        party: Party,
+    ) -> Result<(), No> {
+        let join = Join { token: token.to_owned(), secret: known.secret.clone(), key, party };
+        let applied = self.shared.store.propose(Cmd::Admission(Admission::Join(join))).await;
+        match applied.map_err(|e| No::Call(calls::refused(&e)))? {
+            Applied::Done => Ok(()),
+            Applied::Refused { code, why } => Err(refused_with(code, why).into()),
+            Applied::Ignored { why } => Err(No::Call(Status::unavailable(why))),
+            other @ (Applied::Enrolled { .. }
+            | Applied::Started { .. }
+            | Applied::Allotted { .. }
+            | Applied::Committed { .. }
+            | Applied::Go { .. }) => {
+                Err(No::Call(Status::internal(format!("GF9999: joining was answered {other:?}"))))
+            }
+        }
+    }
+
+    async fn issue(
+        &self,
+        identity: Identity,
+        clusters: Vec<String>,
+        request: String,
+    ) -> Result<String, No> {
+        let ca = self.issuer_dir()?;
+        let issued = tokio::task::spawn_blocking(move || {
+            let terms = certificates::Terms {
+                identity: &identity,
+                clusters: &clusters,
+                life: certificates::YEAR,
+            };
+            certificates::grant(&ca, &terms, &request)
+        });
+        let issued = issued.await.map_err(|e| No::Call(Status::internal(e.to_string())))?;
+        issued.map_err(|e| {
+            tracing::error!(error = %e, "a certificate could not be issued");
+            refused("the coordinator cannot issue certificates: its log says why. When that is mended, `grayfin token create` makes another token").into()
+        })
+    }
+
+    fn issuer_dir(&self) -> Result<std::path::PathBuf, No> {
+        let dir = self.shared.config.issuer_dir.clone();
+        dir.ok_or_else(|| refused("this coordinator issues no certificates (`issuer_dir`)").into())
+    }
+
+    fn ca(&self) -> Result<String, No> {
+        read(&self.shared.config.tls.ca)
+    }
+
+    fn issuer_file(&self, name: &str) -> Result<String, No> {
+        read(&self.issuer_dir()?.join(name))
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        self.shared.store.members().into_iter().map(|member| member.address).collect()
+    }
+
+    /// The clusters that host agents see, by their controllers.
+    fn clusters(&self, state: &State) -> Vec<KnownCluster> {
+        // Where nodes are whose hosts have joined. A host whose agent never came may be part of any cluster.
+        let mut by_cluster: BTreeMap<&ClusterId, BTreeSet<String>> = BTreeMap::new();
+        let mut of_any: BTreeSet<String> = BTreeSet::new();
+        for (host, joined) in state.joining.hosts.iter().filter(|(_, joined)| !joined.left) {
+            let addresses = joined.addresses.iter().cloned();
+            match state.hosts.get(host) {
+                Some(known) => {
+                    for cluster in &known.clusters {
+                        by_cluster.entry(cluster).or_default().extend(addresses.clone());
+                    }
+                }
+                None => of_any.extend(addresses),
+            }
+        }
+        let clusters = state.clusters().into_iter().map(|cluster| {
+            let named = by_cluster.get(&cluster).into_iter().flatten().chain(&of_any);
+            let mut joined: BTreeSet<String> = named.cloned().collect();
+            let mut controllers = BTreeSet::new();
+            self.shared.view.read(|view| {
+                for host in state.hosts_of(&cluster) {
+                    let Some(seen) = view.facts(&host.host, &cluster) else { continue };
+                    let facts = &seen.value;
+                    joined.extend(facts.nodes.iter().map(|node| node.spec.address.clone()));
+                    let leading =
+                        facts.configured.iter().filter(|it| it.role == NodeRole::Controller);
+                    controllers.extend(
+                        leading.map(|it| format!("{}:{}:{}", it.address, it.port, it.alias)),
+                    );
+                }
+            });
+            KnownCluster {
+                name: cluster.to_string(),
+                controllers: controllers.into_iter().collect(),
+                joined: joined.into_iter().collect(),
+            }
+        });
+        clusters.collect()
+    }
+}
+
+#[tonic::async_trait]
+impl Joining for JoiningService {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinAnswer>, Status> {
+        let peer = request.remote_addr();
+        match self.answer(request.into_inner()).await {
+            Ok(answer) => Ok(Response::new(answer)),
+            Err(No::Answer(answer)) => {
+                tracing::warn!(?peer, why = answer.why, "somebody could not join");
+                Ok(Response::new(*answer))
+            }
+            Err(No::Call(status)) => Err(status),
+        }
+    }
+}
+
+// ----
+// Who may join, who leaves, and what the coordinators think of a caller.
+
+/// A token that lies around for longer is forgotten by everybody but the one who finds it.
+const VALID_MAX: Duration = Duration::from_hours(30 * 24);
+
+/// The `Admission` service of this coordinator.
+#[derive(Debug, Clone)]
+pub struct AdmissionService {
+    shared: Arc<Shared>,
+}
+
+impl AdmissionService {
+    /// Serves operators, and hosts that leave.
+    pub const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+
+    async fn propose(&self, with: &str, wish: Admission) -> Result<Applied, Status> {
+        must_lead(&self.shared).await?;
+        let applied = self.shared.store.propose_signed(with, Cmd::Admission(wish)).await;
+        applied.map_err(|e| calls::refused(&e))
+    }
+
+    async fn create(&self, request: Request<TokenRequest>) -> Result<TokenAnswer, Status> {
+        let by = calls::operator(&request)?;
+        let wish = request.into_inner();
+        let host = match wish.host.as_str() {
+            "" => None,
+            name => Some(HostId::new(name).map_err(|e| bad_request(&e.to_string()))?),
+        };
+        let valid = Duration::from_millis(wish.valid_ms);
+        if valid.is_zero() || valid > VALID_MAX {
+            let days = VALID_MAX.as_secs() / (24 * 60 * 60);
+            return Err(bad_request(&format!(
+                "choose how long the token is valid: up to {days} days"
+            )));
+        }
+        if self.shared.config.issuer_dir.is_none() {
+            return Ok(TokenAnswer {
+                code: Code::JoinRefused.to_string(),
+                why: "this coordinator issues no certificates: name the folder with `ca.pem` and `ca.key` as `issuer_dir` in coordinator.toml, or issue certificates by hand (`grayfin pki issue`)".to_owned(),
+                ..TokenAnswer::default()
+            });
+        }
+        let unusable = |e: &dyn std::fmt::Display| Status::internal(format!("GF9999: {e}"));
+        let ca = self.shared.config.tls.issuer().map_err(|e| unusable(&e))?;
+        let coordinators = self.coordinators();
+        let made =
+            joining::JoinToken::make(Fingerprint::of(&ca), coordinators.clone(), host.clone());
+        let made = made.ok_or_else(|| unusable(&"the system has no randomness"))?;
+        let until_ms = wall_ms().saturating_add(wish.valid_ms);
+        let admits = if wish.coordinator { Admits::Coordinator } else { Admits::Host(host) };
+        let offer = Admission::Offer {
+            id: made.id.clone(),
+            secret: joining::hash_of(made.secret()),
+            admits,
+            until_ms,
+            by: by.name,
+        };
+        let answer = control_answer(self.propose(&by.certificate, offer).await?);
+        tracing::info!(
+            token = made.id,
+            accepted = answer.accepted,
+            "a token to join with was made"
+        );
+        let token = if answer.accepted { made.text() } else { String::new() };
+        let ControlAnswer { accepted, code, why } = answer;
+        Ok(TokenAnswer { accepted, code, why, id: made.id, token, until_ms, coordinators })
+    }
+
+    /// Where whoever joins finds the coordinators; this one first, for it is known to be reached.
+    fn coordinators(&self) -> Vec<String> {
+        let own = self.shared.config.advertise.clone();
+        let others = self.shared.store.members().into_iter().map(|member| member.address);
+        let others = others.filter(|address| *address != own).collect::<Vec<_>>();
+        std::iter::once(own).chain(others).collect()
+    }
+
+    async fn list(&self, request: &Request<Empty>) -> Result<Document, Status> {
+        calls::operator(request)?;
+        must_lead(&self.shared).await?;
+        let (state, now_ms) = (self.shared.store.state(), wall_ms());
+        let lines: Vec<JoinTokenLine> =
+            state.joining.tokens.iter().map(|(id, kept)| line(id, kept, now_ms)).collect();
+        Ok(documents::wrap(&lines))
+    }
+
+    /// A host leaves. Its agent's session ends, and its certificate is of no use any more.
+    async fn leave(
+        &self,
+        host: HostId,
+        reason: String,
+        by: calls::Operator,
+    ) -> Result<ControlAnswer, Status> {
+        tracing::info!(%host, by = by.name, "a host leaves");
+        let leave = Admission::Leave { host: host.clone(), reason, by: by.name };
+        let applied = self.propose(&by.certificate, leave).await?;
+        if applied == Applied::Done {
+            self.shared.agent_sessions.end(&host, Status::permission_denied("the host has left"));
+        }
+        Ok(control_answer(applied))
+    }
+
+    async fn remove(&self, request: Request<HostName>) -> Result<ControlAnswer, Status> {
+        let by = calls::operator(&request)?;
+        let HostName { name, reason } = request.into_inner();
+        let host = HostId::new(name).map_err(|e| bad_request(&e.to_string()))?;
+        check_reason(&reason)?;
+        // Host agents are connected to the leader, so nobody else knows whether this one runs.
+        must_lead(&self.shared).await?;
+        if self.shared.view.read(|view| view.is_connected(&host)) {
+            let why =
+                format!("the agent of `{host}` is connected: run `grayfin-agent leave` there");
+            return Ok(control_answer(Applied::Refused { code: Code::WrongState, why }));
+        }
+        if let Some(why) = self.shared.awaits(&host) {
+            return Ok(control_answer(Applied::Refused { code: Code::WrongState, why }));
+        }
+        self.leave(host, reason, by).await
+    }
+
+    fn greeting(&self, request: &Request<Empty>) -> Result<Greeting, Status> {
+        let who = calls::identity(request)?;
+        let shared = &self.shared;
+        let leader = shared.leadership().leader;
+        let mut greeting = Greeting {
+            coordinator: shared.store.id(),
+            group: shared.store.state().group.clone(),
+            leads: shared.drives(),
+            leader_address: leader.map(|(_, address)| address).unwrap_or_default(),
+            connected: false,
+            refused: String::new(),
+        };
+        if let Identity::HostAgent { host, .. } = who {
+            greeting.connected = shared.view.read(|view| view.is_connected(&host));
+            let refused = shared.refusals.of(&host).filter(|_| !greeting.connected);
+            greeting.refused =
+                refused.map(|(code, why)| format!("{code}: {why}")).unwrap_or_default();
+        }
+        Ok(greeting)
+    }
+}
+
+fn line(id: &str, kept: &Kept, now_ms: u64) -> JoinTokenLine {
+    let state = match &kept.used {
+        Some(used) => format!("used by {}", used.by),
+        None if now_ms >= kept.until_ms => "expired".to_owned(),
+        None => "open".to_owned(),
+    };
+    let admits = match &kept.admits {
+        Admits::Host(Some(host)) => host.to_string(),
+        Admits::Host(None) => "any host".to_owned(),
+        Admits::Coordinator => "a coordinator".to_owned(),
+    };
+    let (by, until_ms) = (kept.by.clone(), kept.until_ms);
+    JoinTokenLine { id: id.to_owned(), admits, state, by, until_ms }
+}
+
+#[tonic::async_trait]
+impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
+    async fn create_token(
+        &self,
+        request: Request<TokenRequest>,
+    ) -> Result<Response<TokenAnswer>, Status> {
+        bounded(CONTROL_MAX, self.create(request)).await
+    }
+
+    async fn list_tokens(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
+        bounded(CONTROL_MAX, self.list(&request)).await
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<TokenName>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        let by = calls::operator(&request)?;
+        let id = request.into_inner().id;
+        let (token, by_name) = (id.chars().take(32).collect::<String>(), &by.name);
+        tracing::info!(token, by = by_name, "a token is revoked");
+        let withdraw = Admission::Withdraw { id, by: by.name.clone() };
+        let withdrawn = self.propose(&by.certificate, withdraw);
+        bounded(CONTROL_MAX, async { withdrawn.await.map(control_answer) }).await
+    }
+
+    async fn remove_host(
+        &self,
+        request: Request<HostName>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        bounded(CONTROL_MAX, self.remove(request)).await
+    }
+
+    async fn leave(&self, request: Request<Empty>) -> Result<Response<ControlAnswer>, Status> {
+        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        let certificate = certificates::serial_of_peer(&request);
+        let by = calls::Operator { name: format!("host {host}"), certificate };
+        let reason = "`grayfin-agent leave`".to_owned();
+        bounded(CONTROL_MAX, self.leave(host, reason, by)).await
+    }
+
+    async fn greet(&self, request: Request<Empty>) -> Result<Response<Greeting>, Status> {
+        self.greeting(&request).map(Response::new)
+    }
+}

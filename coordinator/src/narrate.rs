@@ -1,0 +1,204 @@
+//! What happens in rollouts, in words; and the coordinator's own log of it: each event, once, in one place.
+
+use std::collections::BTreeMap;
+
+use grayfin_coordinator_core::{
+    State,
+    situation::{canary, doing, waits},
+};
+use grayfin_types::{
+    RolloutId, Seq,
+    events::{Body, Event},
+    host_sequence::{Happened, Report, SequenceState},
+    proofs::EvidenceKind,
+    rollout::RolloutState,
+    situation::Wait,
+    text::{duration, part, some},
+    why::Reason,
+};
+
+use crate::raft::Store;
+
+/// Remembers what was told.
+#[derive(Debug)]
+pub(crate) struct Narrator {
+    told: BTreeMap<RolloutId, Seq>,
+}
+
+impl Narrator {
+    /// Begins with what comes after this state.
+    pub(crate) fn new(state: &State) -> Self {
+        Self { told: state.rollouts.values().map(|r| (r.id.clone(), r.last_seq)).collect() }
+    }
+
+    /// Tells what is new.
+    pub(crate) fn tell(&mut self, store: &dyn Store) {
+        let state = store.state();
+        self.told.retain(|id, _| state.rollouts.contains_key(id));
+        for rollout in state.rollouts.values() {
+            let told = self.told.entry(rollout.id.clone()).or_default();
+            if *told >= rollout.last_seq {
+                continue;
+            }
+            match store.events_from(&rollout.id, told.next(), usize::MAX) {
+                Ok(events) => {
+                    for event in &events {
+                        tell(event);
+                        *told = event.seq;
+                    }
+                }
+                Err(error) => tracing::error!(rollout = %rollout.id, %error, "read events"),
+            }
+        }
+    }
+}
+
+fn tell(event: &Event) {
+    let (rollout, seq, by) = (&event.rollout, event.seq.0, event.by.as_str());
+    let passing =
+        matches!(&event.body, Body::Canary { .. } | Body::Waiting { .. } | Body::Gates { .. })
+            || matches!(
+                &event.body,
+                Body::Reported { report } if matches!(report.happened, Happened::Progress { .. })
+            );
+    let what = words(event);
+    if passing {
+        tracing::debug!(%rollout, seq, by, what, "event");
+    } else {
+        tracing::info!(%rollout, seq, by, what, "event");
+    }
+}
+
+/// Says what happened, for the log and for whoever watches.
+pub(crate) fn words(event: &Event) -> String {
+    match &event.body {
+        Body::Started { plan } => {
+            let who = &event.by;
+            let hosts = some(plan.hosts.len(), "host");
+            let evidence = plan.compatibility.evidence.as_ref();
+            let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
+            let versions = evidence.map_or_else(String::new, |it| format!("; versions: {it}"));
+            format!("started by {who}: {} to {}, {hosts}{versions}", plan.cluster, plan.target)
+        }
+        Body::Gates { host, findings } => {
+            let pass = findings.iter().filter(|f| f.decision.passes()).count();
+            let aside = findings.iter().filter(|f| f.overridden.is_some()).count();
+            let about = host.as_ref().map_or("the cluster", |h| h.as_str());
+            let mut text = format!("checks for {about}: {pass} of {} pass", findings.len());
+            if aside > 0 {
+                text.push_str(&format!(", {aside} ignored"));
+            }
+            text
+        }
+        Body::Baseline { chunks, kept } => {
+            let many = usize::try_from(*kept).unwrap_or(usize::MAX).max(chunks.len());
+            let they = if many == 1 { "it needs" } else { "they need" };
+            format!("{} had too few copies before the rollout; {they} no more", some(many, "chunk"))
+        }
+        Body::TokenAllotted { host, token } => {
+            format!("{host} is next; the other hosts must agree, token {token}")
+        }
+        Body::Promised { host, token } => format!("{host} agrees, token {token}"),
+        Body::Granted { host, token, reason } => {
+            format!("{host}: upgrade begins, token {token}; {reason}")
+        }
+        Body::Go { host, action, allowed: true, .. } => format!("{host}: may stop {action}"),
+        Body::Go { host, action, allowed: false, reasons, .. } => {
+            format!("{host}: may not stop {action}: {}", reasons_in_line(reasons))
+        }
+        Body::Reported { report } => reported(report),
+        Body::LeaderChanged { from: Some(from), to } => {
+            format!("the leading DolphinDB controller changed from {from} to {to}")
+        }
+        Body::LeaderChanged { from: None, to } => format!("DolphinDB controller {to} leads"),
+        Body::Waiting { reasons } if reasons.is_empty() => "goes on".to_owned(),
+        Body::Waiting { reasons } => format!("waits: {}", reasons_in_line(reasons)),
+        Body::HostVerified { host, soaked_ms } => {
+            format!("{host}: the cluster has been healthy for {}", duration(*soaked_ms))
+        }
+        Body::Released { host, token } => format!("{host}: lock released, token {token}"),
+        Body::Skipped { host, reason } => format!("{host}: left out, {reason}"),
+        Body::Operator { action, reason } if reason.is_empty() => {
+            format!("{}: {action}", event.by)
+        }
+        Body::Operator { action, reason } => format!("{}: {action}, {reason}", event.by),
+        Body::Canary { canary: now } => format!("canary: {}", canary(now)),
+        Body::State { state } => state_words(*state).to_owned(),
+        Body::FinalVerification { versions, ok: true } => {
+            format!("all {} run the new version", some(versions.len(), "node"))
+        }
+        Body::FinalVerification { versions, ok: false } => {
+            let seen: Vec<_> =
+                versions.iter().map(|(node, _, version)| format!("{node} {version}")).collect();
+            format!("not every node runs the new version: {}", seen.join(", "))
+        }
+        Body::Debt { debt, effect, state, detail } => {
+            let state = if state == "paid" { "restored" } else { state };
+            format!("temporary setting {debt} {state}: {effect}; {detail}")
+        }
+        Body::Lease { coordinator, term } => {
+            format!("coordinator {coordinator} leads, term {term}")
+        }
+    }
+}
+
+const fn state_words(state: RolloutState) -> &'static str {
+    match state {
+        RolloutState::Staging => "preparing the hosts",
+        RolloutState::Running => "the rollout is running",
+        RolloutState::Paused => "the rollout is paused",
+        RolloutState::Halted => "the rollout has halted and needs you",
+        RolloutState::Aborting => "the rollout is being aborted",
+        RolloutState::Verifying => "checking every node",
+        RolloutState::Succeeded => "the rollout has succeeded",
+        RolloutState::Incomplete => "the rollout has ended; some hosts were left out",
+        RolloutState::Aborted => "the rollout was aborted",
+        RolloutState::Failed => "the rollout has failed",
+    }
+}
+
+fn reported(report: &Report) -> String {
+    let (host, step) = (&report.host, doing(report.step));
+    let step = if report.undo { format!("undoing: {step}") } else { step.to_owned() };
+    let seen = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
+    match &report.happened {
+        Happened::Started => format!("{host}: {step}{seen}"),
+        Happened::Progress { done, total, unit } => {
+            format!("{host}: {step}, {}{seen}", part(*done, *total, unit))
+        }
+        Happened::Finished { took_ms, .. } => {
+            format!("{host}: {step} took {}{seen}", duration(*took_ms))
+        }
+        Happened::Failed { code, message } => {
+            format!("{host}: failed while {step}: {message} ({code}){seen}")
+        }
+        Happened::Node { alias, state } => format!("{host}: {alias} {state}{seen}"),
+        Happened::State { state } => match state {
+            SequenceState::Running { step } => format!("{host}: goes on with {}", doing(*step)),
+            SequenceState::Up => format!("{host}: is up on the new version"),
+            SequenceState::Refused { code, message, .. } => {
+                format!("{host}: failed a check, nothing was changed: {message} ({code})")
+            }
+            SequenceState::Undone { step, code, message } => {
+                let step = doing(*step);
+                format!(
+                    "{host}: failed while {step}, the old version runs again: {message} ({code})"
+                )
+            }
+            SequenceState::Failed { step, code, message, .. } => {
+                format!("{host}: failed while {} and needs you: {message} ({code})", doing(*step))
+            }
+            SequenceState::Closed => format!("{host}: has closed its lock"),
+        },
+    }
+}
+
+fn reasons_in_line(reasons: &[Reason]) -> String {
+    joined(&waits(reasons))
+}
+
+/// Writes what is waited for in one line.
+pub(crate) fn joined(waits: &[Wait]) -> String {
+    let words: Vec<_> = waits.iter().map(|wait| format!("{} ({})", wait.text, wait.code)).collect();
+    words.join("; ")
+}

@@ -1,0 +1,308 @@
+//! Nobody has to watch: the leading coordinator tells the site when a rollout halts, waits for a person or
+//! ends, and when a campaign waits for a person.
+//!
+//! What is to be told is part of the replicated state, written in the same step as what happened, and goes
+//! only when it was told in every way. Until then each coordinator that takes the lead tells it in all ways, for it
+//! does not know what the one before it has done; the id in the document is the same then.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use grayfin_coordinator_core::{Cmd, notices::Waits, state::commands::NoticeAct};
+use grayfin_proto::{
+    running::wall_ms,
+    v1::{Empty, NoticeWay, NoticesTried, notices_server::Notices},
+};
+use grayfin_types::{Code, notices::Notice, text::millis};
+use tokio::{task::JoinSet, time::Instant};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    calls,
+    shared::{Shared, Unsent},
+    webhook::{Failure, Settings},
+};
+
+/// How often it is looked whether there is something to tell.
+const TICK: Duration = Duration::from_millis(500);
+
+/// Before each further try. A site's alerting may be down for an hour, and then the news still counts.
+const PAUSES: [Duration; 8] = [
+    Duration::from_secs(5),
+    Duration::from_secs(15),
+    Duration::from_secs(60),
+    Duration::from_mins(5),
+    Duration::from_mins(15),
+    Duration::from_mins(30),
+    Duration::from_mins(60),
+    Duration::from_mins(60),
+];
+
+/// What came of one way: its place, its name and the outcome.
+type Tried = (usize, String, Result<(), Failure>);
+
+/// How far a notice is, in this coordinator's lead.
+#[derive(Debug)]
+struct Telling {
+    /// Rounds that were begun: each tries every way that has not worked yet.
+    count: usize,
+    /// When the next round is due; none if it was given up.
+    next: Option<Instant>,
+    /// Ways that took it: only the others are tried again.
+    told: BTreeSet<usize>,
+    /// The ways that are tried now. Nobody waits for them: another notice may be more urgent.
+    trying: JoinSet<Tried>,
+}
+
+impl Telling {
+    fn new() -> Self {
+        let (next, told, trying) = (Some(Instant::now()), BTreeSet::new(), JoinSet::new());
+        Self { count: 0, next, told, trying }
+    }
+
+    /// Hears what came of the last round, and begins the next one when it is due. Tells whether there is nothing
+    /// more to do.
+    fn go_on(&mut self, notice: &Notice, settings: &Settings, unsent: &Unsent) -> bool {
+        let mut heard = false;
+        while let Some(tried) = self.trying.try_join_next() {
+            heard = true;
+            if let Ok(tried) = tried {
+                self.hear(notice, tried, unsent);
+            }
+        }
+        if !self.trying.is_empty() {
+            return false;
+        }
+        if self.told.len() == settings.ways.len() {
+            return true;
+        }
+        if heard {
+            let pause = PAUSES.get(self.count.saturating_sub(1));
+            self.next = pause.map(|pause| Instant::now() + *pause);
+            if self.next.is_none() {
+                let code = Code::NoticeFailed;
+                tracing::error!(%code, notice = notice.id, "a notice could not be sent, and is not tried again");
+            }
+        }
+        if self.next.is_some_and(|next| next <= Instant::now()) {
+            self.begin(notice, settings);
+        }
+        self.next.is_none()
+    }
+
+    fn begin(&mut self, notice: &Notice, settings: &Settings) {
+        self.count += 1;
+        for (number, way) in settings.ways.iter().enumerate() {
+            if !self.told.contains(&number) {
+                let (way, notice, limit) = (way.clone(), notice.clone(), settings.limit);
+                self.trying.spawn(async move {
+                    let told = way.tell(&notice, limit).await;
+                    (number, way.name(), told)
+                });
+            }
+        }
+    }
+
+    fn hear(&mut self, notice: &Notice, (number, way, told): Tried, unsent: &Unsent) {
+        unsent.note(notice, &way, &told);
+        let notice = notice.id.as_str();
+        match told {
+            Ok(()) => {
+                tracing::info!(notice, way, "a notice was sent");
+                self.told.insert(number);
+            }
+            Err(Failure { why, .. }) => {
+                let (code, attempt) = (Code::NoticeFailed, self.count);
+                tracing::warn!(%code, notice, way, attempt, why, "a notice could not be sent");
+            }
+        }
+    }
+
+    /// Tells whether a way is still being tried.
+    fn is_under_way(&mut self) -> bool {
+        while self.trying.try_join_next().is_some() {}
+        !self.trying.is_empty()
+    }
+}
+
+/// Tells what there is to tell, until the coordinator stops.
+pub async fn run(shared: Arc<Shared>) {
+    tokio::select! {
+        () = shared.stopped() => {}
+        () = work(&shared) => {}
+    }
+}
+
+async fn work(shared: &Shared) {
+    let mut all: BTreeMap<String, Telling> = BTreeMap::new();
+    let mut waits = Waits::default();
+    loop {
+        tokio::time::sleep(TICK).await;
+        if !shared.drives() {
+            // Whoever leads now tells it anyway; but no command of the site is ended half-way for that.
+            all.retain(|_, telling| telling.is_under_way());
+            waits = Waits::default();
+            continue;
+        }
+        let state = shared.store.state();
+        let mut commands: Vec<Cmd> = Vec::new();
+        let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
+        // Without settings nobody wants to know. A site that is configured later is not told old news.
+        let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
+        if let Some(settings) = &shared.config.notify {
+            let (now_ms, wait_ms) = (wall_ms(), millis(settings.wait));
+            commands.extend(waits.overdue(&state, now_ms, wait_ms).into_iter().map(Cmd::Notice));
+            pending.extend(waits.of_campaign(&state, now_ms, wait_ms));
+            let over = tell(settings, &pending, &mut all, &shared.unsent);
+            ids.retain(|id| over.contains(id));
+        }
+        drop(state);
+        if !ids.is_empty() {
+            commands.push(Cmd::Notice(NoticeAct::Told { ids }));
+        }
+        if !commands.is_empty()
+            && let Err(refused) = shared.store.propose_all(commands).await
+        {
+            tracing::debug!(%refused, "what was told is not recorded yet");
+        }
+    }
+}
+
+/// Tells what is due. Returns the ids of what need not be told any more.
+fn tell(
+    settings: &Settings,
+    pending: &[Notice],
+    all: &mut BTreeMap<String, Telling>,
+    unsent: &Unsent,
+) -> Vec<String> {
+    all.retain(|id, _| pending.iter().any(|notice| &notice.id == id));
+    let mut over = Vec::new();
+    for notice in pending {
+        let telling = all.entry(notice.id.clone()).or_insert_with(Telling::new);
+        if telling.go_on(notice, settings, unsent) {
+            over.push(notice.id.clone());
+        }
+    }
+    over
+}
+
+// ----
+// Trying whether the site can be told.
+
+/// The `Notices` service of this coordinator.
+#[derive(Debug, Clone)]
+pub(crate) struct NoticeService {
+    shared: Arc<Shared>,
+}
+
+impl NoticeService {
+    /// Serves operators.
+    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+}
+
+#[tonic::async_trait]
+impl Notices for NoticeService {
+    /// Whoever leads: each one may have to tell some day.
+    async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
+        let by = calls::operator(&request)?.name;
+        let coordinator = self.shared.store.id();
+        let text = format!("A test by {by}: coordinator {coordinator} can send you notices");
+        let id = format!("test-{}", uuid::Uuid::new_v4().simple());
+        let notice = Notice::test(id, text, wall_ms());
+        let mut trying = JoinSet::new();
+        let Some(settings) = &self.shared.config.notify else {
+            return Ok(Response::new(NoticesTried { coordinator, ways: Vec::new() }));
+        };
+        for (number, way) in settings.ways.iter().cloned().enumerate() {
+            let (notice, limit) = (notice.clone(), settings.limit);
+            trying.spawn(async move {
+                let problem = match way.tell(&notice, limit).await {
+                    Ok(()) => String::new(),
+                    Err(failure) => failure.words(),
+                };
+                (number, NoticeWay { way: way.name(), problem })
+            });
+        }
+        let mut tried = trying.join_all().await;
+        tried.sort_by_key(|(number, _)| *number);
+        let ways = tried.into_iter().map(|(_, way)| way).collect();
+        Ok(Response::new(NoticesTried { coordinator, ways }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::webhook::Way;
+
+    fn shell(script: &str, folder: &Path) -> Way {
+        let script = format!("cd '{}'; {script}", folder.display());
+        Way::Command(["sh", "-c", script.as_str()].map(str::to_owned).to_vec())
+    }
+
+    /// Goes on with them until the one with this id need not be told any more.
+    async fn until_over(
+        id: &str,
+        settings: &Settings,
+        pending: &[Notice],
+        all: &mut BTreeMap<String, Telling>,
+    ) {
+        let over = async {
+            while !tell(settings, pending, all, &Unsent::default()).iter().any(|one| one == id) {
+                // Nobody waits for the pause.
+                let resting = all.values_mut().filter(|one| one.trying.is_empty());
+                resting.for_each(|one| one.next = one.next.map(|_| Instant::now()));
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), over).await.expect("it ends");
+    }
+
+    fn notice(id: &str) -> Notice {
+        Notice::test(id.to_owned(), String::new(), 0)
+    }
+
+    fn lines(folder: &Path, file: &str) -> usize {
+        std::fs::read_to_string(folder.join(file)).unwrap_or_default().lines().count()
+    }
+
+    #[tokio::test]
+    async fn only_the_way_that_failed_is_tried_again_and_not_for_ever() {
+        let dir = tempfile::tempdir().unwrap();
+        let good = shell("cat >> good", dir.path());
+        let bad = shell("cat >> bad; test $(wc -l < bad) = 3", dir.path());
+        let limit = Duration::from_secs(60);
+        let mut settings = Settings { ways: vec![good, bad], limit, wait: limit };
+        let (pending, mut all) = ([notice("a")], BTreeMap::new());
+        until_over("a", &settings, &pending, &mut all).await;
+        assert_eq!((lines(dir.path(), "good"), lines(dir.path(), "bad")), (1, 3));
+        // That may not be recorded at once.
+        until_over("a", &settings, &pending, &mut all).await;
+        assert_eq!((lines(dir.path(), "good"), lines(dir.path(), "bad")), (1, 3));
+
+        settings.ways = vec![shell("cat >> never; false", dir.path())];
+        let pending = [notice("b")];
+        for _ in 0..2 {
+            until_over("b", &settings, &pending, &mut all).await;
+            assert_eq!(lines(dir.path(), "never"), PAUSES.len() + 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn one_that_hangs_keeps_no_other_notice_waiting() {
+        let dir = tempfile::tempdir().unwrap();
+        let hangs = shell("read line; case $line in *slow*) sleep 600;; esac", dir.path());
+        let limit = Duration::from_secs(600);
+        let settings = Settings { ways: vec![hangs], limit, wait: limit };
+        let (pending, mut all) = ([notice("slow"), notice("quick")], BTreeMap::new());
+        until_over("quick", &settings, &pending, &mut all).await;
+        assert!(all.get_mut("slow").unwrap().is_under_way());
+    }
+}

@@ -1,0 +1,527 @@
+//! The service that operators and viewers call.
+
+use std::{sync::Arc, time::Duration};
+
+use grayfin_coordinator_core::{
+    Cmd, Response as Applied, State, lost_state,
+    situation::lists as core_status,
+    state::{
+        Rollout,
+        commands::{Action, Control},
+    },
+};
+use grayfin_proto::{
+    documents,
+    incoming::{Place, Places},
+    running::wall_ms,
+    v1::{
+        ControlAction, ControlAnswer, ControlRequest, CoordinatorsAnswer, CoordinatorsRequest,
+        Document, Empty, RevokedCertificates, RolloutName, StartAnswer, StartRequest, WatchRequest,
+        operator_server::Operator,
+    },
+};
+use grayfin_types::{ClusterId, Code, HostId, RolloutId, Seq, Token, plan::PlanRequest};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, metadata::MetadataValue};
+
+use crate::{
+    calls::{self, bad_request, bounded, check_reason, check_request_id, control_answer, read},
+    coordinators::{self, leads, must_lead},
+    planning,
+    raft::{Error, Refused, monotonic_ms},
+    shared::{Shared, events::Follower},
+};
+
+/// A plan waits up to 45 s for fresh facts.
+const PLAN_MAX: Duration = Duration::from_secs(60);
+
+/// A command waits up to 5 s for a majority.
+pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(10);
+
+/// Streams of events that one person has at a time.
+const WATCHES_MAX: usize = 1_024;
+
+/// The `Operator` service of this coordinator.
+#[derive(Debug, Clone)]
+pub struct OperatorService {
+    shared: Arc<Shared>,
+    watches: Arc<Places>,
+}
+
+impl OperatorService {
+    /// Serves operators and viewers.
+    pub fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, watches: Arc::default() }
+    }
+
+    /// Returns whether an answer from here may be old: nobody is known to lead, or the lead could
+    /// not be confirmed. A caller who can be sent to the leader is.
+    async fn is_stale(&self) -> Result<bool, Status> {
+        match leads(&self.shared).await {
+            Ok(()) => Ok(false),
+            Err(elsewhere @ Refused::NotLeader { leader: Some(_) }) => {
+                Err(calls::refused(&elsewhere))
+            }
+            Err(_) => Ok(true),
+        }
+    }
+
+    async fn plan(&self, request: Request<Document>) -> Result<Document, Status> {
+        let by = calls::viewer(&request)?;
+        let wanted: PlanRequest = read("PlanRequest", Some(request.get_ref()))?;
+        planning::plan(&self.shared, wanted, by).await.map(|answer| documents::wrap(&answer))
+    }
+
+    async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {
+        let by = calls::operator(&request)?;
+        let wish = request.into_inner();
+        let wanted: PlanRequest = read("PlanRequest", wish.request.as_ref())?;
+        planning::start(&self.shared, &wish, wanted, by).await
+    }
+
+    async fn status(&self, request: Request<RolloutName>) -> Result<Aged, Status> {
+        calls::viewer(&request)?;
+        let acts = calls::operator(&request).is_ok();
+        let stale = self.is_stale().await?;
+        let state = self.shared.store.state();
+        let rollout = match find(&state, request.get_ref()) {
+            // Perhaps it was started since.
+            Err(_) if stale => {
+                return Err(calls::refused(&Refused::NotLeader { leader: None }));
+            }
+            found => found?,
+        };
+        let mut status = self.shared.view.read(|view| {
+            let live = (!stale).then(|| (view, monotonic_ms()));
+            core_status::in_words(&state, rollout, live, wall_ms())
+        });
+        if let Some(now) = &mut status.situation {
+            now.unsent = self.shared.unsent.of(&status.id, acts);
+        }
+        Ok(Aged { document: documents::wrap(&status), stale })
+    }
+
+    async fn list(&self, request: Request<Empty>) -> Result<Aged, Status> {
+        calls::viewer(&request)?;
+        let stale = self.is_stale().await?;
+        let state = self.shared.store.state();
+        let list = self.shared.view.read(|view| {
+            let live = (!stale).then(|| (view, monotonic_ms()));
+            core_status::list_in_words(&state, live, wall_ms())
+        });
+        Ok(Aged { document: documents::wrap(&list), stale })
+    }
+
+    async fn control(&self, request: Request<ControlRequest>) -> Result<ControlAnswer, Status> {
+        let by = calls::operator(&request)?;
+        let wish = request.into_inner();
+        check_request_id(&wish.request_id)?;
+        check_reason(&wish.reason)?;
+        must_lead(&self.shared).await?;
+        let state = self.shared.store.state();
+        let action = match self.judged(&wish, &state)? {
+            Ok(action) => action,
+            Err(refused) => return Ok(control_answer(refused)),
+        };
+        let rollout = match &action {
+            Action::AttestPoweredOff { host, .. } => {
+                if self.shared.view.read(|view| view.is_connected(host)) {
+                    return Ok(control_answer(Applied::Refused {
+                        code: Code::WrongState,
+                        why: format!(
+                            "the host agent of `{host}` is connected, so the host has power: it cannot be declared dead"
+                        ),
+                    }));
+                }
+                if let Some(why) = self.shared.awaits(host) {
+                    let refused = Applied::Refused { code: Code::WrongState, why };
+                    return Ok(control_answer(refused));
+                }
+                rollout_of(&state, host)
+            }
+            Action::Readmit { host, .. } => rollout_of(&state, host),
+            Action::Pause
+            | Action::Resume
+            | Action::Abort
+            | Action::Retry
+            | Action::Skip { .. }
+            | Action::RollbackHost
+            | Action::BreakLock { .. } => {
+                let name = RolloutName { id: wish.rollout, cluster: String::new() };
+                find(&state, &name)?.id.clone()
+            }
+        };
+        tracing::info!(%rollout, action = action.word(), by = by.name, "operator's request");
+        // Applying changes the state in place if nobody else holds it, and copies it otherwise.
+        drop(state);
+        let readmitted =
+            if let Action::Readmit { host, .. } = &action { Some(host.clone()) } else { None };
+        let command = Cmd::Control(Control {
+            request_id: wish.request_id,
+            rollout,
+            action,
+            reason: wish.reason,
+            by: by.name,
+        });
+        let proposed = self.shared.store.propose_signed(&by.certificate, command).await;
+        let applied = proposed.map_err(|e| calls::refused(&e))?;
+        if let Some(host) = readmitted.filter(|_| applied == Applied::Done) {
+            // It takes the act in when it says hello.
+            self.shared
+                .agent_sessions
+                .end(&host, Status::unavailable("the host was readmitted: connect again"));
+        }
+        Ok(control_answer(applied))
+    }
+
+    /// Reads what is to be done. A readmission is judged here, by what is seen (S8).
+    fn judged(
+        &self,
+        wish: &ControlRequest,
+        state: &State,
+    ) -> Result<Result<Action, Applied>, Status> {
+        if wish.action() != ControlAction::Readmit {
+            return plain(wish).map(Ok);
+        }
+        if wish.reason.trim().is_empty() {
+            return Err(bad_request("readmitting a host needs a reason"));
+        }
+        let host = HostId::new(wish.host.clone()).map_err(|e| bad_request(&e.to_string()))?;
+        let cluster =
+            ClusterId::new(wish.cluster.clone()).map_err(|e| bad_request(&e.to_string()))?;
+        let judged = self
+            .shared
+            .view
+            .read(|view| lost_state::prove(state, view, &cluster, &host, monotonic_ms()));
+        Ok(judged.map_err(|against| lost_state::refusal(&host, &against)))
+    }
+
+    async fn hosts(&self, request: Request<Empty>) -> Result<Document, Status> {
+        calls::viewer(&request)?;
+        must_lead(&self.shared).await?;
+        planning::look_at_hosts(&self.shared).await;
+        let (shared, state) = (&self.shared, self.shared.store.state());
+        let mut lines = shared.view.read(|view| core_status::hosts(&state, view, monotonic_ms()));
+        shared.refusals.add_to(&mut lines, &state, &shared.config);
+        Ok(documents::wrap(&lines))
+    }
+
+    async fn holds(&self, request: Request<Empty>) -> Result<Document, Status> {
+        calls::viewer(&request)?;
+        must_lead(&self.shared).await?;
+        Ok(documents::wrap(&core_status::holds(&self.shared.store.state())))
+    }
+
+    async fn explain(&self, request: Request<RolloutName>) -> Result<Document, Status> {
+        calls::viewer(&request)?;
+        let acts = calls::operator(&request).is_ok();
+        must_lead(&self.shared).await?;
+        let state = self.shared.store.state();
+        let id = find(&state, request.get_ref())?.id.clone();
+        let explained = self
+            .shared
+            .view
+            .read(|view| core_status::explained(&state, view, &id, monotonic_ms(), wall_ms()));
+        let mut explained = explained.ok_or_else(|| no_such_rollout(id.as_str()))?;
+        if let Some(now) = &mut explained.situation {
+            now.unsent = self.shared.unsent.of(&id, acts);
+        }
+        Ok(documents::wrap(&explained))
+    }
+}
+
+/// An answer that may be old: whoever asked may find a newer one at another coordinator.
+struct Aged {
+    document: Document,
+    stale: bool,
+}
+
+impl Aged {
+    fn answer(aged: Response<Self>) -> Response<Document> {
+        let Self { document, stale } = aged.into_inner();
+        let mut answer = Response::new(document);
+        if stale {
+            answer.metadata_mut().insert(calls::STALE, MetadataValue::from_static("1"));
+        }
+        answer
+    }
+}
+
+fn no_such_rollout(name: &str) -> Status {
+    let why = format!("there is no rollout `{name}`: `grayfin rollout list` shows all");
+    calls::of(Code::NoSuchObject, tonic::Code::NotFound, &why)
+}
+
+fn none_yet(cluster: Option<&ClusterId>) -> Status {
+    let of = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
+    let why = format!("there was no rollout{of} yet: `grayfin rollout start` begins one");
+    calls::of(Code::NoSuchObject, tonic::Code::NotFound, &why)
+}
+
+/// Finds a rollout by its id, or the beginning of one; without an id, the newest.
+fn find<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout, Status> {
+    if name.id.is_empty() {
+        let cluster = match name.cluster.as_str() {
+            "" => None,
+            text => Some(ClusterId::new(text).map_err(|e| bad_request(&e.to_string()))?),
+        };
+        return state.newest(cluster.as_ref()).ok_or_else(|| none_yet(cluster.as_ref()));
+    }
+    if let Some(exact) = RolloutId::new(&*name.id).ok().and_then(|id| state.rollouts.get(&id)) {
+        return Ok(exact);
+    }
+    let mut begin_so = state.rollouts.values().filter(|r| r.id.as_str().starts_with(&name.id));
+    match (begin_so.next(), begin_so.next()) {
+        (Some(only), None) => Ok(only),
+        (Some(_), Some(_)) => {
+            Err(bad_request(&format!("several rollouts begin with `{}`", name.id)))
+        }
+        (None, _) => Err(no_such_rollout(&name.id)),
+    }
+}
+
+/// Finds the rollout that an act on a host belongs to: the newest one that names it. Where there never
+/// was one, the act is recorded with the host alone.
+fn rollout_of(state: &State, host: &HostId) -> RolloutId {
+    let named = state.rollouts.values().filter(|r| r.host(host).is_some());
+    named
+        .max_by_key(|r| (!r.state.is_final(), r.started_ms))
+        .map_or_else(|| RolloutId::new("none").expect("a plain word is an id"), |r| r.id.clone())
+}
+
+fn plain(wish: &ControlRequest) -> Result<Action, Status> {
+    let host = || HostId::new(wish.host.clone()).map_err(|e| bad_request(&e.to_string()));
+    Ok(match wish.action() {
+        ControlAction::Unspecified | ControlAction::Readmit => {
+            return Err(bad_request("the action is missing or unknown"));
+        }
+        ControlAction::Pause => Action::Pause,
+        ControlAction::Resume => Action::Resume,
+        ControlAction::Abort => Action::Abort,
+        ControlAction::Retry => Action::Retry,
+        ControlAction::Skip if wish.host.is_empty() => Action::Skip { host: None },
+        ControlAction::Skip => Action::Skip { host: Some(host()?) },
+        ControlAction::RollbackHost => Action::RollbackHost,
+        ControlAction::BreakHold if wish.token == 0 || wish.reason.trim().is_empty() => {
+            return Err(bad_request("breaking a lock needs its token and a reason"));
+        }
+        ControlAction::BreakHold => Action::BreakLock { token: Token(wish.token) },
+        ControlAction::AttestPoweredOff if wish.reason.trim().is_empty() => {
+            return Err(bad_request("declaring a host dead needs a reason"));
+        }
+        ControlAction::AttestPoweredOff => {
+            Action::AttestPoweredOff { host: host()?, token: Token(wish.token) }
+        }
+    })
+}
+
+#[tonic::async_trait]
+impl Operator for OperatorService {
+    async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
+        bounded(PLAN_MAX, self.plan(request)).await
+    }
+
+    async fn start(&self, request: Request<StartRequest>) -> Result<Response<StartAnswer>, Status> {
+        bounded(PLAN_MAX, self.start(request)).await
+    }
+
+    type WatchStream = ReceiverStream<Result<Document, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let who = calls::viewer(&request)?;
+        let wanted = request.into_inner();
+        let rollout = RolloutId::new(wanted.rollout).map_err(|e| bad_request(&e.to_string()))?;
+        let place = self.watches.take(&who, WATCHES_MAX).ok_or_else(|| {
+            let route = "/grayfin.v1.Operator/Watch";
+            tracing::warn!(route, who, max = WATCHES_MAX, "call refused: it watches too often");
+            Status::unavailable(format!("`{who}` watches {WATCHES_MAX} times already: end some"))
+        })?;
+        bounded(calls::READ_MAX, start(&self.shared, rollout, wanted.from, place)).await
+    }
+
+    async fn status(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
+        bounded(calls::READ_MAX, self.status(request)).await.map(Aged::answer)
+    }
+
+    async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
+        bounded(calls::READ_MAX, self.list(request)).await.map(Aged::answer)
+    }
+
+    async fn control(
+        &self,
+        request: Request<ControlRequest>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        bounded(CONTROL_MAX, self.control(request)).await
+    }
+
+    async fn hosts(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
+        bounded(calls::READ_MAX, self.hosts(request)).await
+    }
+
+    async fn holds(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
+        bounded(calls::READ_MAX, self.holds(request)).await
+    }
+
+    async fn explain(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
+        bounded(calls::READ_MAX, self.explain(request)).await
+    }
+
+    async fn coordinators(
+        &self,
+        request: Request<Empty>,
+    ) -> Result<Response<CoordinatorsAnswer>, Status> {
+        calls::viewer(&request)?;
+        bounded(calls::READ_MAX, async { Ok(coordinators::describe(&self.shared).await) }).await
+    }
+
+    async fn change_coordinators(
+        &self,
+        request: Request<CoordinatorsRequest>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        let by = calls::operator(&request)?;
+        let work = coordinators::change(&self.shared, request.into_inner(), by);
+        bounded(coordinators::CHANGE_MAX, work).await
+    }
+
+    async fn revoked(
+        &self,
+        request: Request<Empty>,
+    ) -> Result<Response<RevokedCertificates>, Status> {
+        calls::viewer(&request)?;
+        let state = self.shared.store.state();
+        let revoked = state.coordinators.revoked.iter().cloned().collect();
+        Ok(Response::new(RevokedCertificates { revoked }))
+    }
+}
+
+// ----
+// Event streams: from any number on, each event once and in order, until the final one.
+
+/// Events read from the store at once.
+const READ_MAX: usize = 256;
+
+/// Events that wait for the watcher.
+const QUEUE: usize = 64;
+
+/// A watcher that takes no event for so long is cut off; it can attach again where it was.
+const SEND_MAX: Duration = Duration::from_mins(1);
+
+/// A rollout that was started on another coordinator shows here a moment later.
+const APPEARS_MAX: Duration = Duration::from_secs(2);
+
+/// Starts a stream. It has its place until its end.
+async fn start(
+    shared: &Arc<Shared>,
+    rollout: RolloutId,
+    from: u64,
+    place: Place,
+) -> Result<ReceiverStream<Result<Document, Status>>, Status> {
+    let mut changes = shared.store.changes();
+    let appears = changes.wait_for(|_| shared.store.state().rollouts.contains_key(&rollout));
+    if !matches!(tokio::time::timeout(APPEARS_MAX, appears).await, Ok(Ok(_))) {
+        let why = format!("there is no rollout `{rollout}`: `grayfin rollout list` shows all");
+        return Err(calls::of(Code::NoSuchObject, tonic::Code::NotFound, &why));
+    }
+    let (out, stream) = mpsc::channel(QUEUE);
+    let shared = Arc::clone(shared);
+    let news = shared.feeds.follow(&shared, &rollout);
+    tokio::spawn(async move {
+        let watcher = Watcher { shared, rollout, news, next: Seq(from.max(1)), out };
+        watcher.run().await;
+        drop(place);
+    });
+    Ok(ReceiverStream::new(stream))
+}
+
+/// Without a known leader for so long nothing new can come here; another coordinator may have it.
+const LEADERLESS_MAX: Duration = Duration::from_secs(6);
+
+struct Watcher {
+    shared: Arc<Shared>,
+    rollout: RolloutId,
+    news: Follower,
+    next: Seq,
+    out: mpsc::Sender<Result<Document, Status>>,
+}
+
+impl Watcher {
+    async fn run(mut self) {
+        loop {
+            self.news.mark();
+            match self.send_new().await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(end) => {
+                    // The watcher may be gone, which is the most frequent reason to end.
+                    drop(self.out.try_send(Err(end)));
+                    return;
+                }
+            }
+            tokio::select! {
+                () = self.news.changed() => {}
+                () = self.out.closed() => return,
+                () = leaderless(&self.shared) => {
+                    let end = Status::unavailable("cut off: nobody is known to lead here");
+                    drop(self.out.try_send(Err(end)));
+                    return;
+                }
+                () = self.shared.stopped() => {
+                    let end = Status::unavailable("the coordinator stops: watch on another one");
+                    drop(self.out.try_send(Err(end)));
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Sends what is there. Returns whether more may come.
+    async fn send_new(&mut self) -> Result<bool, Status> {
+        // The state is read first: it may know fewer events than are read then, never more.
+        let state = self.shared.store.state();
+        let last = state.rollouts.get(&self.rollout).map(|r| (r.last_seq, r.state.is_final()));
+        drop(state);
+        loop {
+            let store = self.shared.store.as_ref();
+            let events = self.news.events(store, self.next, READ_MAX).map_err(|e| damaged(&e))?;
+            if events.is_empty() {
+                break;
+            }
+            for (seq, event) in events {
+                let send = self.out.send(Ok(event));
+                tokio::time::timeout(SEND_MAX, send)
+                    .await
+                    .map_err(|_| Status::deadline_exceeded("the watcher takes no events"))?
+                    .map_err(|_| Status::cancelled("the watcher is gone"))?;
+                self.next = seq.next();
+            }
+        }
+        Ok(match last {
+            Some((last, ended)) => !ended || self.next <= last,
+            // Forgotten meanwhile, events and all: it had ended long ago.
+            None => false,
+        })
+    }
+}
+
+/// Returns when nobody was known to lead for a while.
+async fn leaderless(shared: &Shared) {
+    let mut leadership = shared.store.leadership();
+    loop {
+        if leadership.wait_for(|l| l.leader.is_none()).await.is_err() {
+            return;
+        }
+        let led = leadership.wait_for(|l| l.leader.is_some());
+        if !matches!(tokio::time::timeout(LEADERLESS_MAX, led).await, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+fn damaged(error: &Error) -> Status {
+    tracing::error!(%error, "read events");
+    calls::of(Code::StoreDamaged, tonic::Code::DataLoss, &error.to_string())
+}

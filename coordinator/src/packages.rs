@@ -1,0 +1,670 @@
+//! The service around packages: operators bring them, coordinators and host agents fetch them.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Read},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use data_encoding::HEXLOWER;
+use grayfin_coordinator_core::{
+    Cmd,
+    packages::{lines, offered},
+    state::{
+        Added,
+        commands::{PackageAct, PackageWish as Wish},
+    },
+};
+use grayfin_proto::{
+    MESSAGE_MAX,
+    certificates::{self, Identity},
+    documents,
+    incoming::Place,
+    v1::{
+        ControlAnswer, Document, Empty, FetchPackageRequest, PackageChunk, PackageFile, PackageGet,
+        PackageHeld, PackagePiece, PackagePut, PackageReceived, PackageWanted, PackageWish,
+        PackagesHeld, PackagesWanted, packages_client::PackagesClient, packages_server::Packages,
+    },
+};
+use grayfin_types::{
+    Code, HostId,
+    packages::{CoordinatorCopy, PackageArrival, PackageLine, parse_name},
+    text::millis,
+};
+use sha2::{Digest, Sha256};
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{MissedTickBehavior, interval},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming, transport::Channel};
+
+use crate::{
+    calls::{self, READ_MAX, check_reason, check_request_id, control_answer, place_of},
+    coordinators::{must_lead, revoked},
+    raft::Member,
+    shared::{
+        Shared,
+        package_files::{Error, Shelf, piece_for},
+    },
+};
+
+/// For another coordinator to give a piece that this one lacks. The host agent waits for 30 s, and there may be two
+/// to be asked.
+const HELP_MAX: Duration = Duration::from_secs(10);
+
+/// The `Packages` service of this coordinator.
+#[derive(Debug, Clone)]
+pub(crate) struct PackageService {
+    shared: Arc<Shared>,
+    /// The coordinator that had the last piece that this one lacked: it is asked first.
+    helped: Arc<AtomicU64>,
+}
+
+fn refused(error: &Error) -> Status {
+    let kind = match error {
+        Error::Bad(_) | Error::TooLarge { .. } => tonic::Code::InvalidArgument,
+        Error::Missing(_) => tonic::Code::NotFound,
+        Error::NoRoom { .. } | Error::Differs { .. } | Error::Io { .. } => {
+            tonic::Code::FailedPrecondition
+        }
+    };
+    calls::of(error.code(), kind, &error.words())
+}
+
+fn named(package: Option<PackageFile>) -> Result<PackageFile, Status> {
+    let missing = || Error::Bad("the package is not named".to_owned());
+    package.ok_or_else(|| refused(&missing()))
+}
+
+impl PackageService {
+    /// Serves packages.
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, helped: Arc::default() }
+    }
+
+    /// Another package of this name must be removed first: nobody should wonder which one a host has.
+    fn refuse_another(&self, package: &PackageFile) -> Result<bool, Status> {
+        let state = self.shared.store.state();
+        let Some(known) = state.packages.get(&package.file) else { return Ok(false) };
+        if known.sha256 == package.sha256 {
+            return Ok(true);
+        }
+        let why = format!(
+            "another `{0}` was added before, with SHA-256 {1}: `grayfin package remove {0}` first",
+            package.file, known.sha256
+        );
+        Err(calls::of(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
+    }
+
+    async fn act(&self, with: &str, wish: Wish) -> Result<ControlAnswer, Status> {
+        tracing::info!(file = wish.file, by = wish.by, what = ?wish.what, "operator's request");
+        let applied = self.shared.store.propose_signed(with, Cmd::Package(wish)).await;
+        applied.map(control_answer).map_err(|e| calls::refused(&e))
+    }
+
+    /// What each coordinator has of each package.
+    async fn copies(&self, lines: &mut [PackageLine]) {
+        let own = self.shared.store.id();
+        let mut asked = JoinSet::new();
+        for member in self.shared.store.members() {
+            let here = (member.id == own).then(|| self.held());
+            let shared = Arc::clone(&self.shared);
+            asked.spawn(async move {
+                let held = match here {
+                    Some(held) => Ok(held),
+                    None => ask(&shared, &member).await,
+                };
+                (member.id, held)
+            });
+        }
+        let mut answers = asked.join_all().await;
+        answers.sort_by_key(|(id, _)| *id);
+        for (id, held) in &answers {
+            for line in &mut *lines {
+                let copy = copy(*id, held.as_ref(), line);
+                line.coordinators.push(copy);
+            }
+        }
+    }
+
+    fn held(&self) -> PackagesHeld {
+        let state = self.shared.store.state();
+        let held = state.packages.iter().map(|(file, added)| {
+            let package = file_of(file, added);
+            let received = self.shared.shelf.received(&package);
+            let why = self.shared.shelf.troubled(&package);
+            PackageHeld { package: Some(package), received, why }
+        });
+        PackagesHeld { packages: held.collect() }
+    }
+
+    /// Gives a host agent what only another coordinator has. The one that leads may have no room for a package, or
+    /// have lost it, and host agents know no other.
+    async fn ask_others(
+        &self,
+        package: PackageFile,
+        offset: u64,
+    ) -> Result<Response<PackagePiece>, Status> {
+        // This costs more than reading it, also if nobody has it: it takes its place in the line.
+        let piece = piece_for(self.shared.store.state().hosts.len());
+        match self.shared.shelf.reserve(Instant::now(), piece) {
+            Ok(line) => tokio::time::sleep(line).await,
+            Err(line) => return Ok(later(line)),
+        }
+        let missing = refused(&Error::Missing(package.file.clone()));
+        let asked = PackageGet { package: Some(package), offset };
+        let (own, first) = (self.shared.store.id(), self.helped.load(Ordering::Relaxed));
+        let mut others = self.shared.store.members();
+        others.retain(|member| member.id != own);
+        others.sort_by_key(|member| member.id != first);
+        for member in others {
+            let Ok(channel) = channel_to(&self.shared, &member.address) else { continue };
+            let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+            let answer = tokio::time::timeout(HELP_MAX, client.get(asked.clone())).await;
+            if let Ok(Ok(piece)) = answer {
+                self.helped.store(member.id, Ordering::Relaxed);
+                return Ok(Response::new(piece.into_inner()));
+            }
+        }
+        Err(missing)
+    }
+}
+
+/// Sends somebody away for so long: others are served first.
+fn later(line: Duration) -> Response<PackagePiece> {
+    let again_ms = u32::try_from(millis(line)).unwrap_or(u32::MAX);
+    Response::new(PackagePiece { data: Vec::new(), again_ms })
+}
+
+/// Asks another coordinator what it has.
+async fn ask(shared: &Shared, member: &Member) -> Result<PackagesHeld, String> {
+    let channel = channel_to(shared, &member.address)?;
+    let call = async move { PackagesClient::new(channel).held(Empty {}).await };
+    match tokio::time::timeout(READ_MAX / 2, call).await {
+        Ok(answer) => answer.map(Response::into_inner).map_err(|refused| calls::words(&refused)),
+        Err(_) => Err("it does not answer".to_owned()),
+    }
+}
+
+fn copy(id: u64, held: Result<&PackagesHeld, &String>, line: &PackageLine) -> CoordinatorCopy {
+    let held = match held {
+        Ok(held) => held,
+        Err(why) => return CoordinatorCopy { id, bytes: None, why: why.clone() },
+    };
+    let is_it = |one: &&PackageHeld| {
+        one.package.as_ref().is_some_and(|it| it.file == line.file && it.sha256 == line.sha256)
+    };
+    // One that has not heard of it yet has none of it.
+    let found = held.packages.iter().find(is_it);
+    let why = found.map(|one| one.why.clone()).unwrap_or_default();
+    CoordinatorCopy { id, bytes: Some(found.map_or(0, |one| one.received)), why }
+}
+
+#[tonic::async_trait]
+impl Packages for PackageService {
+    async fn put(&self, request: Request<PackagePut>) -> Result<Response<PackageReceived>, Status> {
+        // Each call of an operator is logged; of an upload the question before its pieces is enough.
+        let goes_on = !request.get_ref().data.is_empty()
+            && matches!(certificates::of_peer(&request), Ok(Identity::Operator(_)));
+        if !goes_on {
+            calls::operator(&request)?;
+        }
+        if !goes_on || !self.shared.drives() {
+            must_lead(&self.shared).await?;
+        }
+        let PackagePut { package, offset, data } = request.into_inner();
+        let package = named(package)?;
+        let added = self.refuse_another(&package)?;
+        let put =
+            on_shelf(&self.shared.shelf, &package, move |shelf, it| shelf.put(it, offset, &data));
+        let bytes = put.await.map_err(|e| refused(&e))?;
+        let added = added && self.shared.shelf.has(&package);
+        Ok(Response::new(PackageReceived { bytes, added }))
+    }
+
+    async fn add(&self, request: Request<PackageWish>) -> Result<Response<ControlAnswer>, Status> {
+        let by = calls::operator(&request)?;
+        let PackageWish { request_id, package, reason } = request.into_inner();
+        check_request_id(&request_id)?;
+        check_reason(&reason)?;
+        must_lead(&self.shared).await?;
+        let package = named(package)?;
+        self.refuse_another(&package)?;
+        let shelf = &self.shared.shelf;
+        on_shelf(shelf, &package, |shelf, it| shelf.prove(it)).await.map_err(|e| refused(&e))?;
+        let PackageFile { file, sha256, bytes } = package.clone();
+        let what = PackageAct::Add { sha256, bytes };
+        let answer =
+            self.act(&by.certificate, Wish { request_id, file, what, reason, by: by.name }).await?;
+        if answer.accepted {
+            // Should this coordinator end here, it does so at its next start.
+            on_shelf(shelf, &package, |shelf, it| shelf.settle(it))
+                .await
+                .map_err(|e| refused(&e))?;
+        }
+        Ok(Response::new(answer))
+    }
+
+    async fn remove(
+        &self,
+        request: Request<PackageWish>,
+    ) -> Result<Response<ControlAnswer>, Status> {
+        let by = calls::operator(&request)?;
+        let PackageWish { request_id, package, reason } = request.into_inner();
+        check_request_id(&request_id)?;
+        check_reason(&reason)?;
+        must_lead(&self.shared).await?;
+        let file = named(package)?.file;
+        let what = PackageAct::Remove;
+        self.act(&by.certificate, Wish { request_id, file, what, reason, by: by.name })
+            .await
+            .map(Response::new)
+    }
+
+    async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
+        calls::viewer(&request)?;
+        must_lead(&self.shared).await?;
+        let state = self.shared.store.state();
+        let mut all = self.shared.view.read(|view| lines(&state, view));
+        drop(state);
+        self.copies(&mut all).await;
+        Ok(Response::new(documents::wrap(&all)))
+    }
+
+    async fn get(&self, request: Request<PackageGet>) -> Result<Response<PackagePiece>, Status> {
+        let state = self.shared.store.state();
+        calls::fetcher(&request, &state)?;
+        let most = piece_for(state.hosts.len());
+        drop(state);
+        // Coordinators ask each other by themselves.
+        let is_host = matches!(certificates::of_peer(&request), Ok(Identity::HostAgent { .. }));
+        let PackageGet { package, offset } = request.into_inner();
+        let package = named(package)?;
+        let shelf = &self.shared.shelf;
+        // Thousands may ask again and again: nothing is read for one that is sent away.
+        if let Err(line) = shelf.reserve(Instant::now(), 0) {
+            return Ok(later(line));
+        }
+        let read = on_shelf(shelf, &package, move |shelf, it| shelf.read(it, offset, most)).await;
+        if is_host && matches!(read, Err(Error::Missing(_))) {
+            return self.ask_others(package, offset).await;
+        }
+        let data = read.map_err(|e| refused(&e))?;
+        match shelf.reserve(Instant::now(), data.len()) {
+            Ok(line) => {
+                tokio::time::sleep(line).await;
+                Ok(Response::new(PackagePiece { data, again_ms: 0 }))
+            }
+            Err(line) => Ok(later(line)),
+        }
+    }
+
+    async fn held(&self, request: Request<Empty>) -> Result<Response<PackagesHeld>, Status> {
+        calls::coordinator(&request)?;
+        Ok(Response::new(self.held()))
+    }
+
+    type FollowStream = ReceiverStream<Result<PackagesWanted, Status>>;
+
+    async fn follow(
+        &self,
+        request: Request<Streaming<Document>>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
+        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        if !self.shared.drives() {
+            must_lead(&self.shared).await?;
+        }
+        let counted = place_of(&request);
+        let stream = begin(&self.shared, host, request.into_inner(), counted);
+        Ok(Response::new(stream))
+    }
+}
+
+// ----
+// Host agents follow: they are told which packages there are, and say how far each one is.
+
+/// Lists that wait for a host agent to read them: the newest one says it all.
+const QUEUE: usize = 2;
+
+/// How often it is looked what there is, at least. What a host needs changes with what is seen of it.
+const LOOK_MAX: Duration = Duration::from_secs(2);
+
+/// For each host: with thousands of them it is looked less often, and takes no more time than with hundreds.
+const LOOK_EACH: Duration = Duration::from_millis(3);
+
+/// What is said beyond this is no list of packages.
+const SAID_MAX: usize = 1_000;
+
+/// Streams are numbered: one that a host agent has given up may end after its next one has begun.
+static STREAMS: AtomicU64 = AtomicU64::new(1);
+
+/// Begins to follow a host agent, and to be followed. The stream is `counted` until its end.
+fn begin(
+    shared: &Arc<Shared>,
+    host: HostId,
+    said: Streaming<Document>,
+    counted: Option<Arc<Place>>,
+) -> ReceiverStream<Result<PackagesWanted, Status>> {
+    let (out, stream) = mpsc::channel(QUEUE);
+    let shared = Arc::clone(shared);
+    tokio::spawn(async move {
+        let number = STREAMS.fetch_add(1, Ordering::Relaxed);
+        shared.view.update_silently(|view| view.packages.said(&host, number, Vec::new()));
+        let end = tokio::select! {
+            () = shared.stopped() => Status::unavailable("the coordinator stops"),
+            end = follow(&shared, &host, number, said, &out) => end,
+        };
+        shared.view.update_silently(|view| view.packages.ended(&host, number));
+        // It may be gone already.
+        drop(out.try_send(Err(end)));
+        drop(counted);
+    });
+    ReceiverStream::new(stream)
+}
+
+async fn follow(
+    shared: &Shared,
+    host: &HostId,
+    number: u64,
+    mut said: Streaming<Document>,
+    out: &mpsc::Sender<Result<PackagesWanted, Status>>,
+) -> Status {
+    let hosts = u32::try_from(shared.store.state().hosts.len()).unwrap_or(u32::MAX);
+    let each = shared.config.look_interval.min(LOOK_MAX);
+    let mut look = interval(each.max(LOOK_EACH.saturating_mul(hosts)));
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut told = None;
+    loop {
+        tokio::select! {
+            _ = look.tick() => {
+                if !shared.drives() {
+                    return shared.sent_on();
+                }
+                let now = wanted(shared, host);
+                if told.as_ref() != Some(&now) {
+                    if out.send(Ok(now.clone())).await.is_err() {
+                        return Status::cancelled("the host agent is gone");
+                    }
+                    told = Some(now);
+                }
+            }
+            message = said.message() => match message {
+                Ok(Some(message)) => match read(&message) {
+                    Ok(all) => shared.view.update_silently(|view| view.packages.said(host, number, all)),
+                    Err(why) => return Status::invalid_argument(why),
+                },
+                Ok(None) => return Status::cancelled("the host agent closed the stream"),
+                Err(status) => return status,
+            },
+        }
+    }
+}
+
+fn read(message: &Document) -> Result<Vec<PackageArrival>, String> {
+    let all: Vec<PackageArrival> = documents::read("PackageArrival list", Some(message))
+        .map_err(|e| format!("GF0703: {e}"))?;
+    if all.len() > SAID_MAX {
+        return Err(format!("GF0703: more than {SAID_MAX} packages"));
+    }
+    Ok(all)
+}
+
+fn wanted(shared: &Shared, host: &HostId) -> PackagesWanted {
+    let state = shared.store.state();
+    let offered = shared.view.read(|view| offered(&state, view, host));
+    let one = |it: grayfin_coordinator_core::packages::Offered| PackageWanted {
+        free_floor_bytes: shared.config.policy(&it.cluster).free_floor_bytes,
+        cluster: it.cluster.to_string(),
+        package: Some(file_of(&it.file, &it.package)),
+        needed: it.needed,
+    };
+    PackagesWanted { packages: offered.into_iter().map(one).collect() }
+}
+
+// ----
+// Every coordinator has every package: what this one lacks it fetches from another one.
+
+/// For one piece; its sender may let it wait in line.
+const PIECE_MAX: Duration = Duration::from_secs(30);
+
+/// Between two tries, and between two looks whether a file was taken away.
+const AGAIN: Duration = Duration::from_secs(10);
+
+/// At least, before a piece is asked for again that did not come.
+const AGAIN_MIN: Duration = Duration::from_millis(50);
+
+/// Fetches and removes packages until the coordinator stops.
+pub async fn run(shared: Arc<Shared>) {
+    tokio::select! {
+        () = shared.stopped() => {}
+        () = keep(&shared) => {}
+    }
+}
+
+async fn keep(shared: &Arc<Shared>) {
+    let mut changes = shared.store.changes();
+    let mut before = BTreeMap::new();
+    loop {
+        let now = shared.store.state().packages.clone();
+        let shelf = Arc::clone(&shared.shelf);
+        let (old, new) = (before, now.clone());
+        let removed = tokio::task::spawn_blocking(move || shelf.tidy(&old, &new)).await;
+        for file in removed.unwrap_or_default() {
+            tracing::info!(file, "an old package was removed");
+        }
+        for (file, added) in &now {
+            let package = file_of(file, added);
+            if !shared.shelf.has(&package) {
+                let fetched = fetch_from_others(shared, &package).await;
+                shared.shelf.trouble(file, fetched.err());
+            }
+        }
+        // Each command wakes this up; hardly one is about packages.
+        let other = changes.wait_for(|_| shared.store.state().packages != now);
+        drop(tokio::time::timeout(AGAIN, other).await);
+        before = now;
+    }
+}
+
+/// Names a package on the wire.
+fn file_of(file: &str, added: &Added) -> PackageFile {
+    PackageFile { file: file.to_owned(), sha256: added.sha256.clone(), bytes: added.bytes }
+}
+
+async fn fetch_from_others(shared: &Shared, package: &PackageFile) -> Result<(), String> {
+    // All of it may have come from an operator, right before this coordinator ended.
+    if settle(&shared.shelf, package).await.is_ok() {
+        return Ok(());
+    }
+    let own = shared.store.id();
+    let mut whys = Vec::new();
+    for member in shared.store.members().into_iter().filter(|member| member.id != own) {
+        let fetched = match channel_to(shared, &member.address) {
+            Ok(channel) => from(&shared.shelf, package, channel).await,
+            Err(why) => Err(Ended::There(why)),
+        };
+        match fetched {
+            Ok(()) => {
+                settle(&shared.shelf, package).await.map_err(|e| e.words())?;
+                let (file, bytes) = (&package.file, package.bytes);
+                tracing::info!(file, bytes, from = member.id, "a package has arrived");
+                return Ok(());
+            }
+            Err(Ended::Here(error)) => return Err(error.words()),
+            Err(Ended::Missing) => {}
+            Err(Ended::There(why)) => whys.push(format!("coordinator {}: {why}", member.id)),
+        }
+    }
+    if whys.is_empty() {
+        whys.push("no coordinator has it: `grayfin package add` it again".to_owned());
+    }
+    Err(whys.join("; "))
+}
+
+/// Makes a channel to another coordinator. One whose certificate was revoked is none.
+fn channel_to(shared: &Shared, address: &str) -> Result<Channel, String> {
+    let revoked = revoked(shared.store.as_ref());
+    shared.config.tls.channel_without(address, revoked).map_err(|e| e.to_string())
+}
+
+/// Checks what has arrived and gives it its name.
+async fn settle(shelf: &Arc<Shelf>, package: &PackageFile) -> Result<(), Error> {
+    on_shelf(shelf, package, |shelf, it| shelf.prove(it).and_then(|()| shelf.settle(it))).await
+}
+
+/// Why a package does not come from another coordinator.
+enum Ended {
+    /// This coordinator cannot take it.
+    Here(Error),
+    /// The other one does not have it.
+    Missing,
+    /// The other one does not give it, and may have it.
+    There(String),
+}
+
+impl From<Status> for Ended {
+    fn from(refused: Status) -> Self {
+        if refused.code() == tonic::Code::NotFound {
+            return Self::Missing;
+        }
+        Self::There(calls::words(&refused))
+    }
+}
+
+async fn from(shelf: &Arc<Shelf>, package: &PackageFile, channel: Channel) -> Result<(), Ended> {
+    let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+    let mut have = on_shelf(shelf, package, |shelf, it| shelf.put(it, 0, &[])).await;
+    loop {
+        let offset = have.map_err(Ended::Here)?;
+        if offset == package.bytes {
+            return Ok(());
+        }
+        let asked = PackageGet { package: Some(package.clone()), offset };
+        let answer = tokio::time::timeout(PIECE_MAX, client.get(asked)).await;
+        let piece = answer.map_err(|_| Ended::There("no answer in time".to_owned()))?;
+        let piece = piece?.into_inner();
+        if piece.data.is_empty() {
+            let again = Duration::from_millis(piece.again_ms.into());
+            tokio::time::sleep(again.clamp(AGAIN_MIN, PIECE_MAX)).await;
+        }
+        have = on_shelf(shelf, package, move |shelf, it| shelf.put(it, offset, &piece.data)).await;
+    }
+}
+
+/// Works on the shelf on a thread that may block.
+async fn on_shelf<T: Send + 'static>(
+    shelf: &Arc<Shelf>,
+    package: &PackageFile,
+    work: impl FnOnce(&Shelf, &PackageFile) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let (shelf, package) = (Arc::clone(shelf), package.clone());
+    let done = tokio::task::spawn_blocking(move || work(&shelf, &package)).await;
+    done.unwrap_or_else(|e| Err(Error::Bad(format!("the work broke off: {e}"))))
+}
+
+// ----
+// Packages for host agents that are too old to fetch them in pieces: from the coordinator's `package_dir`,
+// and those that were added by command.
+
+/// One piece; what the contract allows.
+const PIECE: usize = 1 << 20;
+
+/// Pieces that wait for the host agent: 4 MiB of memory per transfer.
+const AHEAD: usize = 4;
+
+/// Streams a package. The digest that the plan pins is checked while it is read: a package that is
+/// another one ends with an error instead of its end, and the host agent checks it again anyway. The request is
+/// `counted` until then.
+pub(crate) async fn send_to_host(
+    host: &HostId,
+    shared: &Shared,
+    request: &FetchPackageRequest,
+    counted: Option<Arc<Place>>,
+) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
+    let missing = |why: &str| calls::of(Code::PackageMissing, tonic::Code::NotFound, why);
+    // The folder is the site's: whatever else lies there is nobody's business.
+    if parse_name(&request.file).is_none() {
+        return Err(calls::bad_request(
+            "a package is asked for by the name that the vendor gave it",
+        ));
+    }
+    let by_hand = shared.config.package_dir.as_ref().map(|dir| dir.join(&request.file));
+    let paths = [shared.shelf.whole_of(&request.file, &request.sha256), by_hand];
+    let opened = tokio::task::spawn_blocking(move || open_first(paths.into_iter().flatten()));
+    let opened = opened.await.map_err(|e| Status::internal(e.to_string()))?;
+    let file = opened.map_err(|e| {
+        missing(&format!(
+            "this coordinator does not have `{}` ({e}): bring it with `grayfin package add`",
+            request.file
+        ))
+    })?;
+    tracing::info!(%host, package = request.file, "package is fetched");
+    let (out, stream) = mpsc::channel(AHEAD);
+    let wanted = request.sha256.clone();
+    tokio::spawn(async move {
+        if let Err(end) = send_file(file, &wanted, &out).await {
+            // Whoever does not listen any more needs no reason.
+            drop(out.send(Err(end)).await);
+        }
+        drop(counted);
+    });
+    Ok(ReceiverStream::new(stream))
+}
+
+/// Opens the first file that is there.
+fn open_first(paths: impl Iterator<Item = PathBuf>) -> io::Result<fs::File> {
+    let mut last = io::Error::from(io::ErrorKind::NotFound);
+    for path in paths {
+        match fs::File::open(path) {
+            Ok(file) => return Ok(file),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// Sends a file piece by piece. A host agent that takes its time holds no thread meanwhile: there are a few hundred
+/// for all.
+async fn send_file(
+    mut file: fs::File,
+    wanted: &str,
+    out: &mpsc::Sender<Result<PackageChunk, Status>>,
+) -> Result<(), Status> {
+    let mut digest = Sha256::new();
+    loop {
+        let read = tokio::task::spawn_blocking(move || read_piece(file, digest)).await;
+        let read = read.map_err(|e| Status::internal(e.to_string()))?;
+        let (rest, so_far, data) =
+            read.map_err(|e| Status::data_loss(format!("read the package: {e}")))?;
+        (file, digest) = (rest, so_far);
+        if data.is_empty() {
+            break;
+        }
+        if out.send(Ok(PackageChunk { data })).await.is_err() {
+            return Ok(());
+        }
+    }
+    let found = HEXLOWER.encode(&digest.finalize());
+    if found == wanted {
+        return Ok(());
+    }
+    let why = format!("the coordinator's package has SHA-256 {found}, the plan pins {wanted}");
+    Err(calls::of(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
+}
+
+/// Reads the next piece, and adds it to the digest; an empty one is the end.
+fn read_piece(mut file: fs::File, mut digest: Sha256) -> io::Result<(fs::File, Sha256, Vec<u8>)> {
+    let mut data = vec![0; PIECE];
+    let count = file.read(&mut data)?;
+    data.truncate(count);
+    digest.update(&data);
+    Ok((file, digest, data))
+}

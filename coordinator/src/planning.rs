@@ -1,0 +1,315 @@
+//! Plans and starts: the cluster is looked at closely, and then the core decides.
+
+use std::{sync::Arc, time::Duration};
+
+use grayfin_coordinator_core::{Cmd, Response, State, View, plan, state::rollout};
+use grayfin_proto::{
+    documents,
+    v1::{StartAnswer, StartRequest},
+};
+use grayfin_types::{
+    ClusterId, Code, DdbVersion,
+    host::{BackupPart, PackageFacts},
+    plan::{PlanAnswer, PlanRequest},
+    text::millis,
+    why::{Decision, Finding, Reason},
+};
+use tonic::Status;
+
+use crate::{
+    calls::{self, check_request_id, new_id},
+    coordinators::must_lead,
+    raft::{monotonic_ms, sha256_hex},
+    shared::Shared,
+};
+
+/// The longest wait for fresh facts. Hashing and inflating a package of 1 GiB takes some 10 s the
+/// first time; what is still unknown then is said to be unknown.
+const LOOK_MAX: Duration = Duration::from_secs(45);
+
+/// For how long after the answer the cluster is still looked at closely: a start often follows.
+const STAYS_WANTED_MS: u64 = 30_000;
+
+/// Makes a plan, or says what stands against it.
+pub(crate) async fn plan(
+    shared: &Arc<Shared>,
+    mut request: PlanRequest,
+    by: String,
+) -> Result<PlanAnswer, Status> {
+    request.by = by;
+    must_lead(shared).await?;
+    // A text that is no version is refused without looking at the cluster.
+    if let Ok(target) = request.target.parse::<DdbVersion>() {
+        look_closely(shared, &request, &target).await;
+    }
+    // Looking took a while. The lead may be lost, and the state is another one.
+    must_lead(shared).await?;
+    let state = shared.store.state();
+    let policy = shared.config.policy(&request.cluster).clone();
+    let view = shared.view.read(|view| view.for_plan(&state, &request.cluster));
+    // A cluster may have a hundred hosts and tens of thousands of places for its chunks: nobody else waits for it.
+    let judge = move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
+    let judged = tokio::task::spawn_blocking(judge).await;
+    judged.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
+}
+
+/// Starts a rollout.
+pub(crate) async fn start(
+    shared: &Arc<Shared>,
+    wish: &StartRequest,
+    request: PlanRequest,
+    by: calls::Operator,
+) -> Result<StartAnswer, Status> {
+    check_request_id(&wish.request_id)?;
+    must_lead(shared).await?;
+    if let Some(answer) = remembered(&shared.store.state(), &wish.request_id) {
+        return Ok(answer);
+    }
+    let mut answer = plan(shared, request, by.name.clone()).await?;
+    let Some(plan) = answer.plan.clone().filter(|_| answer.ready) else {
+        return Ok(not_started(&answer));
+    };
+    if !wish.plan_hash.is_empty() && wish.plan_hash != plan.hash {
+        let reason = Reason {
+            code: Code::WrongState,
+            subject: plan.cluster.to_string(),
+            evidence: "the cluster has changed since the plan was shown, and the plan with it"
+                .to_owned(),
+            remedy: format!(
+                "look at the new plan: `grayfin plan {} --to {}`",
+                plan.cluster, plan.target
+            ),
+        };
+        return Ok(refuse(&mut answer, reason));
+    }
+    let command = Cmd::Start(Box::new(rollout::Start {
+        request_id: wish.request_id.clone(),
+        rollout: new_id(&shared.store.state()),
+        plan: plan.clone(),
+        findings: answer.findings.clone(),
+        by: by.name,
+    }));
+    match shared
+        .store
+        .propose_signed(&by.certificate, command)
+        .await
+        .map_err(|e| calls::refused(&e))?
+    {
+        Response::Started { rollout } => {
+            Ok(StartAnswer { rollout: rollout.to_string(), answer: Some(documents::wrap(&answer)) })
+        }
+        Response::Refused { code, why } => {
+            let remedy =
+                format!("`grayfin preflight {} --to {}` says more", plan.cluster, plan.target);
+            let subject = plan.cluster.to_string();
+            Ok(refuse(&mut answer, Reason { code, subject, evidence: why, remedy }))
+        }
+        other @ (Response::Done
+        | Response::Ignored { .. }
+        | Response::Enrolled { .. }
+        | Response::Allotted { .. }
+        | Response::Committed { .. }
+        | Response::Go { .. }) => {
+            Err(Status::internal(format!("GF9999: a start was answered {other:?}")))
+        }
+    }
+}
+
+fn remembered(state: &State, request_id: &str) -> Option<StartAnswer> {
+    let Response::Started { rollout } = state.remembered(request_id)? else { return None };
+    let plan = state.rollouts.get(rollout).map(|r| r.plan.clone());
+    let answer =
+        PlanAnswer { plan, findings: Vec::new(), ready: true, assessment: None, preflight: None };
+    Some(StartAnswer { rollout: rollout.to_string(), answer: Some(documents::wrap(&answer)) })
+}
+
+fn not_started(answer: &PlanAnswer) -> StartAnswer {
+    StartAnswer { rollout: String::new(), answer: Some(documents::wrap(answer)) }
+}
+
+fn refuse(answer: &mut PlanAnswer, reason: Reason) -> StartAnswer {
+    answer.ready = false;
+    answer.findings.push(Finding {
+        gate: "start".to_owned(),
+        rule: "S1".to_owned(),
+        decision: Decision::Block { reasons: vec![reason] },
+        overridden: None,
+        note: None,
+    });
+    not_started(answer)
+}
+
+/// Asks every host agent of the cluster for a deep look and waits until the answers are there. One question
+/// at a time: two versions at once would take turns at the hosts, and neither would have all of its answers.
+async fn look_closely(shared: &Shared, request: &PlanRequest, target: &DdbVersion) {
+    if shared.store.state().hosts_of(&request.cluster).next().is_none() {
+        // Nobody to ask; the core says so.
+        return;
+    }
+    let (asked_ms, cluster) = (monotonic_ms(), &request.cluster);
+    let is_seen = || {
+        let state = shared.store.state();
+        shared.view.read(|view| seen_closely(&state, view, cluster, target, asked_ms))
+    };
+    let looking = async {
+        let _turn = shared.turns.take(cluster, &request.by).await;
+        // Somebody else may have waited for just this.
+        if is_seen() {
+            return;
+        }
+        let mut changes = shared.view.changes();
+        let until_ms =
+            monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
+        // Before the driver wakes up: it would ask for the same looks twice.
+        shared.agent_sessions.hurry(cluster);
+        shared.view.update(|view| view.demand(cluster, Some(target.clone()), until_ms));
+        let _question = Question { shared, cluster };
+        // Its sender is part of `shared`.
+        drop(changes.wait_for(|_| is_seen()).await);
+    };
+    if tokio::time::timeout(LOOK_MAX, looking).await.is_err() {
+        tracing::warn!(cluster = %request.cluster, "facts for a plan did not all arrive in time");
+    }
+}
+
+/// With more hosts than these, what was seen last has to do; it comes with its age.
+const LOOKED_AT_MAX: usize = 200;
+
+/// Somebody who asks how hosts are waits so long at most.
+const HOSTS_MAX: Duration = Duration::from_millis(1_500);
+
+/// Asks every host agent how its host is, and waits for the answers.
+pub(crate) async fn look_at_hosts(shared: &Shared) {
+    let state = shared.store.state();
+    if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
+        return;
+    }
+    let begin = || {
+        state.clusters().iter().for_each(|cluster| shared.agent_sessions.hurry(cluster));
+        // The driver asks them in its next round.
+        shared.view.update(|_| ());
+    };
+    let asked_ms = shared.rounds.join(begin).await;
+    let all_seen = || {
+        shared.view.read(|view| {
+            let mut there = state.hosts.values().filter(|it| view.is_connected(&it.host));
+            let seen = |host, cluster| {
+                view.facts(host, cluster).is_some_and(|facts| facts.at_ms >= asked_ms)
+            };
+            there.all(|it| it.clusters.iter().all(|cluster| seen(&it.host, cluster)))
+        })
+    };
+    let looking = async {
+        while !all_seen() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    // Whoever says nothing in time is shown as last seen.
+    tokio::time::timeout(HOSTS_MAX, looking).await.ok();
+}
+
+/// Waits for deep looks, until it is dropped.
+struct Question<'a> {
+    shared: &'a Shared,
+    cluster: &'a ClusterId,
+}
+
+impl Drop for Question<'_> {
+    fn drop(&mut self) {
+        self.shared.view.update(|view| view.answered(self.cluster));
+    }
+}
+
+/// Tells whether everything that a plan needs was seen since `asked_ms`. Hosts whose agents are
+/// not connected are not waited for: the gates name them.
+fn seen_closely(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    target: &DdbVersion,
+    asked_ms: u64,
+) -> bool {
+    let hosts = state.hosts_of(cluster).filter(|e| view.is_connected(&e.host)).all(|enrolment| {
+        view.facts(&enrolment.host, cluster).is_some_and(|seen| {
+            let packages = seen.value.packages.iter().filter(|p| &p.version == target);
+            let read = |p: &PackageFacts| {
+                p.intact.known().is_some_and(|intact| !intact)
+                    || (p.sha256.known().is_some() && p.unpacked_bytes.known().is_some())
+            };
+            is_later(seen.at_ms, seen.value.asked_ms, asked_ms)
+                && is_weighed(&seen.value.backup, seen.value.asked_ms)
+                && packages.into_iter().all(read)
+        })
+    });
+    let observed = view.clusters.get(cluster).is_some_and(|c| {
+        let is_seen = c.facts.as_ref().is_some_and(|seen| {
+            let (at_ms, answers_ms) = (seen.at_ms, seen.value.asked_ms);
+            let scanned = c.chunks.is_some() || has_no_scan(at_ms, answers_ms, asked_ms);
+            scanned && is_later(at_ms, answers_ms, asked_ms)
+        });
+        // No observer, nobody to wait for.
+        is_seen || (c.observer.is_none() && hosts)
+    });
+    hosts && observed
+}
+
+/// Tells whether a backup was weighed. A host agent that says which question it answers has weighed all that can be: a
+/// folder that Grayfin does not know is not backed up, and never has a size.
+fn is_weighed(parts: &[BackupPart], answers_ms: Option<u64>) -> bool {
+    // The installation itself is always part of it.
+    !parts.is_empty()
+        && (answers_ms.is_some() || parts.iter().all(|part| part.bytes.known().is_some()))
+}
+
+/// For so long after a question the chunks are waited for in any case: the controllers may just elect a leader, which
+/// takes up to 16 s.
+const LEADERLESS_MS: u64 = 17_000;
+
+/// A host agent waits ten seconds for a scan of the chunks that runs; this is a little less.
+const SCAN_WAIT_MS: u64 = 9_000;
+
+/// Tells whether there will be no scan of the chunks. None runs if the host agent answered without one sooner than it
+/// waits for one: there is no leader to ask, or its account may not, or the leader is short of memory. It says which.
+fn has_no_scan(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
+    answers_ms.is_some_and(|answers_ms| {
+        answers_ms >= asked_ms.saturating_add(LEADERLESS_MS)
+            && received_ms.saturating_sub(answers_ms) < SCAN_WAIT_MS
+    })
+}
+
+/// Tells whether a look came after a question: one that was under way then, or rests on what was weighed before,
+/// may have missed what was changed since. Older host agents do not say which request they came after.
+fn is_later(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
+    answers_ms.map_or(received_ms > asked_ms, |answers_ms| answers_ms >= asked_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::{host::BackupClass, why::Probe};
+
+    use super::*;
+
+    #[test]
+    fn a_folder_that_is_not_backed_up_keeps_nobody_waiting() {
+        let part = |bytes| BackupPart {
+            node: "node43".to_owned(),
+            class: BackupClass::Optional,
+            what: "a folder".to_owned(),
+            path: "/data/own".to_owned(),
+            bytes,
+        };
+        let parts = [part(Probe::Known(Some(7))), part(Probe::Unknown("never".to_owned()))];
+        assert!(is_weighed(&parts, Some(3)));
+        assert!(!is_weighed(&parts, None), "an older host agent may still weigh it");
+        assert!(is_weighed(&parts[..1], None) && !is_weighed(&[], Some(3)));
+    }
+
+    #[test]
+    fn a_scan_that_cannot_be_made_keeps_nobody_waiting() {
+        let asked_ms = 100_000;
+        assert!(has_no_scan(117_300, Some(117_000), asked_ms));
+        assert!(!has_no_scan(100_300, Some(100_000), asked_ms), "a leader may be elected");
+        assert!(!has_no_scan(127_100, Some(117_000), asked_ms), "one runs");
+        assert!(!has_no_scan(117_300, None, asked_ms), "an older host agent does not say");
+    }
+}

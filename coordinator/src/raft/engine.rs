@@ -1,0 +1,577 @@
+//! The store on the Raft engine.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use grayfin_coordinator_core::{Response, Stamped, State, apply::Violation};
+use grayfin_types::{RolloutId, Seq, Term, events::Event};
+use openraft::{
+    ChangeMembers, Config, Membership, ServerState, SnapshotPolicy,
+    error::{CheckIsLeaderError, ClientWriteError, ForwardToLeader, RaftError},
+};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::raft::{
+    self, Batch, Change, Error, Leadership, Member, NodeInfo, Raft, Refused, Store, TypeConfig,
+    file::File, log::LogStore, machine::Machine, network::Network,
+};
+
+/// Entries between two snapshots. A rollout of 100 hosts makes some 5,000, a snapshot of it a few
+/// megabytes.
+const SNAPSHOT_EVERY: u64 = 5_000;
+
+/// Entries that stay after a snapshot, for a peer that was away for a moment.
+const KEPT_AFTER_SNAPSHOT: u64 = 1_000;
+
+/// How long it may take to confirm the lead: a heartbeat to a majority and back.
+const CONFIRM_MAX: Duration = Duration::from_secs(2);
+
+/// Between two heartbeats that confirm the lead.
+const CONFIRM_AGAIN: Duration = Duration::from_millis(50);
+
+/// How long a group of one may take to elect itself at the start; it needs 3 to 95 ms.
+const FORM_MAX: Duration = Duration::from_secs(10);
+
+/// How long an election may take beyond its timers, when this coordinator steps aside.
+const ASIDE_MIN: Duration = Duration::from_secs(1);
+
+/// What the store needs to know to open.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// This coordinator's id.
+    pub id: u64,
+    /// Where others reach it.
+    pub address: String,
+    /// Certificate files for calls to the others.
+    pub tls: grayfin_proto::certificate_files::Files,
+    /// How soon a silent leader is given up.
+    pub timing: crate::config::Raft,
+    /// An empty folder becomes a group of one. Otherwise it waits until a group takes it in. A state that was restored,
+    /// or goes on alone, becomes one in any case.
+    pub form: bool,
+}
+
+/// The store of one coordinator. Clones are handles to the same one.
+#[derive(Clone)]
+pub struct Replicated {
+    id: u64,
+    instance: String,
+    raft: Raft,
+    machine: Machine,
+    proposer: Proposer,
+    leadership: watch::Receiver<Leadership>,
+    /// True while it steps aside: it takes no commands, so that the others elect one of them.
+    aside: watch::Sender<bool>,
+    /// How long it steps aside at most: another one is elected in this time.
+    aside_max: Duration,
+}
+
+impl fmt::Debug for Replicated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replicated")
+            .field("id", &self.id)
+            .field("instance", &self.instance)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Replicated {
+    /// Opens log and state in a folder. Everything in it is checked; nothing is started.
+    pub fn open_files(dir: &Path) -> Result<(LogStore, Machine, String), Error> {
+        let file = Arc::new(File::open(dir)?);
+        let machine = Machine::load(Arc::clone(&file))?;
+        let log = LogStore::open(dir, Arc::clone(&file), machine.clone())?;
+        file.take_over(log.committed()? <= machine.applied())?;
+        Ok((log, machine, file.instance().to_owned()))
+    }
+
+    /// Opens the store and starts the engine.
+    pub async fn open(dir: &Path, options: &Options) -> Result<Self, Error> {
+        let (log, machine, instance) = Self::open_files(dir)?;
+        let network = Network::new(options.tls.clone(), instance.clone(), machine.clone());
+        let engine = |e: &dyn fmt::Display| Error::Engine(e.to_string());
+        let config = engine_config(options.timing)?;
+        let raft = Raft::new(options.id, Arc::new(config), network, log, machine.clone())
+            .await
+            .map_err(|e| engine(&e))?;
+        // A group without a log was restored, or goes on alone: there is nobody to wait for.
+        let forms = options.form || !machine.state().group.is_empty();
+        if forms && !raft.is_initialized().await.map_err(|e| engine(&e))? {
+            let own = NodeInfo { address: options.address.clone(), instance: instance.clone() };
+            raft.initialize(BTreeMap::from([(options.id, own)])).await.map_err(|e| engine(&e))?;
+            tracing::info!(coordinator = options.id, "formed a group of one");
+        }
+        let aside = watch::channel(false).0;
+        let leadership = follow_leadership(options.id, &raft, aside.subscribe());
+        let store = Self {
+            id: options.id,
+            instance,
+            proposer: Proposer::start(raft.clone()),
+            raft,
+            machine,
+            leadership,
+            aside,
+            aside_max: ASIDE_MIN + Duration::from_millis(options.timing.election_max_ms) * 4,
+        };
+        store.await_own_lead().await?;
+        Ok(store)
+    }
+
+    /// A group of one leads itself before anything is served, so that its first caller is not
+    /// sent away; in a larger group the others may be down, and it serves what it has.
+    async fn await_own_lead(&self) -> Result<(), Error> {
+        let voters = self
+            .raft
+            .with_raft_state(|state| state.membership_state.effective().voter_ids().count())
+            .await
+            .map_err(|e| Error::Engine(e.to_string()))?;
+        if voters != 1 {
+            return Ok(());
+        }
+        let mut leadership = self.leadership.clone();
+        let led = leadership.wait_for(|l| l.leads || l.fatal.is_some());
+        match tokio::time::timeout(FORM_MAX, led).await {
+            Ok(Ok(now)) => match &now.fatal {
+                Some(why) => Err(Error::Engine(why.clone())),
+                None => Ok(()),
+            },
+            Ok(Err(_)) => Err(Error::Engine("it ended at once".to_owned())),
+            Err(_) => Err(Error::Engine("a group of one did not elect itself".to_owned())),
+        }
+    }
+
+    /// Returns the engine, for the group's service.
+    pub const fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns the random name of the state folder.
+    pub fn instance(&self) -> &str {
+        &self.instance
+    }
+
+    /// Returns the ids of the members as applied here: a change that is not yet committed is not seen.
+    pub fn applied_members(&self) -> Vec<u64> {
+        self.machine.members()
+    }
+
+    /// Stops the engine and stores the state as it is.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.raft.shutdown().await.map_err(|e| Error::Engine(e.to_string()))?;
+        self.machine.flush()
+    }
+}
+
+#[tonic::async_trait]
+impl Store for Replicated {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    async fn commit(&self, commands: Vec<Stamped>) -> Result<Vec<Response>, Refused> {
+        self.not_aside()?;
+        self.proposer.commit(commands).await
+    }
+
+    async fn linearizable(&self) -> Result<(), Refused> {
+        // Asking the followers would make them wait longer for this leader.
+        self.not_aside()?;
+        let confirmed = async {
+            loop {
+                match self.raft.ensure_linearizable().await {
+                    // On a busy machine an answer can be late: ask again.
+                    Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
+                        tokio::time::sleep(CONFIRM_AGAIN).await;
+                    }
+                    other => return other,
+                }
+            }
+        };
+        match tokio::time::timeout(CONFIRM_MAX, confirmed).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)))) => {
+                Err(elsewhere(forward))
+            }
+            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
+                Err(Refused::NoQuorum)
+            }
+            Ok(Err(RaftError::Fatal(fatal))) => Err(Refused::Stopped(fatal.to_string())),
+        }
+    }
+
+    fn state(&self) -> Arc<State> {
+        self.machine.state()
+    }
+
+    fn events_from(&self, rollout: &RolloutId, from: Seq, max: usize) -> Result<Vec<Event>, Error> {
+        self.machine.events_from(rollout, from, max)
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.machine.changes()
+    }
+
+    fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.leadership.clone()
+    }
+
+    fn violations(&self) -> watch::Receiver<Vec<Violation>> {
+        self.machine.violations()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        let metrics = self.raft.metrics().borrow().clone();
+        let membership = metrics.membership_config.membership();
+        let voters: Vec<u64> = membership.voter_ids().collect();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let behind = |id: &u64| {
+            let replication = metrics.replication.as_ref()?;
+            if *id == self.id {
+                return Some(0);
+            }
+            let matched = replication.get(id).copied().flatten().map_or(0, |at| at.index);
+            Some(last.saturating_sub(matched))
+        };
+        membership
+            .nodes()
+            .map(|(id, node)| Member {
+                id: *id,
+                address: node.address.clone(),
+                instance: node.instance.clone(),
+                voter: voters.contains(id),
+                behind: behind(id),
+            })
+            .collect()
+    }
+
+    fn membership(&self) -> u64 {
+        self.machine.membership()
+    }
+
+    async fn change(&self, change: Change) -> Result<(), Refused> {
+        self.run_change(change).await
+    }
+}
+
+fn engine_config(timing: crate::config::Raft) -> Result<Config, Error> {
+    Config {
+        cluster_name: "grayfin".to_owned(),
+        heartbeat_interval: timing.heartbeat_ms,
+        election_timeout_min: timing.election_min_ms,
+        election_timeout_max: timing.election_max_ms,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
+        max_in_snapshot_log_to_keep: KEPT_AFTER_SNAPSHOT,
+        purge_batch_size: 256,
+        ..Config::default()
+    }
+    .validate()
+    .map_err(|e| Error::Engine(e.to_string()))
+}
+
+/// Turns the engine's metrics into what the coordinator needs, without its many other changes.
+fn follow_leadership(
+    id: u64,
+    raft: &Raft,
+    mut aside: watch::Receiver<bool>,
+) -> watch::Receiver<Leadership> {
+    let mut metrics = raft.metrics();
+    let (sender, receiver) = watch::channel(Leadership::default());
+    tokio::spawn(async move {
+        loop {
+            let now = {
+                let aside = *aside.borrow_and_update();
+                let m = metrics.borrow_and_update();
+                let address = |leader: u64| {
+                    let node = m.membership_config.membership().get_node(&leader);
+                    node.map_or_else(String::new, |node| node.address.clone())
+                };
+                let fatal = m.running_state.as_ref().err().map(ToString::to_string);
+                Leadership {
+                    leads: fatal.is_none()
+                        && !aside
+                        && m.state == ServerState::Leader
+                        && m.current_leader == Some(id),
+                    term: Term(m.current_term),
+                    leader: m
+                        .current_leader
+                        .filter(|leader| !aside || *leader != id)
+                        .map(|leader| (leader, address(leader))),
+                    fatal,
+                }
+            };
+            sender.send_if_modified(|last| {
+                let changed = *last != now;
+                *last = now;
+                changed
+            });
+            let changed = tokio::select! {
+                changed = metrics.changed() => changed,
+                // Its sender lives as long as the store; without it the engine's end is waited for.
+                Ok(()) = aside.changed() => Ok(()),
+            };
+            if changed.is_err() || sender.is_closed() {
+                // The engine has ended without a word: nobody leads here.
+                sender.send_if_modified(|last| {
+                    let unsaid = last.fatal.is_none();
+                    last.leads = false;
+                    if unsaid {
+                        last.fatal = Some("the Raft engine has ended".to_owned());
+                    }
+                    unsaid
+                });
+                return;
+            }
+        }
+    });
+    receiver
+}
+
+// ----
+// Merges commands that wait at the same time into one log entry.
+
+/// The most commands in one entry, unless one proposer has more. 256 reports of 1 KiB stay far below what one append
+/// carries.
+const BATCH_MAX: usize = 256;
+
+/// Commands that wait before proposers are slowed down.
+const QUEUE: usize = 1024;
+
+/// The engine itself waits for ever without a majority. The longest failover with the default
+/// timing takes about 3 s.
+const PROPOSE_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) type Outcome = Result<Vec<Response>, Refused>;
+type Waiting = (Vec<Stamped>, oneshot::Sender<Outcome>);
+
+/// Who waits for answers, and to how many commands.
+type Asker = (usize, oneshot::Sender<Outcome>);
+
+/// Handle to the proposing task, which ends with its last handle.
+#[derive(Debug, Clone)]
+pub(crate) struct Proposer {
+    queue: mpsc::Sender<Waiting>,
+}
+
+impl Proposer {
+    /// Starts the task.
+    pub(crate) fn start(raft: Raft) -> Self {
+        let (queue, mut waiting) = mpsc::channel::<Waiting>(QUEUE);
+        tokio::spawn(async move {
+            let mut taken = Vec::with_capacity(BATCH_MAX);
+            while waiting.recv_many(&mut taken, BATCH_MAX).await > 0 {
+                while !taken.is_empty() {
+                    let (commands, askers) = next_entry(&mut taken);
+                    if !askers.is_empty() {
+                        answer_all(write(&raft, commands).await, askers);
+                    }
+                }
+            }
+        });
+        Self { queue }
+    }
+
+    /// Proposes commands and waits for what applying them answers.
+    pub(crate) async fn commit(&self, commands: Vec<Stamped>) -> Outcome {
+        let (answer, answered) = oneshot::channel();
+        let stopped = || Refused::Stopped("the proposer has ended".to_owned());
+        let work = async {
+            self.queue.send((commands, answer)).await.map_err(|_| stopped())?;
+            answered.await.map_err(|_| stopped())?
+        };
+        tokio::time::timeout(PROPOSE_MAX, work).await.unwrap_or(Err(Refused::NoQuorum))
+    }
+}
+
+/// Takes commands for one entry. Many wait when host agents come back after a while and report what they did.
+fn next_entry(taken: &mut Vec<Waiting>) -> (Vec<Stamped>, Vec<Asker>) {
+    let mut count = 0;
+    let fit = taken.iter().take_while(|(some, _)| {
+        count += some.len();
+        count <= BATCH_MAX
+    });
+    let fit = fit.count().max(1);
+    let (mut commands, mut askers) = (Vec::new(), Vec::new());
+    for (some, answer) in taken.drain(..fit) {
+        // Whoever gave up waiting was told that the outcome is unknown: better not to do it any more.
+        if !answer.is_closed() {
+            askers.push((some.len(), answer));
+            commands.extend(some);
+        }
+    }
+    (commands, askers)
+}
+
+/// Writes one entry. A test may end the process before and after it.
+async fn write(raft: &Raft, commands: Vec<Stamped>) -> Written {
+    let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
+    raft::commit(&kinds, "before");
+    let written = raft.client_write(Batch { commands }).await;
+    if written.is_ok() {
+        raft::commit(&kinds, "after");
+    }
+    written
+}
+
+/// What the engine says of an entry, once it is applied or refused.
+type Written = Result<
+    openraft::raft::ClientWriteResponse<TypeConfig>,
+    RaftError<u64, ClientWriteError<u64, NodeInfo>>,
+>;
+
+fn answer_all(written: Written, askers: Vec<Asker>) {
+    match written {
+        Ok(written) => {
+            let mut responses = written.data.responses.into_iter();
+            for (count, answer) in askers {
+                // Nobody may be waiting any more.
+                drop(answer.send(Ok(responses.by_ref().take(count).collect())));
+            }
+        }
+        Err(error) => {
+            let refused = refused(error);
+            for (_, answer) in askers {
+                drop(answer.send(Err(refused.clone())));
+            }
+        }
+    }
+}
+
+/// Says why the engine did not write an entry.
+fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) -> Refused {
+    match error {
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => elsewhere(forward),
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
+            Refused::Group(error.to_string())
+        }
+        RaftError::Fatal(fatal) => Refused::Stopped(fatal.to_string()),
+    }
+}
+
+/// Names the coordinator that leads instead, where it is known.
+fn elsewhere(forward: ForwardToLeader<u64, NodeInfo>) -> Refused {
+    let address = forward.leader_node.map(|node| node.address);
+    Refused::NotLeader { leader: forward.leader_id.zip(address) }
+}
+
+// ----
+// Changes of the group: a coordinator joins, moves, leaves, or hands over the lead.
+
+/// A newcomer must have the whole log or a snapshot in this time. Otherwise the engine goes on sending it.
+const LEARN_MAX: Duration = Duration::from_mins(1);
+
+/// A majority of the old and of the new group must agree in this time.
+const CHANGE_MAX: Duration = Duration::from_secs(10);
+
+impl Replicated {
+    /// Refuses everything while this coordinator steps aside.
+    fn not_aside(&self) -> Result<(), Refused> {
+        if *self.aside.borrow() { Err(Refused::NotLeader { leader: None }) } else { Ok(()) }
+    }
+
+    async fn run_change(&self, change: Change) -> Result<(), Refused> {
+        self.not_aside()?;
+        match change {
+            Change::Learn { id, address, instance } => {
+                let node = NodeInfo { address, instance };
+                bounded(LEARN_MAX, self.raft.add_learner(id, node, true)).await
+            }
+            Change::Vote(id) => {
+                self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+            }
+            Change::Move { id, address } => {
+                let known = self.newest_membership().await?.get_node(&id).cloned();
+                let known = known.ok_or_else(|| {
+                    Refused::Group(format!("there is no coordinator {id} in the group"))
+                })?;
+                let nodes = BTreeMap::from([(id, NodeInfo { address, ..known })]);
+                self.change_members(ChangeMembers::SetNodes(nodes)).await
+            }
+            Change::Drop(id) => {
+                let voter = self.newest_membership().await?.voter_ids().any(|voter| voter == id);
+                let one = BTreeSet::from([id]);
+                self.change_members(if voter {
+                    ChangeMembers::RemoveVoters(one)
+                } else {
+                    ChangeMembers::RemoveNodes(one)
+                })
+                .await
+            }
+            Change::StepAside => self.step_aside().await,
+        }
+    }
+
+    /// Returns the newest membership of the log, also one that is not committed yet.
+    async fn newest_membership(&self) -> Result<Membership<u64, NodeInfo>, Refused> {
+        self.raft
+            .with_raft_state(|state| state.membership_state.effective().membership().clone())
+            .await
+            .map_err(|fatal| Refused::Stopped(fatal.to_string()))
+    }
+
+    async fn change_members(&self, members: ChangeMembers<u64, NodeInfo>) -> Result<(), Refused> {
+        bounded(CHANGE_MAX, self.raft.change_membership(members, false)).await
+    }
+
+    /// The engine has no transfer: the leader falls silent and takes nothing, until the patience of
+    /// the others is over and they elect one of them. It costs what a failover costs.
+    async fn step_aside(&self) -> Result<(), Refused> {
+        let store = self.clone();
+        // A task of its own: the asker may go away, and the silence must end in any case.
+        let waited = tokio::spawn(async move {
+            let own = store.id;
+            let mut metrics = store.raft.metrics();
+            let runtime = store.raft.runtime_config();
+            store.aside.send_replace(true);
+            runtime.heartbeat(false);
+            runtime.elect(false);
+            let other = metrics.wait_for(|m| m.current_leader.is_some_and(|it| it != own));
+            let led = tokio::time::timeout(store.aside_max, other).await.is_ok();
+            runtime.heartbeat(true);
+            runtime.elect(true);
+            store.aside.send_replace(false);
+            led
+        });
+        match waited.await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Refused::Group(
+                "no other coordinator took over in time; this one still leads".to_owned(),
+            )),
+            Err(error) => Err(Refused::Stopped(error.to_string())),
+        }
+    }
+}
+
+async fn bounded(limit: Duration, work: impl Future<Output = Written>) -> Result<(), Refused> {
+    let written = tokio::time::timeout(limit, work).await.map_err(|_| Refused::NoQuorum)?;
+    written.map(drop).map_err(refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_coordinator_core::Cmd;
+
+    use super::*;
+
+    #[test]
+    fn an_entry_has_so_many_commands_and_those_of_one_proposer_stay_together() {
+        let command = || Stamped::new(0, Cmd::Lease { coordinator: 1, term: Term(1) });
+        let (mut taken, mut waiting) = (Vec::new(), Vec::new());
+        for count in [200, 50, 7, 300, 1, 2] {
+            let (answer, answered) = oneshot::channel();
+            taken.push(((0..count).map(|_| command()).collect(), answer));
+            waiting.push(answered);
+        }
+        // The last one has given up.
+        waiting.pop();
+        let mut sizes = Vec::new();
+        while !taken.is_empty() {
+            sizes.push(next_entry(&mut taken).0.len());
+        }
+        assert_eq!(sizes, [250, 7, 300, 1]);
+    }
+}

@@ -1,0 +1,533 @@
+//! Log and vote of the Raft engine. Nothing is answered before it is on disk.
+
+use std::{
+    fmt::Debug,
+    fs,
+    ops::{Bound, RangeBounds},
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use openraft::{
+    LogState, OptionalSend, RaftLogReader, StorageIOError, Vote,
+    storage::{LogFlushed, RaftLogStorage},
+};
+use rusqlite::{Connection, OptionalExtension, params};
+
+use crate::raft::{
+    EngineError, Entry, Error, LogId, TypeConfig,
+    file::{Durability, FILE_NAME, File, seal},
+    machine::Machine,
+};
+
+const VOTE: &str = "vote";
+const PURGED: &str = "purged";
+const COMMITTED: &str = "committed";
+
+/// So many bytes of entries are sent to a peer at once, and at most one entry more. They must arrive within a
+/// heartbeat, or a peer that was away would never catch up.
+const SENT_BYTES: usize = 1 << 20;
+
+/// Handle to log and vote.
+#[derive(Debug, Clone)]
+pub struct LogStore {
+    file: Arc<File>,
+    mark: Arc<Mark>,
+    // Makes the state durable before the log, from which it is rebuilt, is purged.
+    machine: Machine,
+}
+
+impl LogStore {
+    /// Opens the log, and reads every entry once: no gap, no bad checksum, no entry that isn't one,
+    /// none missing at the end.
+    pub(crate) fn open(dir: &Path, file: Arc<File>, machine: Machine) -> Result<Self, Error> {
+        let (term, end) = verify(&file)?;
+        let mark = Arc::new(Mark::open(dir, file.instance(), term, end)?);
+        Ok(Self { file, mark, machine })
+    }
+
+    /// Reads every entry after the place that a state stands for.
+    pub(crate) fn entries_after(&self, applied: Option<LogId>) -> Result<Vec<Entry>, Error> {
+        let from = applied.map_or(0, |id| id.index.saturating_add(1));
+        self.entries(&(from..), usize::MAX)
+    }
+
+    /// Reads entries from the first one on, until they have so many bytes.
+    fn entries(
+        &self,
+        range: &impl RangeBounds<u64>,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        let (from, end) = bounds(range);
+        let sql = |e| self.file.sql(e);
+        self.file.read(|c| {
+            let mut statement = c
+                .prepare_cached(
+                    "SELECT idx, body FROM log WHERE idx >= ?1 AND idx < ?2 ORDER BY idx",
+                )
+                .map_err(sql)?;
+            let mut rows = statement.query([from, end]).map_err(sql)?;
+            let (mut entries, mut bytes) = (Vec::new(), 0);
+            while bytes < bytes_max
+                && let Some(row) = rows.next().map_err(sql)?
+            {
+                bytes += row.get_ref(1).and_then(|body| Ok(body.as_blob()?.len())).map_err(sql)?;
+                entries.push(entry(&self.file, row).map_err(sql)??);
+            }
+            Ok(entries)
+        })
+    }
+
+    /// Returns the last place that is known to be committed.
+    pub(crate) fn committed(&self) -> Result<Option<LogId>, Error> {
+        self.file.read(|c| self.file.meta::<Option<LogId>>(c, COMMITTED)).map(Option::flatten)
+    }
+
+    fn purged(&self, connection: &Connection) -> Result<Option<LogId>, Error> {
+        self.file.meta(connection, PURGED)
+    }
+
+    fn last(&self, connection: &Connection) -> Result<Option<LogId>, Error> {
+        connection
+            .prepare_cached("SELECT idx, body FROM log ORDER BY idx DESC LIMIT 1")
+            .and_then(|mut s| s.query_row([], |row| entry(&self.file, row)).optional())
+            .map_err(|e| self.file.sql(e))?
+            .transpose()
+            .map(|entry| entry.map(|entry| entry.log_id))
+    }
+
+    fn store_entries(
+        &self,
+        connection: &Connection,
+        entries: impl IntoIterator<Item = Entry>,
+    ) -> Result<Option<u64>, Error> {
+        let purged = self.purged(connection)?;
+        let mut previous = self.last(connection)?.or(purged).map(|id| id.index);
+        let mut insert = connection
+            .prepare_cached("INSERT INTO log(idx, body) VALUES(?1, ?2)")
+            .map_err(|e| self.file.sql(e))?;
+        for entry in entries {
+            let index = entry.log_id.index;
+            // Otherwise a gap is only noticed at the next start, which cannot read the store then.
+            let wanted = previous.map_or(0, |previous| previous + 1);
+            if index != wanted {
+                return Err(Error::Gap { wanted, found: index });
+            }
+            insert
+                .execute(params![sql_index(index)?, seal(&entry)?])
+                .map_err(|e| self.file.sql(e))?;
+            previous = Some(index);
+        }
+        Ok(previous)
+    }
+}
+
+/// Checks the whole log; returns the term of the vote and the index after the last entry.
+fn verify(file: &File) -> Result<(u64, u64), Error> {
+    file.read(|c| {
+        let vote = file.meta::<Vote<u64>>(c, VOTE)?;
+        file.meta::<Option<LogId>>(c, COMMITTED)?;
+        let mut expected = file.meta::<LogId>(c, PURGED)?.map_or(0, |id| id.index + 1);
+        let mut statement =
+            c.prepare("SELECT idx, body FROM log ORDER BY idx").map_err(|e| file.sql(e))?;
+        let mut rows = statement.query([]).map_err(|e| file.sql(e))?;
+        while let Some(row) = rows.next().map_err(|e| file.sql(e))? {
+            let index = entry(file, row).map_err(|e| file.sql(e))??.log_id.index;
+            if expected != index {
+                let place = format!("log entry {index}");
+                return Err(file.damaged(place, "the entry before it is missing"));
+            }
+            expected = index + 1;
+        }
+        Ok((vote.map_or(0, |vote| vote.leader_id.term), expected))
+    })
+}
+
+fn entry(file: &File, row: &rusqlite::Row<'_>) -> rusqlite::Result<Result<Entry, Error>> {
+    let index: i64 = row.get(0)?;
+    let place = format!("log entry {index}");
+    let sealed = row.get_ref(1)?.as_blob()?;
+    Ok(file.unseal::<Entry>(&place, sealed).and_then(|entry| {
+        if i64::try_from(entry.log_id.index) == Ok(index) {
+            Ok(entry)
+        } else {
+            Err(file.damaged(place, "it carries another index"))
+        }
+    }))
+}
+
+fn sql_index(index: u64) -> Result<i64, Error> {
+    i64::try_from(index).map_err(|_| Error::Gap { wanted: 0, found: index })
+}
+
+fn bounds(range: &impl RangeBounds<u64>) -> (i64, i64) {
+    let from = match range.start_bound() {
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(index) => index.saturating_add(1),
+        Bound::Excluded(index) => *index,
+        Bound::Unbounded => u64::MAX,
+    };
+    (i64::try_from(from).unwrap_or(i64::MAX), i64::try_from(end).unwrap_or(i64::MAX))
+}
+
+fn writing(error: &Error) -> EngineError {
+    StorageIOError::write_logs(error).into()
+}
+
+fn reading(error: &Error) -> EngineError {
+    StorageIOError::read_logs(error).into()
+}
+
+impl RaftLogReader<TypeConfig> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, EngineError> {
+        self.entries(&range, usize::MAX).map_err(|e| reading(&e))
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, EngineError> {
+        self.entries(&(start..end), SENT_BYTES).map_err(|e| reading(&e))
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, EngineError> {
+        let (last, purged) =
+            self.file.read(|c| Ok((self.last(c)?, self.purged(c)?))).map_err(|e| reading(&e))?;
+        Ok(LogState { last_purged_log_id: purged, last_log_id: last.or(purged) })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), EngineError> {
+        self.file
+            .write(Durability::Full, |c| self.file.put(c, VOTE, vote))
+            .map_err(|e| StorageIOError::write_vote(&e))?;
+        self.mark.voted(vote.leader_id.term);
+        Ok(())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, EngineError> {
+        self.file
+            .read(|c| self.file.meta(c, VOTE))
+            .map_err(|e| StorageIOError::read_vote(&e).into())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), EngineError> {
+        // The file is one ordered stream, so the note never gets ahead of the entries it is about.
+        self.file
+            .write(Durability::Deferred, |c| self.file.put(c, COMMITTED, &committed))
+            .map_err(|e| writing(&e))
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, EngineError> {
+        // The engine applies the log from the stored state up to there before it does anything
+        // else, so that a restarted coordinator knows at once what it knew.
+        self.committed().map_err(|e| reading(&e))
+    }
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        done: LogFlushed<TypeConfig>,
+    ) -> Result<(), EngineError>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let last = self
+            .file
+            .write(Durability::Full, |c| self.store_entries(c, entries))
+            .map_err(|e| writing(&e))?;
+        self.mark.reaches(last.map_or(0, |last| last + 1));
+        // Only now: it is on disk.
+        done.log_io_completed(Ok(()));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, from: LogId) -> Result<(), EngineError> {
+        self.mark.shrinks(from.index).map_err(|e| writing(&e))?;
+        self.file
+            .write(Durability::Full, |c| {
+                c.execute("DELETE FROM log WHERE idx >= ?1", [sql_index(from.index)?])
+                    .map(drop)
+                    .map_err(|e| self.file.sql(e))
+            })
+            .map_err(|e| writing(&e))
+    }
+
+    async fn purge(&mut self, upto: LogId) -> Result<(), EngineError> {
+        self.machine
+            .with_durable_state(upto, |c| {
+                self.file.put(c, PURGED, &upto)?;
+                c.execute("DELETE FROM log WHERE idx <= ?1", [sql_index(upto.index)?])
+                    .map(drop)
+                    .map_err(|e| self.file.sql(e))
+            })
+            .map_err(|e| writing(&e))
+    }
+}
+
+// ----
+// How far the log is known to reach, in a small file beside the database.
+//
+// SQLite reads its write-ahead log up to the first frame that does not match its checksum, and
+// takes what follows for a write that never ended. A bit that flips in the middle of that file
+// would so take acknowledged entries away without a word. The mark says how far the log reached and
+// which term was voted in; a log that ends before it, or a vote that is older, is refused.
+//
+// The mark is written after the commit that it is about has returned, so it never says too much. It
+// is synced each `SYNC_EVERY` entries only, for a sync of its own would double what a commit costs:
+// after a power loss it may say less than was true, after anything else it is exact.
+//
+// A rollback journal (`journal_mode=TRUNCATE`) would need no mark, and syncs five times where the write-ahead log
+// syncs once: with 4 ms for a sync, the three transactions of a command took 52 ms instead of 4.
+
+/// The file's name in the state folder.
+pub const MARK_NAME: &str = "coordinator.mark";
+
+/// First bytes of the file.
+const MAGIC: &[u8; 8] = b"GFMARK01";
+
+/// Magic, checksum of the instance's name, term, end of the log, checksum of all that. Far less than
+/// a sector, which a disk writes whole or not at all.
+const LENGTH: usize = 32;
+
+/// A sync takes about a millisecond on a plain disk, as does a commit: one in 64 is not felt.
+const SYNC_EVERY: u64 = 64;
+
+/// The open mark.
+#[derive(Debug)]
+pub(crate) struct Mark {
+    path: PathBuf,
+    file: fs::File,
+    instance: u32,
+    known: Mutex<Known>,
+}
+
+/// What is known to be durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct Known {
+    /// The term that was voted in.
+    term: u64,
+    /// The index after the last entry.
+    end: u64,
+}
+
+/// Removes the mark of a log that is about to end, if there is one. The coordinator does not run.
+pub(super) fn remove(dir: &Path) -> Result<(), Error> {
+    let folder = |source| Error::Folder { folder: dir.to_owned(), source };
+    match fs::remove_file(dir.join(MARK_NAME)) {
+        Ok(()) => fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(folder),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(e) => Err(folder(e)),
+    }
+}
+
+impl Mark {
+    /// Opens the mark and compares it with what the database holds: the term of its vote, and the
+    /// index after its last entry.
+    pub(crate) fn open(dir: &Path, instance: &str, term: u64, end: u64) -> Result<Self, Error> {
+        let path = dir.join(MARK_NAME);
+        let folder = |source| Error::Folder { folder: dir.to_owned(), source };
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            Err(e) => return Err(folder(e)),
+        };
+        let instance = crc32fast::hash(instance.as_bytes());
+        let before = read(&bytes, instance).map_err(|what| Error::Damaged {
+            file: path.clone(),
+            place: "the mark of how far the log reaches".to_owned(),
+            what: format!("{what}; if the database is known to be whole, move the mark away"),
+        })?;
+        compare(dir, before, Known { term, end })?;
+        let file = fs::OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(&path)
+            .map_err(folder)?;
+        let known = Mutex::new(Known::default());
+        let mark = Self { path, file, instance, known };
+        mark.change(|known| *known = Known { term, end }).map_err(folder)?;
+        mark.file.sync_data().map_err(folder)?;
+        Ok(mark)
+    }
+
+    /// Entries up to before `end` are durable.
+    fn reaches(&self, end: u64) {
+        self.note(|known| known.end = known.end.max(end));
+        if end.is_multiple_of(SYNC_EVERY)
+            && let Err(error) = self.file.sync_data()
+        {
+            tracing::warn!(file = %self.path.display(), %error, "sync the log's mark");
+        }
+    }
+
+    /// A vote in this term is durable.
+    fn voted(&self, term: u64) {
+        self.note(|known| known.term = known.term.max(term));
+    }
+
+    /// Entries from `end` on are about to be removed. Call this first.
+    fn shrinks(&self, end: u64) -> Result<(), Error> {
+        let folder = |source| Error::Folder {
+            folder: self.path.parent().unwrap_or(&self.path).to_owned(),
+            source,
+        };
+        self.change(|known| known.end = known.end.min(end)).map_err(folder)?;
+        self.file.sync_data().map_err(folder)
+    }
+
+    /// Without the change the mark finds less damage, which is no reason to stop.
+    fn note(&self, change: impl FnOnce(&mut Known)) {
+        if let Err(error) = self.change(change) {
+            tracing::warn!(file = %self.path.display(), %error, "write the log's mark");
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Known)) -> std::io::Result<()> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut known);
+        self.file.write_all_at(&written(*known, self.instance), 0)
+    }
+}
+
+fn written(known: Known, instance: u32) -> Vec<u8> {
+    let mut bytes = MAGIC.to_vec();
+    bytes.extend(instance.to_le_bytes());
+    bytes.extend(known.term.to_le_bytes());
+    bytes.extend(known.end.to_le_bytes());
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Reads the mark. One that was never written, or whose first write a power loss took, says nothing.
+fn read(bytes: &[u8], instance: u32) -> Result<Known, &'static str> {
+    if bytes.iter().all(|byte| *byte == 0) {
+        return Ok(Known::default());
+    }
+    let number = |at: usize| -> Option<u64> {
+        Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
+    };
+    let (Some(term), Some(end)) = (number(12), number(20)) else {
+        return Err("it is cut short");
+    };
+    let known = Known { term, end };
+    if bytes == written(known, instance) {
+        return Ok(known);
+    }
+    let own = bytes.get(8..12) == Some(&instance.to_le_bytes()[..]);
+    let whole = bytes.len() == LENGTH && bytes.get(..8) == Some(MAGIC);
+    if whole && !own {
+        return Err("it belongs to another database");
+    }
+    Err("its checksum does not match")
+}
+
+fn compare(dir: &Path, before: Known, found: Known) -> Result<(), Error> {
+    let damaged = |place: String, what: String| Error::Damaged {
+        file: dir.join(format!("{FILE_NAME}-wal")),
+        place,
+        what: format!(
+            "{what}. Either this file is damaged, or somebody copied an older database back. After such a \
+             copy, move the folder away, keep it, and restore the backup with `grayfin state restore`"
+        ),
+    };
+    if found.end < before.end {
+        let last = before.end.saturating_sub(1);
+        let place = format!("log entries {} to {last}", found.end);
+        return Err(damaged(place, "they were written to disk and are missing".to_owned()));
+    }
+    if found.term < before.term {
+        let (now, then) = (found.term, before.term);
+        let what = format!(
+            "a vote in term {then} was written to disk, and the one found is of term {now}"
+        );
+        return Err(damaged("vote".to_owned(), what));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_coordinator_core::{Cmd, Stamped};
+    use grayfin_types::Incarnation;
+    use openraft::{CommittedLeaderId, EntryPayload};
+
+    use super::*;
+    use crate::raft::Batch;
+
+    #[tokio::test]
+    async fn a_peer_is_sent_a_bounded_number_of_bytes_and_one_entry_at_least() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = Arc::new(File::open(dir.path()).unwrap());
+        let machine = Machine::load(Arc::clone(&file)).unwrap();
+        let mut log = LogStore::open(dir.path(), Arc::clone(&file), machine).unwrap();
+        let entry = |(index, bytes): (u64, usize)| {
+            let cmd = Cmd::Found { group: "x".repeat(bytes), incarnation: Incarnation(1) };
+            Entry {
+                log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+                payload: EntryPayload::Normal(Batch { commands: vec![Stamped::new(0, cmd)] }),
+            }
+        };
+        let sizes = [(0, 1), (1, SENT_BYTES / 2), (2, SENT_BYTES / 2), (3, 2 * SENT_BYTES), (4, 1)];
+        file.write(Durability::Full, |c| log.store_entries(c, sizes.map(entry))).unwrap();
+        for (start, sent) in [(0, 3), (3, 1), (4, 1)] {
+            let entries = log.limited_get_log_entries(start, 5).await.unwrap();
+            assert_eq!(entries.len(), sent, "from {start}");
+        }
+    }
+
+    #[test]
+    fn what_was_durable_and_is_missing_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let mark = Mark::open(dir.path(), "a", 0, 0).unwrap();
+        mark.reaches(10);
+        mark.voted(3);
+        drop(mark);
+        let error = Mark::open(dir.path(), "a", 3, 7).unwrap_err().to_string();
+        assert!(error.contains("log entries 7 to 9") && error.contains("-wal"), "{error}");
+        assert!(error.contains("grayfin state restore"), "{error}");
+        let error = Mark::open(dir.path(), "a", 2, 10).unwrap_err().to_string();
+        assert!(error.contains("term 3"), "{error}");
+        let mark = Mark::open(dir.path(), "a", 4, 12).unwrap();
+        mark.shrinks(5).unwrap();
+        drop(mark);
+        drop(Mark::open(dir.path(), "a", 4, 5).unwrap());
+        let error = Mark::open(dir.path(), "b", 4, 5).unwrap_err().to_string();
+        assert!(error.contains("another database"), "{error}");
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_of_the_mark_is_found() {
+        let known = Known { term: 7, end: 300 };
+        let whole = written(known, 5);
+        assert_eq!((whole.len(), read(&whole, 5)), (LENGTH, Ok(known)));
+        for at in 0..whole.len() {
+            for bit in 0..8 {
+                let mut bad = whole.clone();
+                bad[at] ^= 1 << bit;
+                assert!(read(&bad, 5).is_err(), "byte {at}, bit {bit}");
+            }
+            assert!(at == 0 || read(&whole[..at], 5).is_err(), "cut at {at}");
+        }
+        assert_eq!(read(&[0; LENGTH], 5), Ok(Known::default()));
+    }
+}

@@ -1,0 +1,367 @@
+//! The durable store: proposals, linearizable reads, the event log, who leads.
+//!
+//! The rest of the coordinator sees the [`Store`] trait only. Behind it is the Raft engine with
+//! one SQLite file ([`Replicated`]); a single coordinator is a group of one.
+
+pub mod engine;
+mod file;
+mod log;
+pub mod machine;
+pub mod network;
+pub mod recover;
+
+use std::{
+    fmt,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
+
+use grayfin_coordinator_core::{Cmd, Response, Stamped, State, apply::Violation};
+use grayfin_proto::running::{reach, wall_ms};
+use grayfin_types::{Code, RolloutId, Seq, Term, events::Event, text::millis};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+pub use engine::Replicated;
+pub use file::{FILE_NAME, open_seal, sha256_hex};
+pub use log::{LogStore, MARK_NAME};
+pub use machine::Machine;
+
+/// Why the store's files cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The folder cannot be used.
+    #[error("use the state folder `{}`", folder.display())]
+    Folder {
+        /// The state folder.
+        folder: PathBuf,
+        /// What the operating system says.
+        #[source]
+        source: std::io::Error,
+    },
+    /// Another coordinator has it open.
+    #[error("the state folder `{}` is in use by another coordinator: stop it first", folder.display())]
+    Busy {
+        /// The state folder.
+        folder: PathBuf,
+    },
+    /// What is there is not what was written.
+    #[error(
+        "GF0707: `{}` is damaged at {place}: {what}; keep the folder as evidence, then restore it from a backup, or replace this coordinator from the others of its group",
+        file.display()
+    )]
+    Damaged {
+        /// The file.
+        file: PathBuf,
+        /// Where in it.
+        place: String,
+        /// What was found.
+        what: String,
+    },
+    /// A newer build wrote it.
+    #[error(
+        "`{}` has format {found}, this build reads up to {known}: start the newer `grayfin` again",
+        file.display()
+    )]
+    Newer {
+        /// The file.
+        file: PathBuf,
+        /// Its format.
+        found: i64,
+        /// The newest form that this build reads.
+        known: i64,
+    },
+    /// An older build wrote it and did not end cleanly.
+    #[error(
+        "`{}` was written by an older `grayfin` that did not end cleanly, and only that one knows what its last commands did: start it again, end it with SIGTERM, then start this one",
+        file.display()
+    )]
+    Unfinished {
+        /// The file.
+        file: PathBuf,
+    },
+    /// `SQLite` failed.
+    #[error("access `{}`", file.display())]
+    Sql {
+        /// The file.
+        file: PathBuf,
+        /// What `SQLite` says.
+        #[source]
+        source: rusqlite::Error,
+    },
+    /// A value has no JSON form: our own fault.
+    #[error("encode a stored value")]
+    Encode(#[source] serde_json::Error),
+    /// Entries must follow each other.
+    #[error("log entry {found} would leave a hole, entry {wanted} comes next")]
+    Gap {
+        /// The next index.
+        wanted: u64,
+        /// The one that came.
+        found: u64,
+    },
+    /// The engine did not start.
+    #[error("start the Raft engine: {0}")]
+    Engine(String),
+}
+
+/// Why a command or a linearizable read has no answer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refused {
+    /// Another coordinator leads, or none does at the moment.
+    #[error("GF0701: this coordinator does not lead{}", led_by(leader.as_ref()))]
+    NotLeader {
+        /// Id and address of the leader, where it is known.
+        leader: Option<(u64, String)>,
+    },
+    /// No majority answered in time. A command may still take effect later.
+    #[error(
+        "GF0702: the coordinators have no majority: the outcome is unknown; ask again, the same request is not done twice"
+    )]
+    NoQuorum,
+    /// The group cannot be changed like this.
+    #[error("GF0709: {0}")]
+    Group(String),
+    /// The engine has stopped; the process is about to end.
+    #[error("GF9999: the coordinator's store has stopped: {0}")]
+    Stopped(String),
+}
+
+impl Refused {
+    /// Returns the error code.
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::NotLeader { .. } => Code::NotLeader,
+            Self::NoQuorum => Code::NoQuorum,
+            Self::Group(_) => Code::GroupChange,
+            Self::Stopped(_) => Code::Internal,
+        }
+    }
+}
+
+fn led_by(leader: Option<&(u64, String)>) -> String {
+    leader.map_or_else(
+        || "; it does not know which one does".to_owned(),
+        |(id, address)| format!("; coordinator {id} at {address} does"),
+    )
+}
+
+/// Who leads, as far as this coordinator knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// This coordinator believes that it leads. It may be wrong: confirm with
+    /// [`Store::linearizable`] before acting on it.
+    pub leads: bool,
+    /// The term.
+    pub term: Term,
+    /// Id and address of the leader.
+    pub leader: Option<(u64, String)>,
+    /// Why the engine died, if it did: the process must end.
+    pub fatal: Option<String>,
+}
+
+/// A member of the group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// Its id.
+    pub id: u64,
+    /// Its address.
+    pub address: String,
+    /// The random name of its state folder.
+    pub instance: String,
+    /// It votes.
+    pub voter: bool,
+    /// Log entries that it has not acknowledged; only the leader knows.
+    pub behind: Option<u64>,
+}
+
+/// A change of the group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// A newcomer is sent the log and does not vote. Returns when it has caught up.
+    Learn {
+        /// Its id.
+        id: u64,
+        /// Its address.
+        address: String,
+        /// The random name of its state folder.
+        instance: String,
+    },
+    /// A learner votes from now on.
+    Vote(u64),
+    /// A member is reached at another address.
+    Move {
+        /// Its id.
+        id: u64,
+        /// Its new address.
+        address: String,
+    },
+    /// A member is taken out.
+    Drop(u64),
+    /// This coordinator leads no more, if another one can be elected.
+    StepAside,
+}
+
+/// The port to the durable store.
+#[tonic::async_trait]
+pub trait Store: Send + Sync + fmt::Debug + 'static {
+    /// Returns this coordinator's id.
+    fn id(&self) -> u64;
+
+    /// Makes commands durable on a majority and applies them in order, all together or not at
+    /// all. Returns one response for each. Bounded in time.
+    async fn commit(&self, commands: Vec<Stamped>) -> Result<Vec<Response>, Refused>;
+
+    /// Does the same with commands that no operator has asked for.
+    async fn propose_all(&self, commands: Vec<Cmd>) -> Result<Vec<Response>, Refused> {
+        let at_ms = wall_ms();
+        self.commit(commands.into_iter().map(|cmd| Stamped::new(at_ms, cmd)).collect()).await
+    }
+
+    /// Makes one command durable on a majority and applies it. Bounded in time.
+    async fn propose(&self, command: Cmd) -> Result<Response, Refused> {
+        self.propose_signed("", command).await
+    }
+
+    /// Does the same with what an operator asks for, and records the serial number of the certificate.
+    async fn propose_signed(&self, with: &str, command: Cmd) -> Result<Response, Refused> {
+        let stamped = Stamped { at_ms: wall_ms(), signed_with: with.to_owned(), cmd: command };
+        let mut responses = self.commit(vec![stamped]).await?;
+        responses.pop().ok_or_else(|| Refused::Stopped("a command was not answered".to_owned()))
+    }
+
+    /// Confirms that this coordinator leads and that [`Store::state`] has everything that was
+    /// acknowledged before. Bounded in time.
+    async fn linearizable(&self) -> Result<(), Refused>;
+
+    /// Returns the state as applied here; it may lag behind the leader's.
+    fn state(&self) -> Arc<State>;
+
+    /// Reads up to `max` events of a rollout from `from` on, in order.
+    fn events_from(&self, rollout: &RolloutId, from: Seq, max: usize) -> Result<Vec<Event>, Error>;
+
+    /// Fires after each applied entry, on leader and followers.
+    fn changes(&self) -> watch::Receiver<u64>;
+
+    /// Follows who leads.
+    fn leadership(&self) -> watch::Receiver<Leadership>;
+
+    /// Fires when an applied command broke an invariant: a fault of ours.
+    fn violations(&self) -> watch::Receiver<Vec<Violation>>;
+
+    /// Returns the members of the group.
+    fn members(&self) -> Vec<Member>;
+
+    /// Returns the place in the log of the newest membership that is applied here; it only grows
+    /// as long as the incarnation stays.
+    fn membership(&self) -> u64;
+
+    /// Changes the group. Bounded in time; what was begun may be repeated.
+    async fn change(&self, change: Change) -> Result<(), Refused>;
+}
+
+// ----
+// The Raft engine's type parameters: what an entry carries and what applying it answers.
+
+/// Commands that were proposed close together and share one log entry and one fsync.
+///
+/// The engine waits for each entry's fsync before it takes the next one, so commands that arrive
+/// meanwhile are merged. Otherwise a disk with 4 ms per fsync could take 200 a second at most.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Batch {
+    /// In the order in which they are applied.
+    pub commands: Vec<Stamped>,
+}
+
+/// The answers to a batch, one for each command; none for the engine's own entries.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Answers {
+    /// In the order of the commands.
+    pub responses: Vec<Response>,
+}
+
+/// A coordinator as the group's membership names it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeInfo {
+    /// Where the others reach it, `host:port`.
+    pub address: String,
+    /// The random name of its state folder: a wiped or cloned folder under an old id is noticed.
+    pub instance: String,
+}
+
+impl fmt::Display for NodeInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.address)
+    }
+}
+
+openraft::declare_raft_types!(
+    /// The engine's type parameters.
+    pub TypeConfig:
+        D = Batch,
+        R = Answers,
+        NodeId = u64,
+        Node = NodeInfo,
+        Entry = openraft::Entry<TypeConfig>,
+        SnapshotData = std::io::Cursor<Vec<u8>>,
+        AsyncRuntime = openraft::TokioRuntime,
+);
+
+/// The engine with our parameters.
+pub type Raft = openraft::Raft<TypeConfig>;
+
+/// A place in the log.
+pub type LogId = openraft::LogId<u64>;
+
+/// A log entry.
+pub type Entry = openraft::Entry<TypeConfig>;
+
+/// The membership with the place where it was decided.
+pub type Membership = openraft::StoredMembership<u64, NodeInfo>;
+
+/// The engine's storage error.
+pub type EngineError = openraft::StorageError<u64>;
+
+// ----
+// The two clocks: wall time for display only, monotonic time for every age and deadline.
+
+/// The monotonic clock begins at one day, so that what was seen before this process started (a
+/// scan that is minutes old when it arrives) has a time too.
+const ORIGIN_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Returns for how long this process has run.
+pub fn running_ms() -> u64 {
+    monotonic_ms().saturating_sub(ORIGIN_MS)
+}
+
+/// Returns milliseconds of this process's monotonic clock.
+pub fn monotonic_ms() -> u64 {
+    static ORIGIN: OnceLock<Instant> = OnceLock::new();
+    let since = ORIGIN.get_or_init(Instant::now).elapsed();
+    millis(since).saturating_add(ORIGIN_MS)
+}
+
+// ----
+// Fail points: the named places of the coordinator. What can be done at them, and how, is in
+// `grayfin_proto::running`.
+//
+// `commit.KIND.before` is a command of this kind that is about to be proposed, `commit.KIND.after`
+// one that is committed and applied, and nobody was answered yet. The kinds are those of the core's
+// own enum, so that a new one cannot be forgotten. `grayfin fail-points` prints the list.
+
+/// Messages that a leader is about to send; by then another one may lead.
+const SENDS: [&str; 3] = ["promise", "run", "close"];
+
+/// Passes the places of commands of these kinds: `side` is `before` or `after`.
+fn commit(kinds: &[&str], side: &str) {
+    kinds.iter().for_each(|kind| reach(&["commit", kind, side]));
+}
+
+/// Lists every fail point.
+pub fn all() -> Vec<String> {
+    let commits = Cmd::KINDS
+        .iter()
+        .flat_map(|kind| ["before", "after"].map(|side| format!("commit.{kind}.{side}")));
+    commits.chain(SENDS.map(|what| format!("send.{what}.before"))).collect()
+}

@@ -1,0 +1,279 @@
+//! The coordinators among themselves: the Raft engine's messages over our own port and mTLS.
+
+use std::{
+    collections::HashMap,
+    future::Future,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_coordinator_core::FORM;
+use grayfin_proto::{
+    MESSAGE_MAX, certificate_files,
+    v1::{Sealed, group_client::GroupClient},
+};
+use openraft::{
+    OptionalSend, Snapshot, Vote,
+    error::{
+        Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError,
+        Unreachable,
+    },
+    network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    },
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tonic::{Code, Status, transport::Channel};
+
+use crate::raft::{Machine, NodeInfo, TypeConfig};
+
+// ----
+// The calling side: how this coordinator reaches the others of its group.
+
+/// A snapshot's piece; gRPC frames and the receiver's memory stay small.
+const PIECE: usize = 1 << 20;
+
+/// For a whole snapshot: 1 GiB at 20 MiB a second.
+const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(1);
+
+/// Pause after a peer could not be reached. It bounds both the load of a dead peer (five tries a
+/// second) and what its return costs.
+const UNREACHABLE_PAUSE: Duration = Duration::from_millis(200);
+
+type CallError = RPCError<u64, NodeInfo, RaftError<u64>>;
+
+/// How long a connection is used. Then the next call makes a new one: it shows the certificate that is in the
+/// file by then, and refuses a peer whose certificate was revoked. One that fails is replaced at once.
+const CHANNEL_AGE_MAX: Duration = Duration::from_mins(10);
+
+/// Makes clients for the group's members.
+///
+/// The engine asks for a new client with every vote and with every confirmation of the lead: they share
+/// one connection per member, for a TLS handshake costs each side some two milliseconds of processor
+/// time.
+#[derive(Debug, Clone)]
+pub struct Network {
+    files: certificate_files::Files,
+    instance: String,
+    /// It knows which certificates were revoked.
+    machine: Machine,
+    channels: Arc<Mutex<Channels>>,
+}
+
+/// The connections by address.
+#[derive(Debug, Default)]
+struct Channels {
+    kept: HashMap<String, Kept>,
+    /// How many were made.
+    made: u64,
+}
+
+/// A connection that is used again.
+#[derive(Debug, Clone)]
+struct Kept {
+    since: Instant,
+    /// Tells it from the one that replaced it.
+    number: u64,
+    client: GroupClient<Channel>,
+}
+
+impl Network {
+    /// Calls peers with these certificate files and as this instance.
+    pub fn new(files: certificate_files::Files, instance: String, machine: Machine) -> Self {
+        Self { files, instance, machine, channels: Arc::default() }
+    }
+
+    /// The connection to an address. A certificate file that cannot be read at the moment must not bring
+    /// the coordinator down.
+    fn connection(&self, address: &str) -> Result<Kept, Status> {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = channels.kept.get(address);
+        if let Some(kept) = before.filter(|kept| kept.since.elapsed() < CHANNEL_AGE_MAX) {
+            return Ok(kept.clone());
+        }
+        let revoked = Arc::new(self.machine.state().coordinators.revoked.clone());
+        let channel = self.files.channel_without(address, revoked);
+        let channel = channel.map_err(|e| Status::unavailable(e.to_string()))?;
+        let client = GroupClient::new(channel)
+            .max_decoding_message_size(MESSAGE_MAX)
+            .max_encoding_message_size(MESSAGE_MAX);
+        channels.made += 1;
+        let kept = Kept { since: Instant::now(), number: channels.made, client };
+        channels.kept.insert(address.to_owned(), kept.clone());
+        Ok(kept)
+    }
+
+    /// The connection failed: the next call makes a new one, unless somebody did so already.
+    fn failed(&self, address: &str, number: u64) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        if channels.kept.get(address).is_some_and(|kept| kept.number == number) {
+            channels.kept.remove(address);
+        }
+    }
+}
+
+/// A client for one member.
+#[derive(Debug)]
+pub struct Peer {
+    network: Network,
+    target: u64,
+    address: String,
+    instance: String,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Peer;
+
+    async fn new_client(&mut self, target: u64, node: &NodeInfo) -> Peer {
+        Peer {
+            network: self.clone(),
+            target,
+            address: node.address.clone(),
+            instance: node.instance.clone(),
+        }
+    }
+}
+
+impl Peer {
+    /// Calls the member and reads its answer.
+    async fn call<Q, A, F>(
+        &self,
+        message: &Q,
+        option: &RPCOption,
+        ask: impl FnOnce(GroupClient<Channel>, tonic::Request<Sealed>) -> F,
+    ) -> Result<A, CallError>
+    where
+        Q: Serialize + Sync,
+        A: DeserializeOwned,
+        F: Future<Output = Result<tonic::Response<Sealed>, Status>>,
+    {
+        let sealed = wrap(message, &self.network.instance, &self.instance);
+        let mut request = tonic::Request::new(sealed.map_err(|s| failed(&s))?);
+        request.set_timeout(option.hard_ttl());
+        let kept = self.network.connection(&self.address).map_err(|s| failed(&s))?;
+        let called = ask(kept.client, request).await;
+        if called.as_ref().is_err_and(|status| !is_late(status)) {
+            self.network.failed(&self.address, kept.number);
+        }
+        let outcome: Result<A, RaftError<u64>> =
+            called.and_then(|answer| unwrap(answer.get_ref())).map_err(|status| failed(&status))?;
+        outcome.map_err(|e| RPCError::RemoteError(RemoteError::new(self.target, e)))
+    }
+}
+
+/// Only a timeout may be tried again at once. Refused, reset, not trusted, not spoken: all of them
+/// must back off, or replication spins.
+fn failed(status: &Status) -> CallError {
+    if is_late(status) {
+        RPCError::Network(NetworkError::new(status))
+    } else {
+        RPCError::Unreachable(Unreachable::new(status))
+    }
+}
+
+/// tonic tells a deadline of our own side as "cancelled".
+fn is_late(status: &Status) -> bool {
+    matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
+}
+
+impl RaftNetwork<TypeConfig> for Peer {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, CallError> {
+        self.call(&rpc, &option, async |mut client, request| client.append(request).await).await
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<u64>, CallError> {
+        self.call(&rpc, &option, async |mut client, request| client.vote(request).await).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote<u64>,
+        snapshot: Snapshot<TypeConfig>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+        let unreachable = |s: &Status| StreamingError::Unreachable(Unreachable::new(s));
+        let (own, peer) = (self.network.instance.clone(), self.instance.clone());
+        let head = wrap(&(vote, &snapshot.meta), &own, &peer).map_err(|s| unreachable(&s))?;
+        let data = snapshot.snapshot.into_inner();
+        let pieces = data.chunks(PIECE).map(|piece| Sealed {
+            data: piece.to_vec(),
+            from_instance: own.clone(),
+            to_instance: peer.clone(),
+        });
+        let messages: Vec<Sealed> = std::iter::once(head).chain(pieces).collect();
+        let mut request = tonic::Request::new(tokio_stream::iter(messages));
+        request.set_timeout(SNAPSHOT_DEADLINE);
+        let mut kept = self.network.connection(&self.address).map_err(|s| unreachable(&s))?;
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            called = kept.client.snapshot(request) => {
+                // Never `Network`: that would build and send the next snapshot at once.
+                let answer = called.map_err(|s| unreachable(&s))?;
+                let outcome: Result<SnapshotResponse<u64>, Fatal<u64>> =
+                    unwrap(answer.get_ref()).map_err(|s| unreachable(&s))?;
+                outcome.map_err(|e| {
+                    StreamingError::RemoteError(RemoteError::new(self.target, e))
+                })
+            }
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+    }
+}
+
+// ----
+// The Raft engine's messages in our envelope: a version byte, JSON, and both ends' instance ids.
+
+/// The form of the messages: they carry what is stored, so it is the same one.
+const VERSION: u8 = FORM;
+
+/// Wraps a message.
+pub(crate) fn wrap<T: Serialize>(message: &T, from: &str, to: &str) -> Result<Sealed, Status> {
+    let mut data = vec![VERSION];
+    serde_json::to_writer(&mut data, message)
+        .map_err(|e| Status::internal(format!("encode a message of the group: {e}")))?;
+    Ok(Sealed { data, from_instance: from.to_owned(), to_instance: to.to_owned() })
+}
+
+/// Reads a message.
+pub(crate) fn unwrap<T: DeserializeOwned>(sealed: &Sealed) -> Result<T, Status> {
+    match sealed.data.split_first() {
+        Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|e| {
+            Status::invalid_argument(format!("a malformed message of the group: {e}"))
+        }),
+        Some((other, _)) => Err(Status::failed_precondition(format!(
+            "a message of the group has version {other}, this build reads {VERSION}: upgrade the older coordinator"
+        ))),
+        None => Err(Status::invalid_argument("an empty message of the group")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// They carry commands and states, of which an older build would lose a part without a word.
+    #[test]
+    fn a_message_of_another_build_is_refused_in_words() {
+        let own = wrap(&7, "a", "b").unwrap();
+        assert_eq!(unwrap::<u8>(&own).unwrap(), 7);
+        for version in [VERSION - 1, VERSION + 1] {
+            let mut other = own.clone();
+            other.data[0] = version;
+            let refused = unwrap::<u8>(&other).unwrap_err();
+            assert!(refused.message().contains("upgrade the older coordinator"), "{refused}");
+        }
+    }
+}

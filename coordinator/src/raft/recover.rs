@@ -1,0 +1,234 @@
+//! What is done to the files of a stopped coordinator: backup, restore, and going on alone.
+//!
+//! A restored state, and that of the one that is left of a group, begin a new log as a group of one.
+//! Their incarnation is raised by an operator's signed act (S2); what else makes an older state safe
+//! is in [`grayfin_coordinator_core::apply::restore`].
+
+use std::{
+    fs,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use grayfin_coordinator_core::{
+    State, apply,
+    state::{Act, GroupAct},
+};
+use grayfin_types::{
+    Incarnation,
+    lost_state::{RecoveryAct, SignedRecoveryAct},
+};
+use rusqlite::{Connection, OpenFlags, backup::Backup};
+
+use crate::raft::{
+    Error, FILE_NAME, LogStore, Machine,
+    file::{File, sha256_hex},
+    log,
+};
+
+/// All pages are copied at once. The coordinator writes on meanwhile; a copy in portions would begin anew with each
+/// of its commands, and never end while there are many.
+const PAGES: i32 = i32::MAX;
+
+/// The pause before another try, if the file is locked.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// The files of a coordinator that does not run, with the whole log applied.
+#[derive(Debug)]
+pub struct Stopped {
+    dir: PathBuf,
+    machine: Machine,
+}
+
+impl Stopped {
+    /// Opens the folder of a coordinator that does not run. Everything in it is checked.
+    pub fn open(dir: &Path) -> Result<Self, Error> {
+        let file = Arc::new(File::open(dir)?);
+        let machine = Machine::load(Arc::clone(&file))?;
+        let log = LogStore::open(dir, file, machine.clone())?;
+        // Also what is not known to be committed: it may have been acknowledged by others.
+        machine.replay(log.entries_after(machine.applied())?)?;
+        Ok(Self { dir: dir.to_owned(), machine })
+    }
+
+    /// Returns the group's random id.
+    pub fn group(&self) -> String {
+        self.machine.state().group.clone()
+    }
+
+    /// Returns the incarnation.
+    pub fn incarnation(&self) -> Incarnation {
+        self.machine.state().incarnation
+    }
+
+    /// Returns the ids of the group's members.
+    pub fn members(&self) -> Vec<u64> {
+        self.machine.members()
+    }
+
+    /// Begins a new log with this state, as a group of one that coordinator `own` forms at its next
+    /// start.
+    pub fn go_on_alone(
+        self,
+        own: u64,
+        act: GroupAct,
+        recovery_act: &RecoveryAct,
+        signed: SignedRecoveryAct,
+        by: &str,
+    ) -> Result<(), Error> {
+        // The mark belongs to the log that ends here.
+        log::remove(&self.dir)?;
+        let others: Vec<u64> = self.members().into_iter().filter(|id| *id != own).collect();
+        let why = format!("{by} did `{act}` to the coordinators: {}", recovery_act.reason);
+        self.machine.begin_anew(|state| {
+            let group = &mut state.coordinators;
+            group.removed.extend(others);
+            group.removed.remove(&own);
+            group.recovery_act = Some(signed);
+            group.record(Act {
+                at_ms: recovery_act.at_ms,
+                by: by.to_owned(),
+                signed_with: String::new(),
+                what: act,
+                id: own,
+                address: String::new(),
+                certificate: String::new(),
+                reason: recovery_act.reason.clone(),
+            });
+            apply::restore(state, recovery_act.to, &why, recovery_act.at_ms, &sha256_hex)
+        })
+    }
+}
+
+/// Opens a copy of the state of a coordinator, which may run meanwhile, in a folder that is there for it.
+fn copied(state_dir: &Path, scratch: &Path) -> Result<Stopped, Error> {
+    let (from, copy) = (state_dir.join(FILE_NAME), scratch.join(FILE_NAME));
+    let sql = |file: &Path| {
+        let file = file.to_owned();
+        move |source| Error::Sql { file, source }
+    };
+    let source =
+        Connection::open_with_flags(&from, OpenFlags::SQLITE_OPEN_READ_ONLY).map_err(sql(&from))?;
+    let mut to = Connection::open(&copy).map_err(sql(&copy))?;
+    Backup::new(&source, &mut to)
+        .and_then(|run| run.run_to_completion(PAGES, PAUSE, None))
+        .map_err(sql(&copy))?;
+    drop(to);
+    Stopped::open(scratch)
+}
+
+/// Returns what a coordinator knows, which may run meanwhile, and the ids of its group's members.
+pub fn look(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Error> {
+    let scratch = state_dir.join(format!("look-{}", std::process::id()));
+    let folder = |source| Error::Folder { folder: scratch.clone(), source };
+    fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder)?;
+    let seen = copied(state_dir, &scratch).map(|it| (it.machine.state(), it.members()));
+    fs::remove_dir_all(&scratch).map_err(folder)?;
+    seen
+}
+
+/// Copies the state of a coordinator, which may run meanwhile, into one file and checks the copy.
+pub fn backup(state_dir: &Path, target: &Path) -> Result<Backed, Error> {
+    let folder = |source| Error::Folder { folder: target.to_owned(), source };
+    if target.exists() {
+        return Err(folder(std::io::ErrorKind::AlreadyExists.into()));
+    }
+    let mut name = target.as_os_str().to_owned();
+    name.push(".part");
+    let scratch = PathBuf::from(name);
+    if scratch.exists() {
+        let source = std::io::Error::new(
+            std::io::ErrorKind::AlreadyExists,
+            "another backup is being made there; if one broke off, remove this folder",
+        );
+        return Err(Error::Folder { folder: scratch, source });
+    }
+    fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder)?;
+    let copy = scratch.join(FILE_NAME);
+    let made = (|| {
+        let stopped = copied(state_dir, &scratch)?;
+        let backed = Backed { group: stopped.group(), incarnation: stopped.incarnation() };
+        stopped.machine.flush()?;
+        drop(stopped);
+        // The copy is about to leave the folder that nobody else can open.
+        fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).map_err(folder)?;
+        fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(folder)?;
+        fs::rename(&copy, target).map_err(folder)?;
+        Ok(backed)
+    })();
+    fs::remove_dir_all(&scratch).map_err(folder)?;
+    made
+}
+
+/// What was backed up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Backed {
+    /// The group's random id.
+    pub group: String,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+}
+
+/// Puts a backup into a state folder that has no state yet.
+pub fn restore(file: &Path, state_dir: &Path) -> Result<(), Error> {
+    let folder = |source| Error::Folder { folder: state_dir.to_owned(), source };
+    let to = state_dir.join(FILE_NAME);
+    if to.exists() {
+        return Err(folder(std::io::Error::new(
+            std::io::ErrorKind::AlreadyExists,
+            "it has a state: move the folder away first, and keep it",
+        )));
+    }
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir).map_err(folder)?;
+    log::remove(state_dir)?;
+    // SQLite would take what is left of an earlier state for a part of this one.
+    for left in ["-wal", "-shm"] {
+        match fs::remove_file(state_dir.join(format!("{FILE_NAME}{left}"))) {
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(folder(e)),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    // One that broke off must not be taken for a state.
+    let part = state_dir.join(format!("{FILE_NAME}.part"));
+    let copied = fs::copy(file, &part)
+        .and_then(|_| fs::File::open(&part))
+        .and_then(|file| file.sync_all())
+        .and_then(|()| fs::rename(&part, &to))
+        .and_then(|()| fs::File::open(state_dir))
+        .and_then(|dir| dir.sync_all());
+    copied.map_err(|source| Error::Folder { folder: file.to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_for_its_owner_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (state, target) = (dir.path().join("state"), dir.path().join("backup"));
+        let _runs = File::open(&state).unwrap();
+        backup(&state, &target).unwrap();
+        let mode = fs::metadata(&target).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        fs::create_dir(dir.path().join("next.part")).unwrap();
+        let why = backup(&state, &dir.path().join("next")).unwrap_err().to_string();
+        assert!(why.contains("next.part"), "{why}");
+    }
+
+    #[test]
+    fn nothing_of_an_earlier_state_gets_into_one_that_is_put_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let (backup, state) = (dir.path().join("backup"), dir.path().join("state"));
+        fs::write(&backup, "the state").unwrap();
+        fs::create_dir(&state).unwrap();
+        // Somebody removed the database alone.
+        let left = state.join(format!("{FILE_NAME}-wal"));
+        fs::write(&left, "commands of another life").unwrap();
+        restore(&backup, &state).unwrap();
+        assert!(!left.exists());
+        assert_eq!(fs::read(state.join(FILE_NAME)).unwrap(), b"the state");
+    }
+}

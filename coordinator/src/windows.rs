@@ -1,0 +1,377 @@
+//! When a cluster's hosts may be taken down: its windows as real times, less the freezes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use grayfin_coordinator_core::{
+    Cmd, State, View,
+    state::{Fleet, SharedMap, fleet::FleetCmd},
+    view::Opening,
+};
+use grayfin_proto::{
+    documents,
+    running::wall_ms,
+    v1::{CalendarWanted, CalendarsWanted, Document},
+};
+use grayfin_types::{
+    ClusterId, HostId,
+    why::Probe,
+    windows::{CalendarFacts, Day, MaintenanceWindow, Span},
+};
+use jiff::{Timestamp, ToSpan, civil::Date, tz::TimeZone};
+use tonic::Status;
+
+use crate::{calls, shared::Shared};
+
+/// So far ahead openings are known.
+const DAYS_AHEAD: i32 = 62;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Days on which a market trades, of the time that its calendar covers.
+struct Market {
+    trades: BTreeSet<Date>,
+}
+
+impl Market {
+    /// None for a day of which the calendar says nothing.
+    fn trades_on(&self, day: Date) -> Option<bool> {
+        let known = self.trades.first()? <= &day && &day <= self.trades.last()?;
+        known.then(|| self.trades.contains(&day))
+    }
+}
+
+/// Openings by cluster, as a view has them.
+pub type Openings = BTreeMap<ClusterId, Arc<Vec<Opening>>>;
+
+/// Returns the openings of every cluster that is bounded by windows or freezes.
+pub fn openings(state: &State, now: Timestamp) -> Openings {
+    let fleet = &state.fleet;
+    if fleet.changes == 0 {
+        return Openings::new();
+    }
+    let mut clusters = state.hosts.clusters();
+    clusters.extend(fleet.settings().into_iter().flat_map(|it| it.clusters.keys().cloned()));
+    let bounded = clusters.into_iter().filter(|cluster| fleet.is_bounded(cluster));
+    bounded
+        .map(|cluster| {
+            let all = of_cluster(fleet, &cluster, now);
+            (cluster, Arc::new(all))
+        })
+        .collect()
+}
+
+/// Returns the present and next openings of a cluster, in order.
+pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<Opening> {
+    let declared = fleet.settings().and_then(|settings| settings.clusters.get(cluster));
+    let windows = declared.map(|declared| declared.windows.as_slice()).unwrap_or_default();
+    let market = fleet
+        .trading_days(cluster)
+        .map(|days| Market { trades: days.iter().filter_map(|day| day.parse().ok()).collect() });
+    let mut spans = if windows.is_empty() {
+        vec![Span { from_ms: 0, until_ms: u64::MAX }]
+    } else {
+        windows.iter().flat_map(|window| of_window(window, market.as_ref(), now)).collect()
+    };
+    spans = joined(spans);
+    for freeze in fleet.freezes_of(cluster) {
+        spans = without(spans, freeze.from_ms, freeze.until_ms);
+    }
+    let now_ms = ms_of(now);
+    let zone = windows.first().map_or("UTC", |window| window.zone.as_str());
+    let tz = TimeZone::get(zone).unwrap_or(TimeZone::UTC);
+    let spans = spans.into_iter().filter(|span| now_ms < span.until_ms);
+    spans.map(|span| Opening { span, begins: words(span.from_ms, &tz, zone) }).collect()
+}
+
+/// Returns a time as the view and the state have it.
+pub fn ms_of(at: Timestamp) -> u64 {
+    u64::try_from(at.as_millisecond()).unwrap_or(0)
+}
+
+fn of_window(window: &MaintenanceWindow, market: Option<&Market>, now: Timestamp) -> Vec<Span> {
+    // A zone that is not known here opens nothing.
+    let Ok(tz) = TimeZone::get(&window.zone) else { return Vec::new() };
+    let today = now.to_zoned(tz.clone()).date();
+    // One that began days ago may still be open.
+    let back = i32::try_from(window.duration_ms / DAY_MS).unwrap_or(DAYS_AHEAD).min(DAYS_AHEAD) + 1;
+    let days = (-back..=DAYS_AHEAD).filter_map(|off| today.checked_add(off.days()).ok());
+    let begins = days.filter(|day| is_meant(window, market, *day)).filter_map(|day| {
+        let (hour, minute) = (window.start.hour, window.start.minute);
+        let at = day.at(i8::try_from(hour).ok()?, i8::try_from(minute).ok()?, 0, 0);
+        // A time that daylight saving leaves out is an hour later; one that comes twice counts the first time.
+        Some(ms_of(at.to_zoned(tz.clone()).ok()?.timestamp()))
+    });
+    begins
+        .map(|from_ms| Span { from_ms, until_ms: from_ms.saturating_add(window.duration_ms) })
+        .collect()
+}
+
+fn is_meant(window: &MaintenanceWindow, market: Option<&Market>, date: Date) -> bool {
+    let trades = || market.and_then(|market| market.trades_on(date));
+    let weekday = date.weekday().to_monday_zero_offset();
+    window.days.is_empty()
+        || window.days.iter().any(|day| match day {
+            Day::Mon => weekday == 0,
+            Day::Tue => weekday == 1,
+            Day::Wed => weekday == 2,
+            Day::Thu => weekday == 3,
+            Day::Fri => weekday == 4,
+            Day::Sat => weekday == 5,
+            Day::Sun => weekday == 6,
+            Day::Trading => trades() == Some(true),
+            Day::Closed => trades() == Some(false),
+        })
+}
+
+/// Puts spans in order, and makes one of those that touch.
+fn joined(mut spans: Vec<Span>) -> Vec<Span> {
+    spans.sort_by_key(|span| span.from_ms);
+    let mut out: Vec<Span> = Vec::new();
+    for span in spans {
+        match out.last_mut().filter(|last| span.from_ms <= last.until_ms) {
+            Some(last) => last.until_ms = last.until_ms.max(span.until_ms),
+            None => out.push(span),
+        }
+    }
+    out
+}
+
+/// Takes a time out of spans.
+fn without(spans: Vec<Span>, from_ms: u64, until_ms: u64) -> Vec<Span> {
+    let parts = |span: Span| {
+        let before = Span { until_ms: span.until_ms.min(from_ms), ..span };
+        let after = Span { from_ms: span.from_ms.max(until_ms), ..span };
+        [before, after]
+    };
+    spans.into_iter().flat_map(parts).filter(|span| span.from_ms < span.until_ms).collect()
+}
+
+fn words(at_ms: u64, tz: &TimeZone, zone: &str) -> String {
+    let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    at.map_or_else(String::new, |at| {
+        format!("{} ({zone})", at.to_zoned(tz.clone()).strftime("%a %Y-%m-%d %H:%M"))
+    })
+}
+
+// ----
+// Tells the view what time it is, and when hosts of each cluster may be taken down.
+
+/// Clusters that appear are noticed, and openings that are over left out, after this time.
+const RENEWED_AFTER: Duration = Duration::from_mins(5);
+
+/// Remembers the openings that the view knows.
+#[derive(Debug, Default)]
+pub(crate) struct Windows {
+    /// What they follow from, and since when those of all clusters are known.
+    known: Option<(Fleet, Instant)>,
+    openings: Openings,
+}
+
+impl Windows {
+    /// Works the openings out where that is due. It takes a while for hundreds of clusters, so nobody should
+    /// have to wait for it.
+    pub(crate) fn renewed(&mut self, state: &State) -> Option<Openings> {
+        let fleet = &state.fleet;
+        let known = self.known.as_ref().filter(|(_, since)| since.elapsed() < RENEWED_AFTER);
+        if known.is_some_and(|(of, _)| of.changes == fleet.changes) {
+            return None;
+        }
+        let now = i64::try_from(wall_ms()).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        let now = now?;
+        let alike =
+            known.filter(|(of, _)| of.declared == fleet.declared && of.freezes == fleet.freezes);
+        let since = if let Some((of, since)) = alike {
+            // Only calendars have come. Hundreds of clusters tell theirs within a minute, one after the other.
+            let asked_ms = |of: &Fleet, it: &ClusterId| of.calendars.get(it).map(|it| it.asked_ms);
+            let told = fleet.calendars.keys().filter(|&it| asked_ms(of, it) != asked_ms(fleet, it));
+            for cluster in told.filter(|&it| fleet.is_bounded(it)) {
+                let own = of_cluster(fleet, cluster, now);
+                self.openings.insert(cluster.clone(), Arc::new(own));
+            }
+            *since
+        } else {
+            self.openings = openings(state, now);
+            Instant::now()
+        };
+        // Whoever holds campaigns as well has them copied with each change.
+        let of = Fleet { campaigns: SharedMap::default(), ..fleet.clone() };
+        self.known = Some((of, since));
+        Some(self.openings.clone())
+    }
+}
+
+/// Tells the view.
+pub(crate) fn tell(view: &mut View, openings: Option<Openings>) {
+    view.fleet.wall_ms = wall_ms();
+    if let Some(openings) = openings {
+        view.fleet.openings = openings;
+    }
+}
+
+// ----
+// Calendars that clusters tell themselves: host agents ask which are wanted, and say what DolphinDB answered.
+
+/// Two years and a month have fewer days.
+const DAYS_MAX: usize = 800;
+
+/// Takes what a host agent says, and returns what its clusters are to be asked for now.
+pub(crate) async fn calendars_told(
+    shared: &Shared,
+    host: &HostId,
+    said: &Document,
+) -> Result<CalendarsWanted, Status> {
+    let said: Vec<CalendarFacts> = documents::read("CalendarFacts", Some(said))
+        .map_err(|e| calls::bad_request(&e.to_string()))?;
+    let commands = commands(&shared.store.state(), host, said, wall_ms());
+    if !commands.is_empty() {
+        shared.store.propose_all(commands).await.map_err(|refused| calls::refused(&refused))?;
+    }
+    let (state, now_ms) = (shared.store.state(), wall_ms());
+    let wanted = clusters(&state, host).into_iter().filter_map(|cluster| {
+        let market = state.fleet.market_wanted(cluster, now_ms)?.to_owned();
+        Some(CalendarWanted { cluster: cluster.to_string(), market })
+    });
+    Ok(CalendarsWanted { wanted: wanted.collect() })
+}
+
+fn clusters<'a>(state: &'a State, host: &HostId) -> BTreeSet<&'a ClusterId> {
+    state.hosts.get(host).into_iter().flat_map(|known| &known.clusters).collect()
+}
+
+/// Only what is wanted is recorded, and once for each cluster, however much host agents say.
+fn commands(state: &State, host: &HostId, said: Vec<CalendarFacts>, now_ms: u64) -> Vec<Cmd> {
+    let mut own = clusters(state, host);
+    let wanted = |facts: &CalendarFacts| {
+        state.fleet.market_wanted(&facts.cluster, now_ms) == Some(facts.market.as_str())
+            && own.remove(&facts.cluster)
+    };
+    let said = said.into_iter().filter(wanted);
+    said.map(|facts| Cmd::Fleet(FleetCmd::Calendar(checked(facts)))).collect()
+}
+
+fn checked(facts: CalendarFacts) -> CalendarFacts {
+    let is_day = |day: &String| day.parse::<Date>().is_ok_and(|date| date.to_string() == *day);
+    let trading_days = match facts.trading_days {
+        Probe::Known(days) if days.len() <= DAYS_MAX && days.iter().all(is_day) => {
+            Probe::Known(days)
+        }
+        Probe::Known(_) => {
+            Probe::Unknown("the host agent sent something that is not a calendar".to_owned())
+        }
+        Probe::Unknown(why) => Probe::Unknown(grayfin_types::text::cut(&why).into_owned()),
+    };
+    CalendarFacts { trading_days, ..facts }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use grayfin_coordinator_core::{
+        Stamped, apply,
+        state::{
+            Declared, MarketCalendar,
+            commands::Enrol,
+            fleet::{FleetAct, FleetWish},
+        },
+    };
+    use grayfin_types::{Generation, LedgerId};
+
+    use super::*;
+    use crate::fleet::file;
+
+    const SETTINGS: &str = r#"
+[cluster.a]
+window = { zone = "UTC", days = ["trading"], start = "10:00", duration = "6h" }
+calendar = { market = "XSHG" }
+[cluster.b]
+window = { zone = "UTC", start = "10:00", duration = "6h" }
+"#;
+
+    #[test]
+    fn a_calendar_that_is_told_has_the_openings_of_its_own_cluster_alone_worked_out_again() {
+        let settings = file::parse(Path::new("fleet.toml"), SETTINGS).unwrap();
+        let declared = Declared { settings, by: "ann".to_owned(), at_ms: 1 };
+        let mut state = State::default();
+        state.fleet.declared = Some(Arc::new(declared));
+        state.fleet.changes = 1;
+        let (a, b) = (ClusterId::new("a").unwrap(), ClusterId::new("b").unwrap());
+        let mut windows = Windows::default();
+        let before = windows.renewed(&state).unwrap();
+        assert!(before[&a].is_empty() && !before[&b].is_empty());
+        assert!(windows.renewed(&state).is_none(), "nothing has changed");
+
+        let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
+        let days = (-1..40).map(|day: i32| today.checked_add(day.days()).unwrap().to_string());
+        let (market, trading_days) = ("XSHG".to_owned(), days.collect());
+        let calendar = MarketCalendar { market, asked_ms: 5, problem: None, trading_days };
+        state.fleet.calendars.insert(a.clone(), calendar);
+        state.fleet.changes = 2;
+        let after = windows.renewed(&state).unwrap();
+        assert!(!after[&a].is_empty());
+        assert!(Arc::ptr_eq(&before[&b], &after[&b]));
+    }
+
+    const WITH_CALENDARS: &str = r#"
+[cluster.trade]
+calendar = { market = "XSHG" }
+[cluster.risk]
+calendar = { market = "XSHG" }
+"#;
+
+    /// Host db1 serves one of two clusters.
+    fn site() -> State {
+        let settings = file::parse(Path::new("fleet.toml"), WITH_CALENDARS).unwrap();
+        let enrol = Enrol {
+            host: HostId::new("db1").unwrap(),
+            clusters: [ClusterId::new("trade").unwrap()].into(),
+            generation: Generation(1),
+            ledger_id: LedgerId::new("l1").unwrap(),
+            ledger_position: 1,
+            agent_version: "0.1.0".to_owned(),
+            last_orders: BTreeMap::new(),
+            ledger: None,
+        };
+        let wish = FleetWish {
+            request_id: "apply".to_owned(),
+            act: FleetAct::Declare { settings: Box::new(settings) },
+            reason: String::new(),
+            by: "ann".to_owned(),
+        };
+        let mut state = State::default();
+        for command in [Cmd::Enrol(enrol), Cmd::Fleet(FleetCmd::Wish(wish))] {
+            let hasher = |bytes: &[u8]| bytes.len().to_string();
+            let applied = apply(&mut state, &Stamped::new(1, command), &hasher);
+            assert_eq!(applied.violations, []);
+        }
+        state
+    }
+
+    fn said(cluster: &str, market: &str, days: &[&str]) -> CalendarFacts {
+        let days = days.iter().map(|&day| day.to_owned()).collect();
+        CalendarFacts {
+            cluster: ClusterId::new(cluster).unwrap(),
+            market: market.to_owned(),
+            trading_days: Probe::Known(days),
+        }
+    }
+
+    #[test]
+    fn only_calendars_that_are_wanted_of_its_own_clusters_are_taken_from_a_host_agent() {
+        let (state, db1) = (site(), HostId::new("db1").unwrap());
+        let days = ["2026-12-21", "2026-12-22"];
+        let good = said("trade", "XSHG", &days);
+        let others = [said("trade", "CCFX", &days), said("risk", "XSHG", &days)];
+        let all = [vec![good.clone(); 2], others.to_vec()].concat();
+        let taken = commands(&state, &db1, all, u64::MAX);
+        assert_eq!(taken, [Cmd::Fleet(FleetCmd::Calendar(good))]);
+        for bad in ["soon", "2026-12-21T10:00"] {
+            let strange = checked(said("trade", "XSHG", &[bad]));
+            assert!(strange.trading_days.why_unknown().is_some(), "{strange:?}");
+        }
+    }
+}

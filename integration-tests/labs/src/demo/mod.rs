@@ -1,0 +1,277 @@
+//! `cargo demo`: upgrades a whole cluster on one machine, and checks the result without asking Grayfin.
+//!
+//! A lab of four hosts, one of them without a controller, gets what a site in use has. It is upgraded host
+//! by host while the canary writes. An observer, questions to every node and the host agents' own
+//! verification of backups check the result. At the end harm is done on purpose, and each must be noticed:
+//! so a check that cannot fail is found out.
+//!
+//! What fails by something that a busy machine can do, such as a deadline that passed, is tried once more from the
+//! beginning, and has to hold then.
+
+mod checks;
+mod controls;
+mod site;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use grayfin_types::rollout::RolloutStatus;
+
+use crate::observer::Report;
+use crate::rollout::Finished;
+use crate::runner::unsteady;
+use crate::suite::words;
+use crate::verdict::{self, Doubtful};
+use crate::{Lab, Options};
+
+/// What is installed at first, and what is upgraded to.
+const FROM: &str = "2.00.7.4";
+const TO: &str = "2.00.8.12";
+
+/// Canary rows a second that are asked for. At least 50 must get through, also where hosts take four times as long
+/// to stop.
+const CANARY_RATE: &str = "80";
+
+/// The whole rollout takes a minute at the lab's defaults; ten times that on a busy machine.
+const ROLLOUT_LIMIT: Duration = Duration::from_secs(600);
+
+/// How the demo is run.
+#[derive(Debug, Clone, clap::Parser)]
+#[command(
+    name = "demo",
+    about = "Upgrades a four-host cluster of stand-in nodes, one host at a time, while it is written to"
+)]
+pub struct Arguments {
+    /// Folder for the lab; a temporary one that is removed at the end if not given.
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Factor on the stand-in's times; 1 is the documented timing.
+    #[arg(long, default_value_t = 0.1)]
+    pub time_scale: f64,
+    /// Leave out the controls at the end.
+    #[arg(long)]
+    pub no_controls: bool,
+}
+
+/// Collects what held and what did not, and prints it as it comes.
+#[derive(Debug, Default)]
+pub(crate) struct Verdict {
+    failed: Vec<String>,
+    held: usize,
+    /// Why the first one failed.
+    why: String,
+    /// Something failed that no busy machine excuses.
+    wrong: bool,
+}
+
+impl Verdict {
+    /// Notes one claim.
+    pub(crate) fn claim(&mut self, claim: &str, result: anyhow::Result<String>) {
+        match result {
+            Ok(seen) => {
+                self.held += 1;
+                say(&format!("  ok    {claim}: {seen}"));
+            }
+            Err(error) => {
+                self.failed.push(claim.to_owned());
+                self.wrong |= !verdict::Verdict::of(&error).is_late();
+                let line = format!("{claim}: {error:#}");
+                say(&format!("  FAIL  {line}"));
+                if self.why.is_empty() {
+                    self.why = line;
+                }
+            }
+        }
+    }
+}
+
+/// Prints one line for the person in front of it.
+#[expect(clippy::print_stdout, reason = "the demo's output is what it is for")]
+pub(crate) fn say(text: &str) {
+    println!("{text}");
+}
+
+/// What became of one run.
+#[derive(Debug)]
+enum Outcome {
+    /// Everything held.
+    Held,
+    /// Something did not, and a busy machine can do that.
+    Late(String),
+    /// Something did not.
+    Failed,
+}
+
+/// Runs the demo; true if everything held.
+pub async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
+    let why = match Box::pin(once(arguments)).await? {
+        Outcome::Held => return Ok(true),
+        Outcome::Failed => return Ok(false),
+        Outcome::Late(why) => why,
+    };
+    say("A busy machine can do that. Once more, from the beginning:");
+    // What the first run has kept stays where it is.
+    let again = Arguments { dir: None, ..arguments.clone() };
+    let held = matches!(Box::pin(once(&again)).await?, Outcome::Held);
+    if held {
+        say(&unsteady("the demo", &why));
+    }
+    Ok(held)
+}
+
+/// Runs it once.
+async fn once(arguments: &Arguments) -> anyhow::Result<Outcome> {
+    let temporary = crate::lab::temporary("grayfin-demo-")?;
+    let folder = arguments.dir.clone().unwrap_or_else(|| temporary.path().join("lab"));
+    let mut options = Options {
+        version: FROM.to_owned(),
+        hosts: 4,
+        time_scale: arguments.time_scale,
+        ..Options::default()
+    };
+    site::configure(&mut options);
+    say("Grayfin demo. The database is a stand-in (a test double), not a DolphinDB server.");
+    say(&format!("1. bringing up 4 hosts with 3 controllers and 4 data nodes on {FROM} …"));
+    let lab = match Box::pin(Lab::up(&folder, &options)).await {
+        Ok(lab) => lab,
+        Err(error) => return late(error),
+    };
+    let mut verdict = Verdict::default();
+    if let Err(error) = Box::pin(play(&lab, arguments, &mut verdict)).await {
+        verdict.claim("the demo came to its end", Err(error));
+    }
+    if verdict.failed.is_empty() {
+        tally(&verdict);
+        let gone = lab.down().map_err(|error| Doubtful(format!("{error:#}")));
+        return gone.map_or_else(|error| late(error.into()), |()| Ok(Outcome::Held));
+    }
+    if !verdict.wrong
+        && let Some(harm) = Box::pin(lab.harm()).await
+    {
+        verdict.claim("nothing worse happened meanwhile", Err(anyhow!(harm)));
+    }
+    let kept = lab.down_keeping_files()?;
+    let _kept_folder = temporary.keep();
+    say(&format!("the lab's files are kept: {}", kept.display()));
+    tally(&verdict);
+    Ok(if verdict.wrong { Outcome::Failed } else { Outcome::Late(verdict.why) })
+}
+
+/// An error that a busy machine excuses is an outcome.
+fn late(error: anyhow::Error) -> anyhow::Result<Outcome> {
+    match verdict::Verdict::of(&error) {
+        verdict::Verdict::Late(why) => {
+            say(&format!("error: {why}"));
+            Ok(Outcome::Late(why))
+        }
+        verdict::Verdict::Wrong(_) => Err(error),
+    }
+}
+
+/// Everything that is shown on a lab.
+async fn play(lab: &Lab, arguments: &Arguments, verdict: &mut Verdict) -> anyhow::Result<()> {
+    site::furnish(lab).await?;
+    let files = checks::site_files(lab)?;
+    let (status, seen) = rollout(lab, verdict).await?;
+    say("3. checking what came of it, without asking Grayfin where it can be done …");
+    checks::all(lab, &status, &seen, TO, verdict).await;
+    verdict.claim("the site's own files are as they were", checks::untouched(lab, &files));
+    verdict.claim("data, jobs and stream tables are there again", site::counted(lab).await);
+    if !arguments.no_controls {
+        say("4. controls: each of these must be noticed …");
+        controls::all(lab, verdict).await;
+    }
+    Ok(())
+}
+
+/// Says how much held, and what did not.
+fn tally(verdict: &Verdict) {
+    say(&format!("{} claims held, {} failed", verdict.held, verdict.failed.len()));
+    for claim in &verdict.failed {
+        say(&format!("  failed: {claim}"));
+    }
+}
+
+/// The rollout itself, under the observer's eyes.
+async fn rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutStatus, Report)> {
+    let name = lab.cluster().name.clone();
+    lab.wait_ready(TO, &["--canary", "new", "--rate", CANARY_RATE]).await?;
+    say(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch"));
+    let observer = lab.observer()?;
+    let arguments = [
+        "rollout",
+        "start",
+        &name,
+        "--to",
+        TO,
+        "--yes",
+        "--watch",
+        "--canary",
+        "new",
+        "--rate",
+        CANARY_RATE,
+    ];
+    let mut out = String::new();
+    let code = lab.stream(&arguments, ROLLOUT_LIMIT, |line| {
+        say(&format!("   | {line}"));
+        out.push_str(line);
+        out.push('\n');
+    });
+    let code = code.await?;
+    let seen = observer.stop();
+    let all: Vec<RolloutStatus> = lab.ask(&["rollout", "list", "--json"]).await?;
+    let Some(status) = all.into_iter().next() else {
+        let done = Finished { code, out, err: String::new() };
+        let text = format!("no rollout began: {}", words(&done));
+        return Err(if done.may_pass() { Doubtful(text).into() } else { anyhow!(text) });
+    };
+    verdict.claim(
+        "the rollout's command ended with exit code 0",
+        if code == Some(0) { Ok("it did".to_owned()) } else { Err(anyhow!("it was {code:?}")) },
+    );
+    Ok((status, seen))
+}
+
+/// Runs the demo until its end, Ctrl-C or SIGTERM; the lab is gone afterwards in each case.
+pub fn main(arguments: &Arguments) -> std::process::ExitCode {
+    run_to_end(run(arguments))
+}
+
+/// Runs something that owns a lab until its end, Ctrl-C or SIGTERM; dropping it takes the lab down.
+pub(crate) fn run_to_end(
+    work: impl Future<Output = anyhow::Result<bool>>,
+) -> std::process::ExitCode {
+    use std::process::ExitCode;
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let runtime = match tokio::runtime::Runtime::new() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            say(&format!("error: {error}"));
+            return ExitCode::from(70);
+        }
+    };
+    runtime.block_on(async {
+        let interrupted = async {
+            let mut term = signal(SignalKind::terminate())?;
+            let mut interrupt = signal(SignalKind::interrupt())?;
+            tokio::select! { _ = term.recv() => {}, _ = interrupt.recv() => {} }
+            std::io::Result::Ok(())
+        };
+        tokio::select! {
+            result = work => match result {
+                Ok(true) => ExitCode::SUCCESS,
+                Ok(false) => ExitCode::from(1),
+                Err(error) => {
+                    say(&format!("error: {error:#}"));
+                    ExitCode::from(1)
+                }
+            },
+            _ = interrupted => {
+                say("interrupted: the lab was taken down");
+                ExitCode::from(130)
+            }
+        }
+    })
+}

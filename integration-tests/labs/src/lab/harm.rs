@@ -1,0 +1,139 @@
+//! What must never happen in a lab, whatever else goes wrong there: hosts down together, rows lost.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use grayfin_types::rollout::RolloutStatus;
+use rustix::process::Signal;
+
+use super::{Lab, Target};
+use crate::hostns::Isolation;
+use crate::observer::Report;
+use crate::relay::Mode;
+use crate::wait;
+
+/// For coordinators that a test has ended or cut off to come back and to answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(120);
+
+/// What is remembered of a lab for that.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    /// What its observers see.
+    reports: Mutex<Vec<Arc<Mutex<Report>>>>,
+    /// Hosts that a test disturbed itself, by name.
+    disturbed: Mutex<BTreeSet<String>>,
+    /// A test deletes acknowledged rows itself.
+    deletes_rows: AtomicBool,
+}
+
+impl Memory {
+    /// Keeps what an observer sees.
+    pub(super) fn keep(&self, report: Arc<Mutex<Report>>) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).push(report);
+    }
+
+    /// The test took nodes of this host down, or makes them fail.
+    pub(super) fn disturbs(&self, host: &str) {
+        self.disturbed.lock().unwrap_or_else(PoisonError::into_inner).insert(host.to_owned());
+    }
+
+    /// Hosts that were down together although the test disturbed neither.
+    fn together(&self) -> Option<String> {
+        let disturbed = self.disturbed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        reports.iter().find_map(|report| {
+            let report = report.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let overlaps = report.overlaps();
+            let ours = |host: &String| !disturbed.contains(host);
+            let found = overlaps.iter().find(|it| ours(&it.first) && ours(&it.second))?;
+            Some(format!("`{}` and `{}` were down together", found.first, found.second))
+        })
+    }
+}
+
+impl Lab {
+    /// Remembers that the test deletes rows that were acknowledged to the canary: they are no harm.
+    pub fn deletes_rows(&self) {
+        self.memory.deletes_rows.store(true, Ordering::Relaxed);
+    }
+
+    /// Says what happened that no busy machine excuses. Where the coordinators cannot be asked for lost
+    /// rows, nobody can say that there are none.
+    pub(crate) async fn harm(&self) -> Option<String> {
+        if let Some(together) = self.memory.together() {
+            return Some(together);
+        }
+        if self.options().no_grayfin || self.memory.deletes_rows.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.bring_coordinators_back().await;
+        let asked = wait::until("the coordinators to say what is lost", ANSWER_LIMIT, || async {
+            let all = self.ask::<Vec<RolloutStatus>>(&["rollout", "list", "--json"]).await;
+            all.map_err(|error| format!("{error:#}"))
+        });
+        match asked.await {
+            Ok(rollouts) => {
+                let lost = rollouts.iter().find(|rollout| rollout.canary.lost > 0)?;
+                Some(format!("{} acknowledged rows are lost", lost.canary.lost))
+            }
+            Err(error) => Some(format!("whether rows are lost is unknown: {error:#}")),
+        }
+    }
+
+    /// The test may have been at a place where coordinators are dead, stand still or are cut off.
+    async fn bring_coordinators_back(&self) {
+        self.relays.iter().for_each(|relay| relay.set(Mode::Open));
+        if self.isolation() == Isolation::Networks
+            && let Err(error) = self.join_all()
+        {
+            tracing::warn!(error = format!("{error:#}"), "the networks are not joined again");
+        }
+        for coordinator in &self.topology().coordinators {
+            let target = Target::Coordinator(coordinator.number);
+            let running = self.processes_of(&target).await.unwrap_or_default();
+            running.iter().for_each(|process| process.signal(Signal::CONT));
+            if running.is_empty()
+                && let Err(error) = self.start_coordinator(coordinator.number).await
+            {
+                tracing::warn!(error = format!("{error:#}"), "{target} does not start again");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observer::{NodeRecord, Span};
+
+    fn seen() -> Report {
+        let node = |alias: &str, host: &str| NodeRecord {
+            alias: alias.to_owned(),
+            host: host.to_owned(),
+            cluster: "c".to_owned(),
+            down: vec![Span { from_ms: 10, to_ms: Some(20) }],
+            processes: Vec::new(),
+        };
+        Report {
+            started_epoch_ms: 0,
+            samples: 3,
+            longest_gap_ms: 10,
+            late_samples: 0,
+            last_sample_ms: 30,
+            nodes: vec![node("a", "h1"), node("b", "h2")],
+            leaders: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn hosts_that_were_down_together_are_harm_unless_the_test_did_it() {
+        let memory = Memory::default();
+        assert_eq!(memory.together(), None);
+        memory.keep(Arc::new(Mutex::new(seen())));
+        assert_eq!(memory.together().unwrap(), "`h1` and `h2` were down together");
+        memory.disturbs("h2");
+        assert_eq!(memory.together(), None);
+    }
+}

@@ -1,0 +1,106 @@
+//! How the cells so far must end, host by host.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, bail, ensure};
+use grayfin_types::{
+    Code,
+    host_sequence::SequenceState,
+    rollout::{HostPhase, RolloutStatus},
+};
+
+use super::{End, Passed, Victim, end, passed};
+use crate::Lab;
+use crate::suite;
+
+/// What must still come of the cells so far.
+#[derive(Debug, Default)]
+pub(super) struct Awaited {
+    /// Hosts that must come back with the old version, and the place that decided it.
+    back: BTreeMap<u8, (End, String)>,
+    /// Hosts that lost their power before anything was stopped there: nobody was to end their nodes, so the rollout
+    /// may halt until they are up and somebody leads it on.
+    disturbed: BTreeSet<u8>,
+}
+
+impl Awaited {
+    /// Somebody changed the new software of a host: it will be undone.
+    pub(super) fn spoiled(&mut self, host: u8, place: &str) {
+        self.back.insert(host, (End::Undone, place.to_owned()));
+    }
+
+    /// A host's agent was met at a place. One that must turn back may not have gone on.
+    pub(super) fn met(&self, host: u8, place: &str) -> anyhow::Result<()> {
+        let Some((End::TurnsBack, since)) = self.back.get(&host) else { return Ok(()) };
+        let forward = passed(place)? == Passed::Going
+            && ["check", "execute", "verify", "started", "finished"]
+                .iter()
+                .any(|kind| place.split('.').any(|part| part == *kind));
+        ensure!(!forward, "host {host} went on to {place} after it lost its power at {since}");
+        Ok(())
+    }
+
+    /// The victim was killed at a place of a host.
+    pub(super) fn killed(&mut self, host: u8, place: &str, victim: Victim) -> anyhow::Result<()> {
+        if victim == Victim::Machine
+            && place.split('.').any(|part| ["stage", "guard"].contains(&part))
+        {
+            self.disturbed.insert(host);
+        }
+        match end(place, victim)?.with_context(|| format!("{victim:?} at {place} is no cell"))? {
+            End::TurnsBack => {
+                self.back.entry(host).or_insert_with(|| (End::TurnsBack, place.to_owned()));
+            }
+            // It was decided before: by whoever changed the software, or by an earlier loss.
+            End::Succeeds | End::Undone | End::AsBefore => {}
+        }
+        Ok(())
+    }
+
+    /// A rollout is halted: one of the hosts that are awaited has come back, for the right reason.
+    /// Returns which.
+    pub(super) fn halted(&self, lab: &Lab, status: &RolloutStatus) -> anyhow::Result<u8> {
+        let said = suite::summary(status);
+        if let Some(why) = status.waiting.iter().find(|it| it.code == Code::StagingDisturbed) {
+            let host = lab.number_of(&why.subject)?;
+            ensure!(self.disturbed.contains(&host), "nobody disturbed host {host}: {said}");
+            return Ok(host);
+        }
+        let failed = status.hosts.iter().find(|host| host.phase == HostPhase::Failed);
+        let failed = failed.with_context(|| format!("halted, and no host failed: {said}"))?;
+        let host = lab.number_of(&failed.host)?;
+        if let Some(SequenceState::Refused { code: Code::NodeDown, .. }) = &failed.sequence
+            && self.disturbed.contains(&host)
+        {
+            return Ok(host);
+        }
+        let Some((end, place)) = self.back.get(&host) else {
+            bail!("it must succeed by itself, but: {said}");
+        };
+        let code = match &failed.sequence {
+            Some(SequenceState::Undone { code, .. }) => *code,
+            // The power went before the first node was stopped: there was nothing to undo.
+            Some(SequenceState::Refused { code, .. }) if *end == End::TurnsBack => *code,
+            _ => bail!("after {place} it must come back with the old version, but: {said}"),
+        };
+        let by_restart = code == Code::HostRestarted;
+        ensure!(by_restart == (*end == End::TurnsBack), "after {place}, another reason: {said}");
+        ensure!(status.waiting.iter().any(|it| it.code == code), "it does not say why: {said}");
+        Ok(host)
+    }
+
+    /// The host is led on.
+    pub(super) fn led_on(&mut self, host: u8) {
+        self.back.remove(&host);
+    }
+
+    /// Everything that was awaited has come.
+    pub(super) fn ensure_none(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.back.is_empty(),
+            "these never came back with the old version: {:?}",
+            self.back
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,286 @@
+//! The crash matrix: who is killed at which place of the code's own list, how often a lab passes the
+//! place, and how each cell must end.
+//!
+//! The list is `grayfin-agent fail-points`, which the host agent makes from the core's list of steps.
+//! [`table`] is what `docs/develop/crash-matrix.md` shows; a test compares the two, so that a new step
+//! or a new kind of ledger entry cannot be forgotten: [`passed`] does not know it, and says so.
+
+mod awaited;
+mod run;
+
+use std::collections::BTreeSet;
+
+use anyhow::Context;
+use grayfin_types::host_sequence::Step;
+
+pub use run::{Places, Run, drive};
+
+/// Who is killed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Victim {
+    /// The host agent that stands at the place.
+    Agent,
+    /// The coordinator; the host agent works on without it.
+    Coordinator,
+    /// Both at once; the host agent is back first.
+    Both,
+    /// The host agent's whole machine loses its power, and boots.
+    Machine,
+}
+
+impl Victim {
+    /// All of them.
+    pub const ALL: [Self; 4] = [Self::Agent, Self::Coordinator, Self::Both, Self::Machine];
+}
+
+/// When a rollout on a lab passes a place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Passed {
+    /// On each host that goes well.
+    Going,
+    /// On one host of a rollout at least: the canary writes and is read from one, all set
+    /// their controllers at the same time, and an agent that is killed in the middle of closing
+    /// tidies up in another way.
+    OneHost,
+    /// On a host whose software somebody changes during the upgrade: it fails, is undone, and is
+    /// tried again.
+    Undo,
+    /// When a host boots that lost its power while it was held.
+    Boot,
+    /// Not in these rollouts.
+    Elsewhere(&'static str),
+}
+
+/// Says when a place is passed.
+///
+/// # Errors
+/// If the place is of no known kind.
+pub fn passed(place: &str) -> anyhow::Result<Passed> {
+    use Passed::{Boot, Elsewhere, Going, OneHost, Undo};
+    let (stem, _) = split(place)?;
+    let parts: Vec<&str> = stem.split('.').collect();
+    Ok(match parts.as_slice() {
+        ["ledger", "made" | "welcomed"] => {
+            Elsewhere("a host agent's first start, or its first session: doubles")
+        }
+        ["ledger", "raised"] => Elsewhere("a term that grows within a session: doubles"),
+        ["ledger", "readmitted"] => Elsewhere("an operator's readmission: doubles"),
+        ["ledger", "host_restarted"] => Boot,
+        ["ledger", "canary_answered"] => Elsewhere("needs five canary orders: doubles"),
+        ["ledger", "staging", "failed"] => Elsewhere("a package that cannot be staged: doubles"),
+        ["ledger", "ordered", "undo" | "abort"] => Elsewhere("an operator's wish: doubles"),
+        ["ledger", "ended", "refused" | "failed"] => Elsewhere("another end: doubles"),
+        ["ledger", "undo_started" | "undone", "start"] | ["act", "undo", "start"] => {
+            Elsewhere("a start that fails for good: doubles")
+        }
+        ["ledger", "undo_failed", _] => Elsewhere("an undo that fails: doubles"),
+        ["ledger", "failed", step] if *step != "upgrade" => {
+            Elsewhere("another step that fails: doubles")
+        }
+        ["ledger", "journal", step] if !["backup", "upgrade"].contains(step) => {
+            Elsewhere("it writes a journal only after a loss: doubles")
+        }
+        ["act", "fetch_package"] => Elsewhere("hosts of a lab have their package: doubles"),
+        ["ledger", "ordered", "canary_start" | "canary_stop" | "canary_check"]
+        | ["ledger", "temporary"]
+        | ["act", "tidy"] => OneHost,
+        ["ledger", "ordered", "retry"]
+        | ["ledger", "failed", _]
+        | ["ledger", "undo_started" | "undone", _]
+        | ["ledger", "ended", "undone"]
+        | ["act", "undo", _] => Undo,
+        ["ledger", "promised" | "first_start" | "captured" | "going_down"]
+        | ["ledger", "ordered", "stage" | "run" | "close"]
+        | ["ledger", "staging", "started" | "finished"]
+        | ["ledger", "ended", "up"]
+        | ["ledger", "started" | "finished" | "journal", _]
+        | ["act", "settle" | "check" | "execute" | "verify", _] => Going,
+        _ => anyhow::bail!("`{place}` is new: say in `matrix::passed` when a lab passes it"),
+    })
+}
+
+/// How a cell must end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    /// The host comes up with the new version, and nobody is asked for.
+    Succeeds,
+    /// The host comes back with the old version because its machine was restarted; the rollout halts,
+    /// and `retry` succeeds.
+    TurnsBack,
+    /// It was on its way back, and goes on so: up with the old version, halted, `retry` succeeds.
+    Undone,
+    /// As the place where the host lost its power before.
+    AsBefore,
+}
+
+impl End {
+    /// What the table says.
+    const fn letter(self) -> &'static str {
+        match self {
+            Self::Succeeds => "S",
+            Self::TurnsBack => "R",
+            Self::Undone => "U",
+            Self::AsBefore => "=",
+        }
+    }
+}
+
+/// Says how the cell of a place and a victim must end; none if there is no such cell on a lab.
+///
+/// # Errors
+/// If the place is of no known kind.
+pub fn end(place: &str, victim: Victim) -> anyhow::Result<Option<End>> {
+    let passed = passed(place)?;
+    // In the middle of its own write only the host agent can be killed.
+    if is_torn(place) && victim == Victim::Coordinator {
+        return Ok(None);
+    }
+    Ok(match (passed, victim) {
+        (Passed::Elsewhere(_), _) => None,
+        (Passed::Boot, Victim::Machine) => Some(End::AsBefore),
+        (Passed::Boot, Victim::Agent | Victim::Coordinator | Victim::Both) => None,
+        (Passed::Undo, _) => Some(End::Undone),
+        (Passed::Going, Victim::Machine) if down_without_backup(place)? => Some(End::TurnsBack),
+        (Passed::Going | Passed::OneHost, _) => Some(End::Succeeds),
+    })
+}
+
+/// Tells whether the ledger says at a place that nodes may be down while the backup is not complete.
+/// After a boot from there anything may run again and have changed what was saved: no way on.
+fn down_without_backup(place: &str) -> anyhow::Result<bool> {
+    let (stem, side) = split(place)?;
+    let parts: Vec<&str> = stem.split('.').collect();
+    let step = |name: &str| {
+        let found = Step::ALL.into_iter().find(|step| step.name() == name);
+        found.with_context(|| format!("`{place}` is at no step"))
+    };
+    // An entry that is not whole was never written.
+    let written = side == "after";
+    let (begun, done) = match parts.as_slice() {
+        // These belong to `quiesce`.
+        ["ledger", "captured" | "going_down"] => (Some(Step::Quiesce), None),
+        ["ledger", "started", name] if written => (Some(step(name)?), before(step(name)?)),
+        ["ledger", "finished", name] if written => (Some(step(name)?), Some(step(name)?)),
+        ["ledger", "finished" | "journal", name] | ["act", "execute" | "verify", name] => {
+            (Some(step(name)?), before(step(name)?))
+        }
+        ["ledger", "started", name] | ["act", "settle" | "check", name] => {
+            (before(step(name)?), before(step(name)?))
+        }
+        _ => (None, None),
+    };
+    Ok(begun >= Some(Step::Quiesce) && done < Some(Step::Backup))
+}
+
+/// The step before a step.
+fn before(step: Step) -> Option<Step> {
+    Step::ALL.into_iter().rfind(|other| *other < step)
+}
+
+/// The choice for every day, by name alone so that a new step has its part in it: before and after
+/// each step's action, and each undoing.
+pub fn is_action(place: &str) -> bool {
+    ["act.execute.", "act.undo."].iter().any(|kind| place.starts_with(kind))
+}
+
+/// The place without its side, and the side: `before`, `torn` or `after`.
+fn split(place: &str) -> anyhow::Result<(&str, &str)> {
+    place.rsplit_once('.').with_context(|| format!("`{place}` has no side"))
+}
+
+/// True for the middle of a write: the process ends there by itself, it cannot stand still.
+pub fn is_torn(place: &str) -> bool {
+    place.ends_with(".torn")
+}
+
+/// The generated part of `docs/develop/crash-matrix.md`.
+///
+/// # Errors
+/// If a place is of no known kind.
+pub fn table(places: &[String]) -> anyhow::Result<String> {
+    let mut text = "| place | sides | passed | agent | coordinator | both | machine |\n\
+        |---|---|---|---|---|---|---|\n"
+        .to_owned();
+    let mut seen = BTreeSet::new();
+    for place in places {
+        let (stem, _) = split(place)?;
+        if !seen.insert(stem.to_owned()) {
+            continue;
+        }
+        let sides = places.iter().filter_map(|it| it.strip_prefix(stem)?.strip_prefix('.'));
+        let sides: Vec<&str> = sides.filter(|side| !side.contains('.')).collect();
+        let row = match passed(place)? {
+            Passed::Going => "by each host".to_owned(),
+            Passed::OneHost => "by one host".to_owned(),
+            Passed::Undo => "on the way back".to_owned(),
+            Passed::Boot => "by a host that boots".to_owned(),
+            Passed::Elsewhere(why) => format!("not here: {why}"),
+        };
+        let mut cells = Vec::new();
+        for victim in Victim::ALL {
+            cells.push(cell(stem, &sides, victim)?);
+        }
+        let cells = cells.join(" | ");
+        text.push_str(&format!("| `{stem}` | {} | {row} | {cells} |\n", sides.join(", ")));
+    }
+    Ok(text)
+}
+
+/// One letter, or one for each side where they differ.
+fn cell(stem: &str, sides: &[&str], victim: Victim) -> anyhow::Result<String> {
+    let mut letters = Vec::new();
+    for side in sides {
+        letters.extend(end(&format!("{stem}.{side}"), victim)?.map(End::letter));
+    }
+    Ok(match letters.first() {
+        None => "–".to_owned(),
+        Some(first) if letters.iter().all(|it| it == first) => (*first).to_owned(),
+        Some(_) => letters.join(", "),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_kind_of_place_is_noticed() {
+        for place in ["ledger.blessed.before", "act.dance.stop.after", "nonsense"] {
+            assert!(passed(place).is_err(), "{place}");
+        }
+        assert_eq!(passed("act.execute.stop.after").unwrap(), Passed::Going);
+        assert_eq!(passed("ledger.undone.stop.torn").unwrap(), Passed::Undo);
+    }
+
+    #[test]
+    fn a_coordinator_cannot_be_killed_in_the_middle_of_the_agents_write() {
+        let place = "ledger.promised.torn";
+        assert_eq!(end(place, Victim::Coordinator).unwrap(), None);
+        assert_eq!(end(place, Victim::Both).unwrap(), Some(End::Succeeds));
+        let place = "ledger.promised.after";
+        assert_eq!(end(place, Victim::Coordinator).unwrap(), Some(End::Succeeds));
+    }
+
+    /// From the durable begin of `quiesce` to the durable end of `backup`.
+    #[test]
+    fn a_machine_turns_its_host_back_only_between_the_first_stop_and_the_backup() {
+        for (place, expected) in [
+            ("act.check.quiesce.after", End::Succeeds),
+            ("ledger.started.quiesce.torn", End::Succeeds),
+            ("ledger.started.quiesce.after", End::TurnsBack),
+            ("ledger.going_down.before", End::TurnsBack),
+            ("act.settle.stop.before", End::TurnsBack),
+            ("act.verify.backup.after", End::TurnsBack),
+            ("ledger.finished.backup.torn", End::TurnsBack),
+            ("ledger.finished.backup.after", End::Succeeds),
+            ("act.settle.upgrade.before", End::Succeeds),
+            ("ledger.first_start.before", End::Succeeds),
+            ("ledger.undone.upgrade.before", End::Undone),
+            ("ledger.host_restarted.torn", End::AsBefore),
+        ] {
+            assert_eq!(end(place, Victim::Machine).unwrap(), Some(expected), "{place}");
+            let agent = end(place, Victim::Agent).unwrap();
+            assert_ne!(agent, Some(End::TurnsBack), "{place}");
+        }
+    }
+}

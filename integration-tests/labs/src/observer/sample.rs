@@ -1,0 +1,129 @@
+//! One look at all processes and ports, again and again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use grayfin_types::text::millis;
+use tokio::sync::watch;
+
+use super::identify::{Found, Watched, identify};
+use super::{SAMPLE_EVERY, Shared, locked};
+use crate::processes::{self, ProcessId};
+use crate::wait;
+
+/// What is no node after so many looks, about a second, hardly ever becomes one, and is looked at once in so many
+/// looks from then on. Between fork and exec there are microseconds, but a busy machine may take its time.
+const OFTEN: u32 = 33;
+
+/// The parts of a look that takes longer are of different moments: a host that has come up and another one that has
+/// gone down since would seem to be down together.
+const LOOK_MAX: Duration = Duration::from_secs(1);
+
+/// Looks that may take too long, one after the other, before one counts all the same.
+const SLOW_LOOKS_MAX: u32 = 5;
+
+/// Looks until told to stop, and then once more.
+pub(super) fn run(watched: &[Watched], report: &Shared, stop: &watch::Receiver<bool>) {
+    let mut sampler = Sampler::default();
+    let started = Instant::now();
+    loop {
+        let last = *stop.borrow();
+        let begun = Instant::now();
+        let seen = sampler.look_at_once(watched);
+        let at = millis(started.elapsed());
+        locked(report).add_sample(at, &seen);
+        if last {
+            return;
+        }
+        wait::pause_thread(SAMPLE_EVERY.saturating_sub(begun.elapsed()));
+    }
+}
+
+/// What one look found about one node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Seen {
+    /// Its live processes.
+    pub(super) processes: Vec<ProcessId>,
+    /// Its port is open.
+    pub(super) listening: bool,
+}
+
+/// Remembers who is who, so that a look stays cheap.
+#[derive(Debug, Default)]
+struct Sampler {
+    known: BTreeMap<i32, Found>,
+    others: BTreeMap<i32, u32>,
+}
+
+impl Sampler {
+    /// Looks until everything was seen within a moment.
+    fn look_at_once(&mut self, watched: &[Watched]) -> Vec<Seen> {
+        for _ in 0..SLOW_LOOKS_MAX {
+            let began = Instant::now();
+            let seen = self.look(watched);
+            if began.elapsed() <= LOOK_MAX {
+                return seen;
+            }
+        }
+        self.look(watched)
+    }
+
+    fn look(&mut self, watched: &[Watched]) -> Vec<Seen> {
+        let pids: BTreeSet<i32> = processes::all().into_iter().collect();
+        self.known.retain(|pid, _| pids.contains(pid));
+        self.others.retain(|pid, _| pids.contains(pid));
+        for pid in pids {
+            self.learn(pid, watched);
+        }
+        let mut listening = self.listening(watched);
+        let runs = |index: usize| self.known.values().any(|found| found.node == index);
+        let silent = |node: &Watched| !listening.contains(&node.address);
+        // The kernel tells of its sockets piece by piece, and may pass one over while another one is closed.
+        if watched.iter().enumerate().any(|(index, node)| silent(node) && runs(index)) {
+            listening.extend(self.listening(watched));
+        }
+        watched
+            .iter()
+            .enumerate()
+            .map(|(index, node)| Seen {
+                processes: self
+                    .known
+                    .values()
+                    .filter(|found| found.node == index)
+                    .map(|found| found.process)
+                    .collect(),
+                listening: listening.contains(&node.address),
+            })
+            .collect()
+    }
+
+    /// Addresses that somebody listens on.
+    fn listening(&self, watched: &[Watched]) -> BTreeSet<String> {
+        let mut listening = processes::listening();
+        // A lab may have networks of its own.
+        if watched.iter().any(|node| !node.address.starts_with("127.")) {
+            for pid in self.known.keys() {
+                listening.extend(processes::listening_beside(*pid));
+            }
+        }
+        listening
+    }
+
+    fn learn(&mut self, pid: i32, watched: &[Watched]) {
+        if let Some(found) = self.known.get(&pid) {
+            if found.process.is_alive() {
+                return;
+            }
+            self.known.remove(&pid);
+        }
+        let looks = self.others.entry(pid).or_default();
+        *looks = looks.wrapping_add(1);
+        if *looks > OFTEN && !looks.is_multiple_of(OFTEN) {
+            return;
+        }
+        if let Some(found) = identify(pid, watched).filter(|found| found.process.is_alive()) {
+            self.others.remove(&pid);
+            self.known.insert(pid, found);
+        }
+    }
+}

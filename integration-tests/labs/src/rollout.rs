@@ -1,0 +1,224 @@
+//! Rollouts in a lab, driven through the command line as an operator would, and judged without it.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use grayfin_types::{Code, rollout::RolloutStatus};
+use serde::de::DeserializeOwned;
+use standin::config::Role;
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use crate::lab::Question;
+use crate::observer::Report;
+use crate::suite::{NOTICE_LIMIT, words};
+use crate::topology::Node;
+use crate::verdict::Doubtful;
+use crate::{Lab, wait};
+
+/// For a command that only asks.
+const ASK_LIMIT: Duration = Duration::from_secs(120);
+
+/// With these the command line gives up, after a while of its own: no coordinator has answered for the group.
+const GAVE_UP: [Code; 3] = [Code::NotLeader, Code::NoQuorum, Code::Unreachable];
+
+/// What may stand against a rollout for a moment on a busy machine: an election, or a look or a heartbeat that comes
+/// late.
+const PASSING: [Code; 7] = [
+    Code::FactUnknown,
+    Code::FactStale,
+    Code::AgentMissing,
+    Code::NodeDown,
+    Code::QuorumAtRisk,
+    Code::LeaderUnclear,
+    Code::NotCaughtUp,
+];
+
+/// What a finished command left.
+#[derive(Debug, Clone)]
+pub struct Finished {
+    /// Exit code; none if a signal ended it.
+    pub code: Option<i32>,
+    /// Standard output.
+    pub out: String,
+    /// Standard error.
+    pub err: String,
+}
+
+impl From<std::process::Output> for Finished {
+    fn from(output: std::process::Output) -> Self {
+        Self {
+            code: output.status.code(),
+            out: String::from_utf8_lossy(&output.stdout).into_owned(),
+            err: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
+}
+
+impl Finished {
+    /// Tells whether it failed and names one of these codes.
+    fn failed_by(&self, codes: &[Code]) -> bool {
+        let named =
+            |code: &Code| [&self.out, &self.err].iter().any(|it| it.contains(code.as_str()));
+        self.code != Some(0) && codes.iter().any(named)
+    }
+
+    /// Tells whether what was asked for was refused for something that passes by itself.
+    pub fn may_pass(&self) -> bool {
+        self.failed_by(&PASSING) || self.failed_by(&GAVE_UP)
+    }
+
+    /// Returns it if a coordinator has answered, whatever it said. On a busy machine there may be none for a while.
+    pub fn answered(self) -> Result<Self, Doubtful> {
+        if self.failed_by(&GAVE_UP) { Err(Doubtful(words(&self))) } else { Ok(self) }
+    }
+}
+
+impl Lab {
+    /// Runs the CLI to its end.
+    pub async fn cli(&self, arguments: &[&str]) -> anyhow::Result<Finished> {
+        let what = format!("`grayfin {}`", arguments.join(" "));
+        let output = wait::within(&what, ASK_LIMIT, self.grayfin(arguments).output()).await??;
+        Ok(output.into())
+    }
+
+    /// Runs the CLI and reads the one document that it prints.
+    pub async fn ask<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
+        let done = self.cli(arguments).await?.answered()?;
+        ensure!(
+            done.code == Some(0),
+            "`grayfin {}` ended with {:?}: {}{}",
+            arguments.join(" "),
+            done.code,
+            done.out,
+            done.err
+        );
+        serde_json::from_slice(done.out.as_bytes()).with_context(|| {
+            format!("`grayfin {}` printed no document: {}", arguments.join(" "), done.out)
+        })
+    }
+
+    /// Starts a rollout of the first cluster and returns its id. Where something stands against it that passes by
+    /// itself, nothing has begun, and it is started again.
+    pub async fn start_rollout(&self, target: &str, more: &[&str]) -> anyhow::Result<String> {
+        let name = self.cluster().name.clone();
+        // If only the answer was lost, the same rollout is meant.
+        let wish = uuid::Uuid::new_v4().to_string();
+        let mut arguments = vec!["rollout", "start", &name, "--to", target, "--yes", "--json"];
+        arguments.extend(["--request-id", &wish]);
+        arguments.extend_from_slice(more);
+        let what = format!("a rollout to {target} to begin");
+        let begun = wait::until(&what, NOTICE_LIMIT, || async {
+            let done = self.cli(&arguments).await.map_err(|error| format!("{error:#}"))?;
+            if done.may_pass() { Err(words(&done)) } else { Ok(done) }
+        });
+        let done = Box::pin(begun).await?;
+        ensure!(done.code == Some(0), "no rollout to {target} begins: {}", words(&done));
+        let answer: serde_json::Value = serde_json::from_slice(done.out.as_bytes())
+            .with_context(|| format!("`rollout start` printed no document: {}", words(&done)))?;
+        let id = answer.get("id").and_then(serde_json::Value::as_str);
+        Ok(id.with_context(|| format!("no rollout id in {answer}"))?.to_owned())
+    }
+
+    /// Asks where a rollout stands.
+    pub async fn rollout(&self, id: &str) -> anyhow::Result<RolloutStatus> {
+        self.answer(Question::Rollout(id)).await
+    }
+
+    /// Waits until a rollout is in a final state, within a limit.
+    pub async fn wait_rollout(&self, id: &str, limit: Duration) -> anyhow::Result<RolloutStatus> {
+        wait::until(&format!("rollout {id} to end"), limit, || async {
+            let status = self.rollout(id).await.map_err(|e| format!("{e:#}"))?;
+            if status.state.is_final() {
+                Ok(status)
+            } else {
+                Err(format!(
+                    "{}: {:?} waiting for {:?}",
+                    status.state, status.hosts, status.waiting
+                ))
+            }
+        })
+        .await
+    }
+
+    /// Runs a command and hands every line of its output on as it comes; returns the exit code.
+    pub async fn stream(
+        &self,
+        arguments: &[&str],
+        limit: Duration,
+        mut line: impl FnMut(&str),
+    ) -> anyhow::Result<Option<i32>> {
+        let mut child =
+            self.grayfin(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut out = BufReader::new(child.stdout.take().context("standard output")?).lines();
+        let mut err = BufReader::new(child.stderr.take().context("standard error")?).lines();
+        let whole = async {
+            let (mut out_open, mut err_open) = (true, true);
+            while out_open || err_open {
+                let (next, open) = tokio::select! {
+                    next = out.next_line(), if out_open => (next?, &mut out_open),
+                    next = err.next_line(), if err_open => (next?, &mut err_open),
+                };
+                match next {
+                    Some(text) => line(&text),
+                    None => *open = false,
+                }
+            }
+            anyhow::Ok(child.wait().await?.code())
+        };
+        wait::within(&format!("`grayfin {}`", arguments.join(" ")), limit, whole).await?
+    }
+
+    /// The version that every node of the first cluster answers with when it is asked directly.
+    pub async fn versions(&self) -> anyhow::Result<BTreeMap<String, String>> {
+        let mut versions = BTreeMap::new();
+        for node in &self.cluster().nodes {
+            versions.insert(node.alias().to_owned(), self.version_of(node).await?);
+        }
+        Ok(versions)
+    }
+
+    /// The version that a node answers with when it is asked directly.
+    pub async fn version_of(&self, node: &Node) -> anyhow::Result<String> {
+        // A DolphinDB agent takes no login.
+        let answer = self.ddb(node.alias())?.as_guest().text("version()").await;
+        let answer = answer.with_context(|| format!("ask `{}` for its version", node.alias()))?;
+        Ok(answer.split_whitespace().next().unwrap_or_default().to_owned())
+    }
+
+    /// Runs a verb of the host agent's own command line on a host, with that host's configuration.
+    pub async fn agent_cli(
+        &self,
+        host: u8,
+        verb: &[&str],
+    ) -> anyhow::Result<crate::hostns::Finished> {
+        let host = self.host(host)?;
+        let folder = self.paths().agent(&host.name);
+        let program = self.program(&host.name, "grayfin-agent").display().to_string();
+        let config = folder.join("agent.toml").display().to_string();
+        let mut argv = vec![program.as_str()];
+        argv.extend_from_slice(verb);
+        argv.extend_from_slice(&["--config", &config]);
+        let done = self.run_on(&host.name, folder, &argv, ASK_LIMIT).await?;
+        Ok(wait::ended(&argv.join(" "), ASK_LIMIT, done)?)
+    }
+
+    /// The lead of the DolphinDB controllers moved once at most over a rollout. On a busy machine they may elect
+    /// another one at any time.
+    pub fn ensure_led(&self, seen: &Report) -> Result<(), Doubtful> {
+        let changes = seen.leader_changes(&self.cluster().name);
+        if changes.len() <= 1 {
+            return Ok(());
+        }
+        let count = changes.len();
+        Err(Doubtful(format!(
+            "the leading DolphinDB controller changed {count} times: {changes:?}"
+        )))
+    }
+
+    /// How many nodes of the first cluster have a role.
+    pub fn count(&self, role: Role) -> usize {
+        self.cluster().with_role(role).count()
+    }
+}

@@ -1,0 +1,423 @@
+//! What the suites of whole labs share: refusals, stop points, how a rollout must end.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use grayfin_types::{
+    Code,
+    plan::{Plan, PlanAnswer},
+    rollout::{RolloutState, RolloutStatus},
+};
+
+use crate::lab::Question;
+use crate::observer::{Observer, Report};
+use crate::processes::ProcessId;
+use crate::rollout::Finished;
+use crate::{Lab, Target, wait};
+
+pub use crate::changed::Changed;
+pub use crate::in_lab::in_lab;
+
+/// The versions between which most suites upgrade: only the fourth number differs.
+pub const FROM: &str = "2.00.8.10";
+/// The target.
+pub const TO: &str = "2.00.8.12";
+/// The canary writes all the time, a little: what is tested is that nothing is lost.
+pub const CANARY: [&str; 4] = ["--canary", "new", "--rate", "20"];
+
+/// `datanodeRestartInterval` where it is configured: it is 0 while a host is down, and restored. Long enough,
+/// scaled too, to start nothing in the middle of a test; the version that is installed does not count the first
+/// hundred seconds.
+pub const RESTART_INTERVAL_S: i64 = 900;
+
+/// Returns the line for [`RESTART_INTERVAL_S`] in the controllers' configuration.
+pub fn restart_interval() -> Vec<String> {
+    vec![format!("datanodeRestartInterval={RESTART_INTERVAL_S}")]
+}
+
+/// The shortest recovery wait that a DolphinDB controller takes, 60 s, here 6 s: it copies the replicas of
+/// a host that is down for longer.
+#[must_use]
+pub fn short_recovery_wait() -> String {
+    "dfsRecoveryWaitTime=30000".to_owned()
+}
+
+/// A rollout over three hosts takes half a minute; this is for a machine that is very busy.
+pub const ROLLOUT_LIMIT: Duration = Duration::from_secs(420);
+/// For something that Grayfin notices by itself.
+pub const NOTICE_LIMIT: Duration = Duration::from_secs(90);
+
+/// Says something to the person who runs the test.
+pub fn say(text: &str) {
+    // Nobody can be told that standard error is gone.
+    writeln!(std::io::stderr(), "{text}").ok();
+}
+
+/// Everything that a command said.
+pub fn words(done: &Finished) -> String {
+    format!("exit code {:?}\n{}{}", done.code, done.out, done.err)
+}
+
+/// The page of a code is there and is about it.
+pub fn ensure_page(code: Code) -> anyhow::Result<()> {
+    let pages = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
+    let page = fs::read_to_string(pages.join(format!("{code}.md")))
+        .with_context(|| format!("the page of {code}"))?;
+    ensure!(page.contains(code.title()), "the page of {code} is about something else");
+    Ok(())
+}
+
+/// An observer's report in which nothing was stopped, after at least one more look.
+pub async fn ensure_untouched(observer: &Observer) -> anyhow::Result<()> {
+    let before = observer.report().samples;
+    wait::until("the observer to look once more", NOTICE_LIMIT, || async {
+        let seen = observer.report().samples;
+        if seen > before + 1 { Ok(()) } else { Err(format!("{seen} looks")) }
+    })
+    .await?;
+    let report = observer.report();
+    let changed = report.nodes_that_changed();
+    ensure!(changed.is_empty(), "these nodes were stopped or restarted: {changed:?}");
+    ensure!(
+        report.nodes.iter().all(|node| node.processes.len() == 1),
+        "the observer did not see one process of each node"
+    );
+    Ok(())
+}
+
+/// What a refusal must look like.
+#[derive(Debug, Clone, Copy)]
+pub struct Refusal<'a> {
+    /// The target.
+    pub to: &'a str,
+    /// More arguments.
+    pub more: &'a [&'a str],
+    /// The code that it must name.
+    pub code: Code,
+    /// Codes that may be named beside it; any other one would mislead.
+    pub also: &'a [Code],
+    /// Words that must be there: the file, the host, the line.
+    pub names: &'a [&'a str],
+}
+
+impl Refusal<'_> {
+    /// Tells whether its code stands against a rollout, and nothing beside it that would mislead.
+    fn is_what_stands(&self, answer: &PlanAnswer) -> bool {
+        let reasons = answer.findings.iter().flat_map(|finding| finding.decision.reasons());
+        let codes: Vec<Code> = reasons.map(|reason| reason.code).collect();
+        let is_known = |code: &Code| *code == self.code || self.also.contains(code);
+        !answer.ready && codes.contains(&self.code) && codes.iter().all(is_known)
+    }
+}
+
+impl Lab {
+    /// Asks what stands against a rollout of the first cluster.
+    pub async fn preflight(&self, to: &str, more: &[&str]) -> anyhow::Result<PlanAnswer> {
+        let name = self.cluster().name.clone();
+        let mut arguments = vec!["preflight", &name, "--to", to, "--json"];
+        arguments.extend_from_slice(more);
+        let done = self.cli(&arguments).await?;
+        serde_json::from_slice(done.out.as_bytes())
+            .with_context(|| format!("`preflight` printed no document: {}", words(&done)))
+    }
+
+    /// Waits until a rollout could start.
+    pub async fn wait_ready(&self, to: &str, more: &[&str]) -> anyhow::Result<()> {
+        self.plan(to, more).await.map(drop)
+    }
+
+    /// Waits until a rollout could start, and returns its plan.
+    pub async fn plan(&self, to: &str, more: &[&str]) -> anyhow::Result<Plan> {
+        let what = format!("a rollout to {to} to be possible");
+        wait::until(&what, NOTICE_LIMIT, || async {
+            let answer = self.preflight(to, more).await.map_err(|error| format!("{error:#}"))?;
+            let against = against(&answer);
+            answer.plan.filter(|_| answer.ready).ok_or_else(|| format!("{against:?}"))
+        })
+        .await
+    }
+
+    /// The hosts in the order of the plan, by number.
+    pub async fn order(&self) -> anyhow::Result<Vec<u8>> {
+        self.order_to(TO, &CANARY).await
+    }
+
+    /// The same of a plan to another version.
+    pub async fn order_to(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
+        let plan = self.plan(to, more).await?;
+        plan.hosts.iter().map(|host| self.number_of(&host.host)).collect()
+    }
+
+    /// Those of them that do not run the version yet.
+    pub async fn due(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
+        let plan = self.plan(to, more).await?;
+        let due = plan.hosts.iter().filter(|host| !host.already_done);
+        due.map(|host| self.number_of(&host.host)).collect()
+    }
+
+    /// `rollout start` is refused as it should be, and nothing was stopped or begun.
+    pub async fn ensure_refused(&self, expected: &Refusal<'_>) -> anyhow::Result<()> {
+        let (processes, rollouts) = (self.node_processes(), self.rollout_ids().await?);
+        let what = format!("{} to stand against a rollout, and nothing else", expected.code);
+        wait::until(&what, NOTICE_LIMIT, || async {
+            let answer = self.preflight(expected.to, expected.more).await;
+            let answer = answer.map_err(|error| format!("{error:#}"))?;
+            let found = || format!("ready: {}; {:?}", answer.ready, against(&answer));
+            if expected.is_what_stands(&answer) { Ok(()) } else { Err(found()) }
+        })
+        .await?;
+        let name = self.cluster().name.clone();
+        let mut arguments = vec!["rollout", "start", &name, "--to", expected.to, "--yes"];
+        arguments.extend_from_slice(expected.more);
+        let done = self.refused_by(&arguments, expected.code).await?;
+        let said = words(&done);
+        ensure!(done.code == Some(1), "it must be refused with exit code 1: {said}");
+        ensure!(
+            said.contains(expected.code.as_str()),
+            "it does not name {}: {said}",
+            expected.code
+        );
+        for name in expected.names {
+            ensure!(said.contains(name), "it does not name `{name}`: {said}");
+        }
+        ensure!(self.rollout_ids().await? == rollouts, "a rollout was begun: {said}");
+        let now = self.node_processes();
+        ensure!(now == processes, "nodes were stopped or started: {processes:?}, then {now:?}");
+        ensure_page(expected.code)
+    }
+
+    /// Runs a command that is to be refused for a reason. What passes by itself may stand before that one: then nothing
+    /// has happened, and it runs again.
+    pub async fn refused_by(&self, arguments: &[&str], code: Code) -> anyhow::Result<Finished> {
+        let what = format!("a refusal for {code}");
+        let refused = wait::until(&what, NOTICE_LIMIT, || async {
+            let done = self.cli(arguments).await.map_err(|error| format!("{error:#}"))?;
+            let said = words(&done);
+            if done.may_pass() && !said.contains(code.as_str()) { Err(said) } else { Ok(done) }
+        });
+        Box::pin(refused).await
+    }
+
+    /// Ids of all rollouts, newest first.
+    pub async fn rollout_ids(&self) -> anyhow::Result<Vec<String>> {
+        let all: Vec<RolloutStatus> = self.answer(Question::Rollouts).await?;
+        Ok(all.into_iter().map(|rollout| rollout.id.to_string()).collect())
+    }
+
+    /// Waits until a rollout is in a state, and returns what `status` says then.
+    pub async fn wait_state(&self, id: &str, state: RolloutState) -> anyhow::Result<RolloutStatus> {
+        self.wait_status(id, &format!("to be {state}"), |status| status.state == state).await
+    }
+
+    /// Waits until a rollout is halted, and returns what it says: it must name all of these, and
+    /// `explain` a way on.
+    pub async fn wait_halted(&self, id: &str, names: &[&str]) -> anyhow::Result<RolloutStatus> {
+        let status = self.wait_state(id, RolloutState::Halted).await?;
+        let said = summary(&status);
+        say(&said);
+        for name in names {
+            ensure!(said.contains(name), "it does not name `{name}`: {said}");
+        }
+        // While a host agent is still at work, `explain` says to watch, and names no other way yet.
+        let explained = wait::until("`explain` to name a way on", NOTICE_LIMIT, || async {
+            let named = self.named_verbs(id).await.map_err(|error| format!("{error:#}"))?;
+            let leads_on = named.iter().any(|verb| verb == "retry" || verb == "resume");
+            let at_work = named.first().is_some_and(|verb| verb == "watch");
+            if at_work && !leads_on { Err(format!("{named:?}")) } else { Ok((leads_on, named)) }
+        });
+        let (leads_on, named) = Box::pin(explained).await?;
+        ensure!(leads_on, "`explain` names no way on: {named:?}");
+        Ok(status)
+    }
+
+    /// Waits until `status` is as wanted; fails at once if the rollout ends in another way.
+    pub async fn wait_status(
+        &self,
+        id: &str,
+        what: &str,
+        wanted: impl Fn(&RolloutStatus) -> bool,
+    ) -> anyhow::Result<RolloutStatus> {
+        let waited = format!("rollout {id} {what}");
+        let found = wait::until(&waited, ROLLOUT_LIMIT, || async {
+            let status = self.rollout(id).await.map_err(|error| format!("{error:#}"))?;
+            if wanted(&status) {
+                Ok(Ok(status))
+            } else if status.state.is_final() {
+                Ok(Err(status))
+            } else {
+                Err(summary(&status))
+            }
+        });
+        match found.await? {
+            Ok(status) => Ok(status),
+            Err(ended) => {
+                bail!("waited for rollout {id} {what}, but it ended: {}", summary(&ended))
+            }
+        }
+    }
+
+    /// The rollout ended with everything proven: state, versions asked of each node directly, and
+    /// nobody seen down together.
+    pub async fn ensure_succeeded(
+        &self,
+        id: &str,
+        to: &str,
+        seen: &Report,
+    ) -> anyhow::Result<RolloutStatus> {
+        self.wait_rollout(id, ROLLOUT_LIMIT).await?;
+        let status: RolloutStatus = self.ask(&["rollout", "status", id, "--json"]).await?;
+        ensure!(status.state == RolloutState::Succeeded, "{}", summary(&status));
+        for (alias, version) in self.versions().await? {
+            ensure!(version == to, "`{alias}` answers {version}, not {to}");
+        }
+        let down: Vec<String> =
+            seen.nodes.iter().map(|node| format!("{} {:?}", node.alias, node.down)).collect();
+        let overlaps = seen.overlaps();
+        ensure!(overlaps.is_empty(), "two hosts at once: {overlaps:?}; down: {}", down.join(", "));
+        let canary = &status.canary;
+        ensure!(canary.lost == 0 && canary.verified == canary.acknowledged, "{canary:?}");
+        Ok(status)
+    }
+
+    /// Waits until the rollout ended with everything proven, and returns what the observer saw until then.
+    pub async fn wait_succeeded(
+        &self,
+        id: &str,
+        to: &str,
+        observer: Observer,
+    ) -> anyhow::Result<Report> {
+        self.wait_rollout(id, ROLLOUT_LIMIT).await?;
+        let seen = observer.stop();
+        self.ensure_succeeded(id, to, &seen).await?;
+        Ok(seen)
+    }
+
+    /// Every node was restarted once: it had two processes. The others had as many as is said here.
+    pub fn ensure_restarts(&self, seen: &Report, others: &[(&str, usize)]) -> anyhow::Result<()> {
+        let mut wrong = Vec::new();
+        for node in &self.cluster().nodes {
+            let other = others.iter().find(|(alias, _)| *alias == node.alias());
+            let expected = other.map_or(2, |(_, processes)| *processes);
+            let found = seen.node(node.alias()).map_or(0, |record| record.processes.len());
+            if found != expected {
+                wrong.push(format!("`{}` had {found} processes, not {expected}", node.alias()));
+            }
+        }
+        ensure!(wrong.is_empty(), "{}", wrong.join("; "));
+        Ok(())
+    }
+
+    /// Starts a host's agent again so that it stands still (SIGSTOP) at each of these places.
+    pub async fn restart_agent_with_stops(
+        &self,
+        host: u8,
+        places: &[String],
+    ) -> anyhow::Result<()> {
+        let variables = [("GRAYFIN_STOPPOINTS".to_owned(), places.join(","))];
+        let variables: BTreeMap<String, String> =
+            variables.into_iter().filter(|_| !places.is_empty()).collect();
+        self.restart_with(&Target::Agent(host), &variables).await
+    }
+
+    /// Tells whether a host's agent stands still at a place.
+    pub async fn agent_stands(&self, host: u8) -> anyhow::Result<bool> {
+        Ok(self.processes_of(&Target::Agent(host)).await?.into_iter().any(ProcessId::is_stopped))
+    }
+
+    /// Waits until a host's agent stands still, and returns the place that it wrote into its log.
+    pub async fn wait_agent_stands(&self, host: u8) -> anyhow::Result<String> {
+        // Finding it takes a look at every process of this machine.
+        let found = Cell::new(None::<ProcessId>);
+        wait::until(&format!("the agent of host {host} to stand still"), ROLLOUT_LIMIT, || async {
+            let known = found.get().filter(|process| process.is_alive());
+            let process = match known {
+                Some(process) => process,
+                None => {
+                    let all = self.processes_of(&Target::Agent(host)).await;
+                    let first = all.map_err(|error| format!("{error:#}"))?.into_iter().next();
+                    first.ok_or("it does not run")?
+                }
+            };
+            found.set(Some(process));
+            if process.is_stopped() { Ok(()) } else { Err("it goes on".to_owned()) }
+        })
+        .await?;
+        self.last_stop(host)
+    }
+
+    /// The place at which a host's agent stood last.
+    pub fn last_stop(&self, host: u8) -> anyhow::Result<String> {
+        self.last_place(host, "stop point reached")
+    }
+
+    /// How many lines of a host agent's log have these words.
+    pub fn times_logged(&self, host: u8, words: &str) -> anyhow::Result<usize> {
+        Ok(self.agent_log(host)?.lines().filter(|line| line.contains(words)).count())
+    }
+
+    fn agent_log(&self, host: u8) -> anyhow::Result<String> {
+        let folder = self.paths().agent(&self.host(host)?.name);
+        Ok(fs::read_to_string(folder.join("grayfin-agent.log"))?)
+    }
+
+    /// The place that a host's agent wrote into its log last, behind these words.
+    pub fn last_place(&self, host: u8, words: &str) -> anyhow::Result<String> {
+        let log = self.agent_log(host)?;
+        let line = log.lines().rev().find(|line| line.contains(words));
+        let line = line.with_context(|| format!("no `{words}` in the log of host {host}"))?;
+        let place = line.split("place=").nth(1).context("a stop has a place")?;
+        let place = place.trim_start_matches('"');
+        let end = |letter: char| !(letter.is_ascii_alphanumeric() || "._".contains(letter));
+        Ok(place.split(end).next().unwrap_or_default().to_owned())
+    }
+
+    /// Lets a host's agent go on.
+    pub async fn agent_goes_on(&self, host: u8) -> anyhow::Result<()> {
+        self.signal(&Target::Agent(host), rustix::process::Signal::CONT).await
+    }
+
+    /// The number of the host with a name.
+    pub fn number_of(&self, name: impl fmt::Display) -> anyhow::Result<u8> {
+        let name = name.to_string();
+        let host = self.topology().hosts.iter().find(|host| host.name == name);
+        Ok(host.with_context(|| format!("there is no host `{name}`"))?.number)
+    }
+}
+
+/// The reasons of the gates that do not let a rollout start.
+pub fn against(answer: &PlanAnswer) -> Vec<String> {
+    let findings = answer.findings.iter().filter(|finding| finding.overridden.is_none());
+    let reasons = findings.flat_map(|finding| {
+        let reasons = finding.decision.reasons().iter();
+        reasons.map(|r| format!("{}: {} {}: {}", finding.gate, r.code, r.subject, r.evidence))
+    });
+    reasons.collect()
+}
+
+/// Where a rollout stands, in a line.
+pub fn summary(status: &RolloutStatus) -> String {
+    let hosts: Vec<String> = status
+        .hosts
+        .iter()
+        .map(|host| format!("{} {:?} {:?}", host.host, host.phase, host.sequence))
+        .collect();
+    let waiting: Vec<String> = status
+        .waiting
+        .iter()
+        .map(|r| format!("{} {}: {}", r.code, r.subject, r.evidence))
+        .collect();
+    format!("{}; hosts: {}; waits for: {}", status.state, hosts.join(", "), waiting.join("; "))
+}
+
+/// Copies a folder with all that is in it, as an administrator would.
+pub fn copy_folder(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let done = std::process::Command::new("cp").arg("-aT").arg(from).arg(to).status()?;
+    anyhow::ensure!(done.success(), "copy `{}`", from.display());
+    Ok(())
+}

@@ -1,0 +1,4 @@
+//! The lab's parts, and the package's scripts.
+
+mod machine;
+mod package_scripts;

@@ -1,0 +1,248 @@
+//! Parts of two builds in one cluster: an older release is upgraded to this build, in the middle of a
+//! rollout too, and what this one wrote is met by the older one.
+//!
+//! `GRAYFIN_OLDER_BUILD` names the folder with the older `grayfin` and `grayfin-agent`, development
+//! builds. Without it there is nothing to meet, and the suite says that it is skipped. Could run on a
+//! real cluster.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use grayfin_types::rollout::{HostPhase, RolloutState};
+use integration_tests::observer::Observer;
+use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
+use integration_tests::{Lab, Options, Target, wait};
+
+/// Names the folder of the older build.
+const OLDER: &str = "GRAYFIN_OLDER_BUILD";
+/// In the middle of a host's turn: everything on it is down.
+const DOWN_AT: &str = "act.execute.upgrade.before";
+
+const AGENTS: [Target; 3] = [Target::Agent(1), Target::Agent(2), Target::Agent(3)];
+const COORDINATOR: Target = Target::Coordinator(1);
+const GROUP: [Target; 3] = [COORDINATOR, Target::Coordinator(2), Target::Coordinator(3)];
+
+/// Runs a test in a lab in which these parts are of the older build, with as many coordinators as are
+/// named, one at least. Changes to the cluster as a whole are made and undone in each turn.
+async fn in_mixed_lab(older: &[Target], test: impl AsyncFnOnce(&Lab, &Path) -> anyhow::Result<()>) {
+    let Some(build) = std::env::var_os(OLDER).map(PathBuf::from) else {
+        suite::say(&format!("!!! SKIPPED: {OLDER} names no folder with an older build"));
+        return;
+    };
+    let group = older.iter().filter(|part| GROUP.contains(part)).count();
+    let options = Options {
+        coordinators: u8::try_from(group.max(1)).expect("there are three"),
+        version: FROM.to_owned(),
+        controller_cfg: suite::restart_interval(),
+        other_build: Some(build.clone()),
+        other: older.to_vec(),
+        ..Options::default()
+    };
+    suite::in_lab(&options, async |lab| test(lab, &build).await).await;
+}
+
+async fn start(lab: &Lab) -> anyhow::Result<String> {
+    let more = [&CANARY[..], &["--recovery", "suspend"]].concat();
+    lab.wait_ready(TO, &more).await?;
+    lab.start_rollout(TO, &more).await
+}
+
+/// The rollout succeeds, each node was restarted once, and every cluster-wide effect is undone.
+async fn ends_well(lab: &Lab, id: &str, observer: Observer) -> anyhow::Result<()> {
+    // A machine that is too busy for a fresh permit turns a host back before anything is stopped.
+    let seen = lab.ensure_good_end(id, TO, observer).await?;
+    lab.ensure_restarts(&seen, &[])?;
+    lab.ensure_nothing_owed(RESTART_INTERVAL_S).await
+}
+
+/// A whole rollout in which nothing is replaced.
+async fn rolls_out(older: &[Target]) {
+    in_mixed_lab(older, async |lab, _| {
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn older_host_agents_under_this_coordinator() {
+    rolls_out(&AGENTS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn an_older_coordinator_over_these_host_agents() {
+    rolls_out(&[COORDINATOR]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_of_both_under_this_coordinator() {
+    rolls_out(&AGENTS[..1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_of_both_under_an_older_coordinator() {
+    rolls_out(&[COORDINATOR, Target::Agent(2)]).await;
+}
+
+/// All parts are upgraded in this order while the first host is down, its lock open.
+async fn upgraded_under_an_open_lock(order: [&[Target]; 2]) {
+    in_mixed_lab(&order.concat(), async |lab, _| {
+        let hosts = lab.stand_at(&[DOWN_AT]).await?;
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        lab.wait_agent_stands(hosts[0]).await?;
+        for part in order.concat() {
+            lab.replace(&part, &lab.paths().programs()).await?;
+        }
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+/// All parts are upgraded in this order when the first host is done, the rollout paused.
+async fn upgraded_between_two_hosts(order: [&[Target]; 2]) {
+    in_mixed_lab(&order.concat(), async |lab, _| {
+        let hosts = lab.stand_at(&[DOWN_AT]).await?;
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        lab.wait_agent_stands(hosts[0]).await?;
+        lab.steer("pause", &id).await?;
+        lab.agent_goes_on(hosts[0]).await?;
+        lab.wait_status(&id, "to be done with its first host", |status| {
+            status.state == RolloutState::Paused
+                && status.hosts.iter().any(|host| host.phase == HostPhase::Done)
+        })
+        .await?;
+        for part in order.concat() {
+            lab.replace(&part, &lab.paths().programs()).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        lab.steer("resume", &id).await?;
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_then_the_coordinator_under_an_open_lock() {
+    upgraded_under_an_open_lock([&AGENTS, &[COORDINATOR]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_coordinator_then_host_agents_under_an_open_lock() {
+    upgraded_under_an_open_lock([&[COORDINATOR], &AGENTS]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_then_the_coordinator_between_two_hosts() {
+    upgraded_between_two_hosts([&AGENTS, &[COORDINATOR]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_coordinator_then_host_agents_between_two_hosts() {
+    upgraded_between_two_hosts([&[COORDINATOR], &AGENTS]).await;
+}
+
+/// Coordinators of two builds do not speak with each other: the group stands still until a majority is of
+/// one of them.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_then_a_group_of_coordinators_between_two_hosts() {
+    upgraded_between_two_hosts([&AGENTS, &GROUP]).await;
+}
+
+/// Where a part keeps what it knows, and its log.
+fn memory(lab: &Lab, part: &Target) -> anyhow::Result<(PathBuf, PathBuf)> {
+    let (folder, file, log) = match part {
+        Target::Agent(host) => {
+            (lab.paths().agent(&lab.host(*host)?.name), "ledger", "grayfin-agent.log")
+        }
+        Target::Coordinator(number) => {
+            (lab.paths().machine(&lab.coordinator(*number)?.name), "coordinator.db", "grayfin.log")
+        }
+        Target::Node(_) | Target::Host(_) => bail!("`{part}` is no part of Grayfin"),
+    };
+    Ok((folder.join("state").join(file), folder.join(log)))
+}
+
+/// Starts a part that does not run, from a build. Returns true if it ended and said these words, false if
+/// it works.
+async fn refuses(lab: &Lab, part: &Target, build: &Path, words: &str) -> anyhow::Result<bool> {
+    let (_, log) = memory(lab, part)?;
+    lab.install(part, build)?;
+    // It may have ended before anybody saw it run.
+    lab.restart(part).await.ok();
+    let refused = wait::until(&format!("{part} to end or to work"), NOTICE_LIMIT, || async {
+        let said = fs::read_to_string(&log).map_err(|error| error.to_string())?.contains(words);
+        let running = lab.processes_of(part).await.map_err(|error| format!("{error:#}"))?;
+        match (said, running.is_empty()) {
+            (true, true) => Ok(true),
+            (false, false) if lab.wait_hosts_connected().await.is_ok() => Ok(false),
+            (said, ended) => Err(format!("said why: {said}, ended: {ended}")),
+        }
+    })
+    .await?;
+    suite::say(&format!("{part} from `{}` refuses: {refused}", build.display()));
+    Ok(refused)
+}
+
+/// Goes back to the older build, and forward again. Returns false if the older one can read what the newer
+/// one wrote; else it must leave it as it is.
+async fn refuses_to_go_back(lab: &Lab, part: &Target, older: &Path) -> anyhow::Result<bool> {
+    lab.tell_to_end(part).await?;
+    let (memory, _) = memory(lab, part)?;
+    let before = fs::read(&memory)?;
+    let refused = refuses(lab, part, older, "start the newer `grayfin").await?;
+    ensure!(!refused || fs::read(&memory)? == before, "{part} changed `{}`", memory.display());
+    lab.replace(part, &lab.paths().programs()).await?;
+    lab.wait_hosts_connected().await?;
+    Ok(refused)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn an_older_part_leaves_alone_what_it_cannot_read() {
+    in_mixed_lab(&[], async |lab, older| {
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        ends_well(lab, &id, observer).await?;
+        ensure!(refuses_to_go_back(lab, &COORDINATOR, older).await?, "it reads a newer state");
+        let mut agents = 0;
+        for agent in AGENTS {
+            agents += usize::from(refuses_to_go_back(lab, &agent, older).await?);
+        }
+        // Who changed the cluster as a whole has written that down.
+        ensure!(agents > 0, "each of them reads a newer ledger");
+        Ok(())
+    })
+    .await;
+}
+
+/// What an older coordinator decided last only that one may apply: if it was killed, it has to end in order
+/// before the newer one goes on.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
+    in_mixed_lab(&[COORDINATOR], async |lab, older| {
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        lab.kill(&COORDINATOR).await?;
+        let newer = lab.paths().programs();
+        let refused = refuses(lab, &COORDINATOR, &newer, "did not end cleanly").await?;
+        ensure!(refused, "it applied what the older one had decided");
+        lab.replace(&COORDINATOR, older).await?;
+        lab.replace(&COORDINATOR, &newer).await?;
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}

@@ -1,0 +1,106 @@
+//! From an operator's desk to the end of a rollout: hosts that have no package fetch the one that was added, the
+//! site's hooks run around each of them, and the site is told of the end.
+//!
+//! Could run on a real cluster.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use grayfin_types::{
+    Code,
+    notices::{Notice, Occasion},
+    packages::{Arrival, PackageLine},
+    rollout::RolloutState,
+};
+use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use integration_tests::{Lab, Options, Target, wait};
+use standin::package::Release;
+
+/// What the hooks write, in the folder where they run.
+const RAN: &str = "hooks-ran";
+
+fn options() -> Options {
+    let hook = |name: &str| format!("{name} = [\"sh\", \"-c\", \"echo $GRAYFIN_HOOK >> {RAN}\"]");
+    let hooks = format!("hooks = {{ {}, {} }}", hook("before_stop"), hook("after_join"));
+    Options {
+        version: FROM.to_owned(),
+        coordinators: 3,
+        installation_cfg: vec![hooks],
+        ..Options::default()
+    }
+}
+
+/// Has every coordinator tell the site, by a command that writes into a file.
+async fn tell(lab: &Lab) -> anyhow::Result<PathBuf> {
+    let heard = lab.paths().root().join("heard");
+    for coordinator in &lab.topology().coordinators {
+        let path = lab.paths().machine(&coordinator.name).join("coordinator.toml");
+        let command = format!("[\"sh\", \"-c\", \"cat >> {}\"]", heard.display());
+        let text = fs::read_to_string(&path)?;
+        fs::write(&path, format!("{text}\n[notify]\ncommand = {command}\n"))?;
+        lab.restart(&Target::Coordinator(coordinator.number)).await?;
+        lab.wait_hosts_connected().await?;
+    }
+    Ok(heard)
+}
+
+/// Takes every package away from the hosts; returns the one of the target, as if it had just been downloaded.
+fn downloaded(lab: &Lab, desk: &tempfile::TempDir) -> anyhow::Result<String> {
+    let name = Release::of(TO).context("the target is modelled")?.zip_name();
+    let zip = desk.path().join(&name);
+    for host in &lab.topology().hosts {
+        let folder = lab.paths().packages(&host.name);
+        if !zip.exists() {
+            fs::copy(folder.join(&name), &zip)?;
+        }
+        fs::remove_dir_all(folder)?;
+    }
+    Ok(zip.display().to_string())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
+    suite::in_lab(&options(), async |lab| {
+        let heard = tell(lab).await?;
+        let desk = tempfile::tempdir()?;
+        let zip = downloaded(lab, &desk)?;
+        lab.wait_against(TO, &CANARY, &[Code::PackageMissing.as_str(), "none was added"]).await?;
+
+        let added = lab.cli(&["package", "add", &zip, "--json"]).await?;
+        ensure!(added.code == Some(0), "{}", suite::words(&added));
+        let lines: Vec<PackageLine> = serde_json::from_str(&added.out)?;
+        let line = lines.first().context("the package is listed")?;
+        ensure!(line.hosts.iter().all(|host| host.arrival == Arrival::There), "{line:?}");
+        lab.wait_ready(TO, &CANARY).await?;
+
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.ensure_good_end(&id, TO, observer).await?;
+        for host in &lab.topology().hosts {
+            let ran = fs::read_to_string(lab.paths().work(&host.name, lab.cluster()).join(RAN))?;
+            ensure!(ran == "before_stop\nafter_join\n", "hooks on `{}`: {ran}", host.name);
+        }
+        let told = wait::until("the site to hear of the end", NOTICE_LIMIT, || async {
+            let text = fs::read_to_string(&heard).map_err(|error| error.to_string())?;
+            let last = text.lines().last().unwrap_or_default();
+            serde_json::from_str::<Notice>(last).map_err(|error| format!("{error}: {text}"))
+        });
+        let told = told.await?;
+        ensure!(
+            (told.event, told.state) == (Occasion::Ended, Some(RolloutState::Succeeded)),
+            "{told:?}"
+        );
+
+        let file = line.file.as_str();
+        let removed = lab.cli(&["package", "remove", file]).await?;
+        ensure!(removed.code == Some(0), "{}", suite::words(&removed));
+        wait::until_true("it to be gone from every host", NOTICE_LIMIT, || async {
+            let hosts = &lab.topology().hosts;
+            hosts.iter().all(|host| !lab.paths().packages(&host.name).join(file).exists())
+        })
+        .await
+    })
+    .await;
+}

@@ -1,0 +1,289 @@
+//! What operators do with a fleet as a whole, and what the coordinators' driver does with its campaign.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use grayfin_coordinator_core::{
+    Cmd, Response,
+    fleet::{Wanted, decide, found},
+    plan,
+    state::{
+        Fleet,
+        fleet::{FleetAct, FleetCmd, FleetWish, Launch, Steer},
+        rollout::Start,
+    },
+    view::Opening,
+};
+use grayfin_types::{
+    CampaignId, ClusterId,
+    fleet::{ClusterSettings, ClusterState, Settings, Strategy, Terms, Wave},
+    windows::{Selector, Span},
+};
+
+use crate::{
+    cluster::{NEW, version},
+    dice::Dice,
+    group::hasher,
+    operator::policy,
+    world::World,
+};
+
+/// The campaign's strategy.
+const STRATEGY: &str = "together";
+
+/// If no campaign could be started by then, each cluster's operator upgrades it.
+const LAUNCHED_MS: u64 = 4_000;
+
+/// A preflight waits so long for facts.
+const LOOK_MS: u64 = 1_500;
+
+/// A campaign that has not ended so long after the last fault is stopped.
+const CAMPAIGN_MS: u64 = 60_000;
+
+/// What operators do with a fleet as a whole.
+#[derive(Debug, Clone)]
+pub struct Wishes {
+    /// A campaign upgrades it, two clusters at a time. Without one each cluster has an operator who does.
+    pub campaign: bool,
+    /// When the first two clusters are declared to be partners.
+    partners_ms: Option<u64>,
+    freeze: Option<Freeze>,
+}
+
+/// Windows that close in the middle.
+#[derive(Debug, Clone)]
+struct Freeze {
+    at_ms: u64,
+    lasts_ms: u64,
+    /// For one cluster, or for all.
+    cluster: Option<ClusterId>,
+}
+
+impl Wishes {
+    /// Draws them.
+    pub fn new(dice: &mut Dice, clusters: &[ClusterId]) -> Self {
+        let campaign = dice.percent(45);
+        let (partners, early) = (dice.percent(50), dice.percent(20));
+        let later_ms = dice.between(1_200, 3_000);
+        let freeze = Freeze {
+            at_ms: dice.between(1_500, 5_000),
+            lasts_ms: dice.between(2_000, 7_000),
+            cluster: clusters.get(dice.index(clusters.len() + 1)).cloned(),
+        };
+        Self {
+            campaign,
+            partners_ms: partners.then_some(if campaign || early { 0 } else { later_ms }),
+            freeze: dice.percent(60).then_some(freeze),
+        }
+    }
+}
+
+/// What is declared of the clusters.
+fn declared(clusters: &[ClusterId], partners: bool) -> Settings {
+    let one = |(at, id): (usize, &ClusterId)| {
+        let partner = clusters.get(1).filter(|_| partners && at == 0);
+        let settings = ClusterSettings {
+            labels: BTreeMap::from([("name".to_owned(), id.to_string())]),
+            never_with: partner.cloned().into_iter().collect::<BTreeSet<ClusterId>>(),
+            ..ClusterSettings::default()
+        };
+        (id.clone(), settings)
+    };
+    let wave = Wave { at_once: 2, tolerate: 3, ..Wave::of_all("all") };
+    let settings = Settings {
+        clusters: clusters.iter().enumerate().map(one).collect(),
+        strategies: BTreeMap::from([(STRATEGY.to_owned(), Strategy { waves: vec![wave] })]),
+        ..Settings::default()
+    };
+    settings.with_mutual_partners()
+}
+
+/// Returns the times in which hosts of a cluster may be taken down: all but its freezes.
+fn openings(fleet: &Fleet, cluster: &ClusterId) -> Vec<Opening> {
+    let mut spans = Vec::new();
+    let mut from_ms = 0;
+    for freeze in fleet.freezes_of(cluster) {
+        spans.push(Span { from_ms, until_ms: freeze.from_ms });
+        from_ms = from_ms.max(freeze.until_ms);
+    }
+    spans.push(Span { from_ms, until_ms: u64::MAX });
+    let open = spans.into_iter().filter(|span| span.from_ms < span.until_ms);
+    open.map(|span| Opening { span, begins: String::new() }).collect()
+}
+
+impl World {
+    /// Operators look at the fleet.
+    pub(crate) fn steer_fleet(&mut self) {
+        let Some(among) = &self.fleet else { return };
+        if among.clusters.first() == Some(&self.cluster.id) {
+            self.look_after_fleet();
+        }
+        self.mend_campaign();
+    }
+
+    /// Declares what the fleet is, starts its campaign, and has its windows close.
+    fn look_after_fleet(&mut self) {
+        let Some(among) = &self.fleet else { return };
+        let (wishes, now_ms) = (among.wishes.clone(), self.now_ms);
+        let partners = wishes.partners_ms.is_some_and(|at_ms| now_ms >= at_ms);
+        let settings = declared(&among.clusters, partners);
+        let state = &self.groups[0].state;
+        let all_there = state.hosts.len() >= among.hosts;
+        let to_launch = wishes.campaign && state.fleet.newest().is_none() && now_ms < LAUNCHED_MS;
+        if state.fleet.settings() != Some(&settings) {
+            let what = if partners { "clusters declared to be partners" } else { "fleet declared" };
+            self.fleet_wish(FleetAct::Declare { settings: Box::new(settings) }, what);
+        } else if to_launch && all_there {
+            let launch = Launch {
+                campaign: CampaignId::new(format!("c{now_ms}")).expect("a short plain name"),
+                target: version(NEW),
+                strategy: STRATEGY.to_owned(),
+                terms: Terms::default(),
+            };
+            self.fleet_wish(FleetAct::Launch(Box::new(launch)), "campaign started");
+        } else if let Some(freeze) = wishes.freeze.filter(|it| now_ms >= it.at_ms) {
+            let from_ms = self.clock_ms();
+            let until_ms = from_ms + freeze.lasts_ms;
+            let name = freeze.cluster.map(|id| format!("name={id}")).unwrap_or_default();
+            let select: Selector = name.parse().expect("a label and its value");
+            let act = FleetAct::Freeze { from_ms, until_ms, select };
+            if self.fleet_wish(act, "windows closed in the middle")
+                && let Some(among) = &mut self.fleet
+            {
+                among.wishes.freeze = None;
+            }
+        }
+    }
+
+    /// True if the coordinators did it.
+    fn fleet_wish(&mut self, act: FleetAct, what: &'static str) -> bool {
+        let wish = FleetWish {
+            request_id: format!("{what}, {} at {} ms", self.cluster.id, self.now_ms),
+            act,
+            reason: "because".to_owned(),
+            by: "ann".to_owned(),
+        };
+        let done = self.propose(0, Cmd::Fleet(FleetCmd::Wish(wish))) == Some(Response::Done);
+        if done {
+            self.tally.note(what);
+        }
+        done
+    }
+
+    /// People see to a campaign that does not go on. While things go wrong they do so now and then.
+    fn mend_campaign(&mut self) {
+        let Some(campaign) = self.groups[0].state.fleet.active() else { return };
+        let held = campaign.paused || campaign.against.is_some();
+        let stands = campaign.members.get(&self.cluster.id).is_some_and(|it| {
+            let refused = it.state == ClusterState::Waiting && it.found.reason.is_some();
+            refused || it.state == ClusterState::Failed
+        });
+        let over = self.chaos.over;
+        let long = over && self.now_ms > self.chaos.until_ms + CAMPAIGN_MS;
+        if !held && !stands && !long {
+            return;
+        }
+        if !over && self.chaos.side.percent(90) {
+            return;
+        }
+        let cluster = self.cluster.id.clone();
+        let (steer, what) = if long {
+            (Steer::Stop, "campaign stopped")
+        } else if held {
+            (Steer::Resume, "campaign resumed")
+        } else if over {
+            // Its own operator upgrades it.
+            (Steer::Skip { cluster }, "cluster left out of its campaign")
+        } else {
+            (Steer::Retry { cluster }, "cluster taken up again by its campaign")
+        };
+        self.fleet_wish(FleetAct::Steer { campaign: None, steer }, what);
+    }
+
+    /// Tells whether a campaign upgrades this cluster, or is about to.
+    pub(crate) fn is_left_to_campaign(&self) -> bool {
+        if !self.fleet.as_ref().is_some_and(|among| among.wishes.campaign) {
+            return false;
+        }
+        let fleet = &self.groups[0].state.fleet;
+        if fleet.newest().is_none() {
+            return self.now_ms < LAUNCHED_MS;
+        }
+        let member = fleet.active().and_then(|it| it.members.get(&self.cluster.id));
+        member.is_some_and(|it| it.state == ClusterState::Waiting || it.is_under_way())
+    }
+
+    /// Tells a coordinator what time it is, and when hosts may be taken down, as its driver does.
+    pub(crate) fn tell_windows(&mut self, g: usize, r: usize) {
+        let Some(among) = &self.fleet else { return };
+        let wall_ms = self.clock_ms();
+        let group = &mut self.groups[g];
+        let fleet = &group.state.fleet;
+        let bounded = among.clusters.iter().filter(|id| fleet.is_bounded(id));
+        let openings: BTreeMap<ClusterId, Arc<Vec<Opening>>> =
+            bounded.map(|id| (id.clone(), Arc::new(openings(fleet, id)))).collect();
+        let view = &mut group.replicas[r].view.fleet;
+        (view.wall_ms, view.openings) = (wall_ms, openings);
+    }
+
+    /// Takes the campaign on, as the driver of the coordinator that leads does: to its next stage, and with this
+    /// cluster if its turn has come.
+    pub(crate) fn drive_campaign(&mut self) {
+        let Some(r) = self.groups[0].leader.filter(|_| self.fleet.is_some()) else { return };
+        self.tell_windows(0, r);
+        let group = &mut self.groups[0];
+        let Some(campaign) = group.state.fleet.active().map(|it| it.id.clone()) else { return };
+        let view = &mut group.replicas[r].view;
+        view.look_after(&group.state, self.now_ms);
+        let decision = decide(&group.state, view, self.now_ms);
+        for command in decision.commands {
+            if self.propose(0, command).is_none() {
+                return;
+            }
+        }
+        let mut wanted = decision.wanted.into_iter();
+        if let Some(own) = wanted.find(|it| it.request.cluster == self.cluster.id) {
+            self.attend(campaign, own);
+        } else if let Some(among) = &mut self.fleet {
+            among.asked_ms = None;
+        }
+    }
+
+    /// Makes a plan for this cluster. Its rollout starts if nothing stands against it.
+    fn attend(&mut self, campaign: CampaignId, Wanted { request, start }: Wanted) {
+        let Some(r) = self.groups[0].leader else { return };
+        let now_ms = self.now_ms;
+        let group = &mut self.groups[0];
+        let target = Some(version(NEW));
+        group.replicas[r].view.demand(&self.cluster.id, target, now_ms + 1_000);
+        let view = &group.replicas[r].view;
+        let answer = plan::build(&group.state, view, &request, &policy(), &hasher, now_ms);
+        let Some(among) = &mut self.fleet else { return };
+        let asked_ms = *among.asked_ms.get_or_insert(now_ms);
+        if !answer.ready && now_ms < asked_ms + LOOK_MS {
+            return;
+        }
+        among.asked_ms = None;
+        let found = found(&answer);
+        let plan = answer.plan.filter(|_| start && answer.ready && !found.done && !found.blocked);
+        let cmd = if let Some(plan) = plan {
+            let rollout = self.next_rollout();
+            let start = Start {
+                request_id: format!("start-{rollout}"),
+                rollout,
+                plan,
+                findings: answer.findings,
+                by: request.by,
+            };
+            FleetCmd::Begin { campaign, start: Box::new(start), hosts_ms: found.hosts_ms }
+        } else {
+            FleetCmd::Checked { campaign, cluster: self.cluster.id.clone(), found }
+        };
+        if matches!(self.propose(0, Cmd::Fleet(cmd)), Some(Response::Started { .. })) {
+            self.tally.note("rollout started");
+            self.tally.note("rollout started by a campaign");
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The rules as predicates over the truth: when coordinators have agreed on something.
+
+use grayfin_coordinator_core::{
+    Cmd, Response,
+    state::{CanaryPhase, LockStage, Rollout, commands::Action},
+};
+use grayfin_types::{HostId, RolloutId, Token, rollout::RolloutState};
+
+use crate::{
+    check::SEEN_MS,
+    cluster::{NEW, version},
+    operator::policy,
+    world::World,
+};
+
+/// What was before a commit.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Before {
+    lock: Option<(Token, HostId, LockStage)>,
+    state: Option<RolloutState>,
+}
+
+impl World {
+    pub(crate) fn look_before(&self, g: usize, _: &Cmd) -> Before {
+        let state = &self.groups[g].state;
+        let active = state.active(&self.cluster.id);
+        let lock = state.locks.get(&self.cluster.id);
+        Before {
+            lock: lock.map(|h| (h.token, h.host.clone(), h.stage)),
+            state: active.map(|r| r.state),
+        }
+    }
+
+    /// Judges what a group just agreed on.
+    pub(crate) fn judge_commit(&mut self, g: usize, before: &Before, cmd: &Cmd, answer: &Response) {
+        let state = &self.groups[g].state;
+        let now = state.locks.get(&self.cluster.id).map(|h| (h.token, h.host.clone(), h.stage));
+        if let Some((token, host, stage)) = &before.lock
+            && *stage != LockStage::Asking
+            && now.as_ref().is_none_or(|(t, _, _)| t != token)
+        {
+            self.judge_lock_ended(cmd, *token, host);
+        }
+        if let (Cmd::Go(decided), Response::Go { allowed: true, .. }) = (cmd, answer) {
+            let state = self.groups[g].state.rollouts.get(&decided.rollout).map(|r| r.state);
+            let drives = matches!(state, Some(RolloutState::Running | RolloutState::Paused));
+            self.truth.expect("Commitment", drives, || format!("a permit while it is {state:?}"));
+        }
+        self.judge_steering(g, cmd, answer);
+        if *answer != Response::Done {
+            return;
+        }
+        match cmd {
+            Cmd::Grant { rollout, host, token, .. } => {
+                self.judge_grant(before, host, *token);
+                self.judge_granted(g, rollout, host);
+                self.judge_turn(g, rollout);
+            }
+            Cmd::Close { host, .. } => {
+                self.check_ledger(g, host);
+                self.judge_recovered(host);
+                self.judge_rows_read(g);
+            }
+            Cmd::CloseBroken { token } => {
+                let broken = self.groups[g].state.broken.iter().find(|b| b.token == *token);
+                if let Some(host) = broken.map(|b| b.host.clone()) {
+                    self.check_ledger(g, &host);
+                }
+            }
+            Cmd::Finish { rollout, ok: true, .. } => self.judge_success(g, rollout),
+            Cmd::Finish { .. } => self.tally.note("rollout ended without the new version"),
+            Cmd::Found { .. }
+            | Cmd::Coordinators(_)
+            | Cmd::Admission(_)
+            | Cmd::Package(_)
+            | Cmd::Notice(_)
+            | Cmd::Fleet(_)
+            | Cmd::Temporary { .. }
+            | Cmd::Former {}
+            | Cmd::Lease { .. }
+            | Cmd::Enrol(_)
+            | Cmd::Start(_)
+            | Cmd::Control(_)
+            | Cmd::Trial(_)
+            | Cmd::Stage { .. }
+            | Cmd::StagingDisturbed { .. }
+            | Cmd::AllotToken { .. }
+            | Cmd::AbandonToken { .. }
+            | Cmd::RecordPromise(_)
+            | Cmd::OrderAnswered(_)
+            | Cmd::Reported { .. }
+            | Cmd::Go(_)
+            | Cmd::SkipDone { .. }
+            | Cmd::SetBaseline { .. }
+            | Cmd::CanaryStart { .. }
+            | Cmd::CanaryStop { .. }
+            | Cmd::CanaryGiveUp { .. }
+            | Cmd::CanaryCheck { .. }
+            | Cmd::CanaryReported(_)
+            | Cmd::LeaderSeen { .. }
+            | Cmd::Waiting { .. }
+            | Cmd::Halt { .. }
+            | Cmd::Verify { .. }
+            | Cmd::FinishAbort { .. } => {}
+        }
+    }
+
+    /// S3: by its agent's durable close, or by an operator's break, and by nothing else.
+    fn judge_lock_ended(&mut self, cmd: &Cmd, token: Token, host: &HostId) {
+        let Some(h) = self.host_index(host) else { return };
+        let broken = matches!(
+            cmd,
+            Cmd::Control(c) if matches!(c.action, Action::BreakLock { .. })
+        );
+        let closed = self.truth.hosts[h].closed.contains(&token);
+        self.truth.expect("S3", broken || closed, || {
+            format!("the lock with token {token} on `{host}` ended without its close: {cmd:?}")
+        });
+    }
+
+    fn judge_grant(&mut self, before: &Before, host: &HostId, token: Token) {
+        let Some(h) = self.host_index(host) else { return };
+        let staged = self.cluster.hosts[h].staged;
+        self.truth.expect("S5", staged, || format!("`{host}` is held and has no package"));
+        let paused = before.state != Some(RolloutState::Running);
+        self.truth.expect("Commitment", !paused, || {
+            format!("`{host}` is granted while the rollout is {:?}", before.state)
+        });
+        let age = self.now_ms.saturating_sub(self.truth.clear_ms);
+        let known = age <= policy().fact_age_max_ms + 50;
+        self.truth.expect("S9", known, || {
+            format!("`{host}` is granted on facts that nobody saw for {age} ms")
+        });
+        let stale_ledger = self.truth.hosts[h].stale_ledger;
+        self.truth.expect("S8", !stale_ledger, || {
+            format!("`{host}` is granted, and its ledger is stale")
+        });
+        self.say(|_| format!("lock {token} granted on {host}"));
+        self.tally.note("lock granted");
+    }
+
+    /// S7, S11, S13: before the lock of a host that is done is closed.
+    fn judge_recovered(&mut self, host: &HostId) {
+        let Some(h) = self.host_index(host) else { return };
+        let now_ms = self.now_ms;
+        let truth = &self.truth;
+        let up_for = truth.hosts[h].up_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
+        let whole_ago = now_ms.saturating_sub(truth.whole_last_ms);
+        let bad_ago = now_ms.saturating_sub(truth.bad_seen_ms);
+        let soak_ms = policy().soak_ms;
+        let new = self.cluster.of_host(h).all(|n| self.cluster.nodes[n].version == version(NEW));
+        // A look may have been just before.
+        let new = new || now_ms < self.chaos.old_version_ms + SEEN_MS;
+        let memory = self.cluster.hosts[h].memory_there;
+        let units = self.cluster.hosts[h].units_on == self.cluster.hosts[h].units_before;
+        let lost = self.lost_rows();
+        self.truth.expect("S7", new, || format!("`{host}` is closed and not on the target"));
+        self.truth.expect("S7", whole_ago <= SEEN_MS, || {
+            format!("`{host}` is closed and the cluster was whole {whole_ago} ms ago last")
+        });
+        let soaked = up_for + SEEN_MS >= soak_ms && bad_ago + SEEN_MS / 2 >= soak_ms;
+        self.truth.expect("S7", soaked, || {
+            format!("`{host}` is closed, up for {up_for} ms, bad {bad_ago} ms ago; soak {soak_ms}")
+        });
+        self.truth.expect("S11", lost == 0, || format!("`{host}` is closed, {lost} rows are lost"));
+        self.truth.expect("S13", memory, || {
+            format!("`{host}` is closed and what lived in its memory is not there")
+        });
+        // An old copy that nobody can tell has captured what an earlier life had changed already.
+        let old = self.truth.hosts[h].untold;
+        self.truth.expect("S10", units || old, || {
+            format!("`{host}` is closed and its units are not set as they were")
+        });
+        self.tally.note("host done");
+    }
+
+    /// Rows that are missing for so long that a canary that wrote any had to find out.
+    fn lost_rows(&self) -> u64 {
+        let active = self.groups[0].state.active(&self.cluster.id);
+        let wrote = active.is_some_and(|r| {
+            let phase = &r.canary.phase;
+            *phase != CanaryPhase::Off
+                && self
+                    .agents
+                    .iter()
+                    .any(|a| r.canary.wrote.contains(&a.id) && a.writer.wrote(&r.id))
+        });
+        let long = self.now_ms >= self.chaos.rows_lost_ms + SEEN_MS;
+        if wrote && long { self.cluster.lost_rows } else { 0 }
+    }
+
+    /// Every node runs the new version, except on hosts that an operator left out, or attested as gone.
+    fn judge_success(&mut self, g: usize, rollout: &RolloutId) {
+        let run = self.groups[g].state.rollouts.get(rollout);
+        let complete = run.is_some_and(|r| r.state == RolloutState::Succeeded);
+        let out = run.map(Rollout::left_out).unwrap_or_default();
+        let told = complete == out.is_empty();
+        self.truth.expect("S7", told, || format!("complete: {complete}, left out: {out:?}"));
+        let left_out: Vec<usize> = out.iter().filter_map(|host| self.host_index(host)).collect();
+        let lost = self.lost_rows();
+        self.truth.expect("S11", lost == 0, || format!("success, and {lost} rows are lost"));
+        let old: Vec<_> = self
+            .cluster
+            .nodes
+            .iter()
+            .filter(|n| !left_out.contains(&n.host) && !self.operator.gone(n.host))
+            .filter(|n| n.version != version(NEW))
+            .map(|n| n.spec.alias.to_string())
+            .collect();
+        // What began to lie since the last look is beyond anybody.
+        let seen = self.now_ms >= self.chaos.old_version_ms + SEEN_MS;
+        self.truth
+            .expect("S7", old.is_empty() || !seen, || format!("success, and {old:?} are old"));
+        let what = if complete { "rollout succeeded" } else { "rollout ended without every host" };
+        self.tally.note(what);
+    }
+}

@@ -1,0 +1,153 @@
+//! How the nodes of a host go down: with a fresh permit, after one more look, and written down first.
+
+use grayfin_agent_core::{Body, entries::Event};
+use grayfin_coordinator_core::permit::Request;
+use grayfin_types::{Code, NodeAlias, ids::NodeRole};
+use serde_json::json;
+
+use crate::{
+    agent::{Asking, Call, Written},
+    executor::{FINE, Flow, fail},
+    message::FromHost,
+    world::World,
+};
+
+/// A go is asked for again after this.
+const ASK_AGAIN_MS: u64 = 250;
+/// Without an answer it counts as refused after this.
+const NO_GO_MS: u64 = 900;
+
+/// An older one is not used: something stood still between.
+const GO_OLD_MS: u64 = 150;
+
+impl World {
+    /// Records the value before anything is touched; the first one counts (S10).
+    fn capture(&mut self, h: usize) -> Option<Flow> {
+        let token = self.lock(h)?.token;
+        let value = json!(self.cluster.hosts[h].units_on);
+        let event = Event::Captured { key: "units".to_owned(), value };
+        match self.append(h, Body::Sequence { token, event }) {
+            Written::Yes => None,
+            Written::Illegal | Written::Full => Some(fail(Code::Internal, "not recorded")),
+            Written::Died => Some(Flow::Died),
+        }
+    }
+
+    pub(crate) fn quiesce(&mut self, h: usize, call: &mut Call) -> Flow {
+        if call.at == 1 {
+            if let Some(flow) = self.capture(h) {
+                return flow;
+            }
+            return Flow::Wait(5);
+        }
+        self.cluster.hosts[h].units_on = false;
+        for role in [NodeRole::DdbAgent, NodeRole::DataNode] {
+            let wave = self.of_role(h, |one| one == role && self.goes_first(one));
+            if !wave.is_empty() {
+                return self.take_down(h, call, wave);
+            }
+        }
+        FINE
+    }
+
+    /// Tells whether nodes of a role go down before `stop`.
+    pub(crate) fn goes_first(&self, role: NodeRole) -> bool {
+        role == NodeRole::DataNode || (role == NodeRole::DdbAgent && self.agent_first)
+    }
+
+    fn of_role(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> Vec<usize> {
+        let up = |n: &usize| {
+            let node = &self.cluster.nodes[*n];
+            node.up && role(node.spec.role)
+        };
+        self.cluster.of_host(h).filter(up).collect()
+    }
+
+    pub(crate) fn stop(&mut self, h: usize, call: &mut Call) -> Flow {
+        let again = self.of_role(h, |role| role == NodeRole::DataNode);
+        if !again.is_empty() {
+            self.tally.note("data node came back while the host was stopped");
+            return self.take_down(h, call, again);
+        }
+        let left = self.of_role(h, |_| true);
+        if left.is_empty() { FINE } else { self.take_down(h, call, left) }
+    }
+
+    /// One down action: go, guard, intent, and at once the act.
+    fn take_down(&mut self, h: usize, call: &mut Call, nodes: Vec<usize>) -> Flow {
+        let stopping = nodes.iter().all(|n| self.cluster.nodes[*n].stopping_at.is_some());
+        if stopping {
+            return Flow::Wait(20);
+        }
+        let Some(ask) = call.ask.clone() else {
+            self.agents[h].requests += 1;
+            let request = self.agents[h].requests;
+            let until_ms = self.now_ms + NO_GO_MS;
+            let (sent_ms, answer, answered_ms) = (self.now_ms, None, 0);
+            let ask = Asking { request, sent_ms, until_ms, nodes, answer, answered_ms };
+            self.send_go(h, &ask);
+            call.ask = Some(ask);
+            return Flow::Wait(10);
+        };
+        match ask.answer {
+            None if self.now_ms >= ask.until_ms => {
+                self.tally.note("no permit in time");
+                fail(Code::NoGo, "no coordinator that leads answered in time")
+            }
+            None => {
+                if self.now_ms >= ask.sent_ms + ASK_AGAIN_MS {
+                    self.agents[h].requests += 1;
+                    let request = self.agents[h].requests;
+                    let ask = Asking { request, sent_ms: self.now_ms, ..ask };
+                    self.send_go(h, &ask);
+                    call.ask = Some(ask);
+                }
+                Flow::Wait(10)
+            }
+            Some(false) => {
+                self.tally.note("go refused");
+                fail(Code::NoGo, "the coordinator gave no permit")
+            }
+            Some(true) if self.now_ms > ask.answered_ms + GO_OLD_MS => {
+                self.tally.note("go too old when it was to be used");
+                fail(Code::NoGo, "the permit is too old")
+            }
+            Some(true) => {
+                call.ask = None;
+                self.act_on_go(h, &ask.nodes)
+            }
+        }
+    }
+
+    fn act_on_go(&mut self, h: usize, nodes: &[usize]) -> Flow {
+        self.strike(h);
+        if let Err((code, why)) = self.guard_host(h) {
+            return fail(code, &why);
+        }
+        let Some(token) = self.lock(h).map(|lock| lock.token) else { return Flow::Died };
+        let event = Event::GoingDown { nodes: self.aliases(nodes) };
+        match self.append(h, Body::Sequence { token, event }) {
+            Written::Yes => {}
+            Written::Illegal | Written::Full => return fail(Code::Aborted, "turned round"),
+            Written::Died => return Flow::Died,
+        }
+        self.go_down(h, token, nodes.to_vec());
+        Flow::Wait(20)
+    }
+
+    pub(crate) fn aliases(&self, nodes: &[usize]) -> Vec<NodeAlias> {
+        nodes.iter().map(|n| self.cluster.nodes[*n].spec.alias.clone()).collect()
+    }
+
+    fn send_go(&mut self, h: usize, ask: &Asking) {
+        let Some(token) = self.lock(h).map(|lock| lock.token) else { return };
+        let ask = Request {
+            cluster: self.cluster.id.clone(),
+            host: self.agents[h].id.clone(),
+            token,
+            request: ask.request,
+            nodes: self.aliases(&ask.nodes),
+        };
+        self.tell(h, FromHost::Go(ask));
+    }
+}

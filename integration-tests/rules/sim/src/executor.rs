@@ -1,0 +1,431 @@
+//! What steps do on the model's machines: the contract of the real executor, in small pieces between
+//! which the process can die.
+
+use grayfin_agent_core::host_sequence::{Checked, HostLock};
+use grayfin_types::{Code, Token, host_sequence::Step, ids::NodeRole, rule::rule};
+use serde_json::Value;
+
+use crate::{
+    agent::{Call, StepFault, What},
+    cluster::{Backup, Tree},
+    facts::{Blur, guard},
+    world::World,
+};
+
+/// What is left of a step's time for its other nodes when a controller does not get its settings again.
+const SET_AGAIN_LEFT_MS: u64 = 500;
+
+/// The first seed in which the DolphinDB agent goes before its data nodes. In those below it goes with the
+/// controllers, as with older host agents.
+pub const AGENT_FIRST_FROM: u64 = 5_000_000_000_000;
+
+/// How a piece of a call ended.
+pub(crate) enum Flow {
+    /// Go on after so many milliseconds.
+    Wait(u64),
+    /// The call is over.
+    Done(Result<Checked, (Code, String)>),
+    /// The process is dead.
+    Died,
+}
+
+pub(crate) fn fail(code: Code, why: &str) -> Flow {
+    Flow::Done(Err((code, why.to_owned())))
+}
+
+/// The call is over, and all went well.
+pub(crate) const FINE: Flow = Flow::Done(Ok(Checked::Ready));
+
+impl World {
+    /// One piece of the call that runs.
+    pub(crate) fn go_on(&mut self, h: usize) {
+        let Some(mut call) = self.agents[h].call.clone() else { return };
+        if self.chaos.steady && self.now_ms < call.waits_ms {
+            // Something else woke its host agent; its own time comes.
+            return;
+        }
+        if self.struck_within(h, call.what, call.step) {
+            if self.agents[h].up {
+                self.agents[h].woken = false;
+                self.wake(h, 1);
+            }
+            return;
+        }
+        let turned = self.lock(h).is_some_and(HostLock::must_turn_round);
+        let gone = call.what != What::Stage && self.lock(h).is_none();
+        let life = self.agents[h].life;
+        let flow = if gone {
+            fail(Code::Aborted, "the lock is gone")
+        } else if turned && matches!(call.what, What::Check | What::Run) {
+            self.tally.note("step ended early by an operator");
+            fail(Code::Aborted, "an operator turned the sequence")
+        } else if self.now_ms > call.deadline_ms {
+            self.tally.note("step reached its limit");
+            fail(Code::StepTimeout, "it did not end in time")
+        } else {
+            match self.faulty(h, &call) {
+                Some(flow) => flow,
+                None => self.piece(h, &mut call),
+            }
+        };
+        if self.agents[h].life != life || !self.agents[h].up {
+            return;
+        }
+        match flow {
+            Flow::Wait(ms) => {
+                call.waits_ms = self.now_ms + ms;
+                self.agents[h].call = Some(call);
+                self.agents[h].woken = false;
+                self.wake(h, ms);
+            }
+            Flow::Done(result) => {
+                self.agents[h].woken = false;
+                self.ended(h, result);
+            }
+            Flow::Died => {}
+        }
+    }
+
+    fn faulty(&mut self, h: usize, call: &Call) -> Option<Flow> {
+        if call.what == What::Check || call.already {
+            return None;
+        }
+        let undo = call.what == What::Undo;
+        let faults = &mut self.agents[h].faults;
+        let at = faults.iter().position(|(s, u, _)| *s == call.step && *u == undo)?;
+        let (_, _, fault) = faults[at];
+        match fault {
+            StepFault::Hang => {
+                // Until its limit; the attempt after that goes well.
+                if self.now_ms + 100 >= call.deadline_ms {
+                    faults.remove(at);
+                    self.tally.note("step hung");
+                }
+                Some(Flow::Wait(100))
+            }
+            StepFault::Fail => {
+                faults.remove(at);
+                self.tally.note(if undo { "undo failed" } else { "step failed" });
+                Some(fail(Code::StopFailed, "it was made to fail"))
+            }
+            StepFault::Lie => {
+                faults.remove(at);
+                self.tally.note("step lied");
+                let fine = self.verified(h, call.step, undo);
+                Some(if fine { FINE } else { fail(Code::VersionNotReached, "nothing changed") })
+            }
+        }
+    }
+
+    /// What the verification after a step looks at.
+    fn verified(&self, h: usize, step: Step, undo: bool) -> bool {
+        let host = &self.cluster.hosts[h];
+        match (step, undo) {
+            (Step::Stage, _) => host.staged,
+            (Step::Guard, _) | (Step::Backup, true) => true,
+            (Step::Join, _) => host.units_on == host.units_before && self.cluster.all_up(h),
+            (Step::Quiesce, false) => !self.running(h, |role| self.goes_first(role)),
+            (Step::Stop, false) => !self.cluster.runs(h),
+            (Step::Backup, false) => host.interlock && self.backed_up(h),
+            (Step::Upgrade, false) => host.tree == Tree::New,
+            (Step::Upgrade, true) => host.tree == Tree::Old,
+            (Step::Start, _) => self.cluster.all_up(h),
+            (Step::Quiesce | Step::Stop, true) => false,
+        }
+    }
+
+    /// Tells whether there is a backup of this lock that was not undone: its ledger has proof of it.
+    fn backed_up(&self, h: usize) -> bool {
+        let (host, token) = (&self.cluster.hosts[h], self.lock(h).map(|lock| lock.token));
+        host.backup.is_some_and(|b| Some(b.token) == token && b.at_ms >= host.ran_ms)
+    }
+
+    fn running(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> bool {
+        self.cluster.of_host(h).any(|n| {
+            let node = &self.cluster.nodes[n];
+            node.up && role(node.spec.role)
+        })
+    }
+
+    fn piece(&mut self, h: usize, call: &mut Call) -> Flow {
+        call.at += 1;
+        match (call.what, call.step) {
+            (What::Check, step) => Flow::Done(self.check(h, step)),
+            (What::Stage, _) | (What::Run, Step::Stage) => self.stage(h, call),
+            (What::Run, _) if call.already => {
+                if call.step == Step::Guard {
+                    self.tally.note("host that undoing had left down went on to the new version");
+                }
+                if self.verified(h, call.step, false) {
+                    FINE
+                } else {
+                    fail(Code::StopFailed, "it is not done any more")
+                }
+            }
+            (What::Run, Step::Guard) => match self.guard_all(h) {
+                Ok(()) => FINE,
+                Err((code, why)) => fail(code, &why),
+            },
+            (What::Run, Step::Quiesce) => self.quiesce(h, call),
+            (What::Run, Step::Stop) => self.stop(h, call),
+            (What::Run, Step::Backup) => self.back_up(h, call),
+            (What::Run, Step::Upgrade) => self.upgrade(h, call),
+            (What::Run, Step::Start) => self.start(h, call),
+            (What::Run, Step::Join) => self.join(h),
+            (What::Undo, step) => self.undo(h, step, call),
+        }
+    }
+
+    fn check(&self, h: usize, step: Step) -> Result<Checked, (Code, String)> {
+        let host = &self.cluster.hosts[h];
+        let done = match step {
+            Step::Stage => host.staged,
+            // Nothing is left that a guard could keep from being stopped.
+            Step::Guard => self.was_left_down(h) && !self.cluster.runs(h),
+            Step::Join => false,
+            Step::Quiesce => {
+                self.captured_units(h).is_some()
+                    && !host.units_on
+                    && !self.running(h, |role| self.goes_first(role))
+            }
+            Step::Stop => !self.cluster.runs(h),
+            Step::Backup => host.interlock && !self.cluster.runs(h) && self.backed_up(h),
+            Step::Upgrade => {
+                if self.cluster.runs(h) {
+                    let why = "processes run while none may".to_owned();
+                    return Ok(Checked::Refused(grayfin_agent_core::host_sequence::Failure {
+                        step,
+                        code: Code::ProcessAppeared,
+                        message: why,
+                    }));
+                }
+                host.tree == Tree::New
+            }
+            Step::Start => host.tree == Tree::New && self.cluster.all_up(h),
+        };
+        Ok(if done { Checked::AlreadyDone } else { Checked::Ready })
+    }
+
+    fn stage(&mut self, h: usize, call: &Call) -> Flow {
+        if call.at == 1 {
+            return Flow::Wait(self.dice.between(5, 60));
+        }
+        if self.cluster.hosts[h].full {
+            self.tally.note("no room while staging");
+            return fail(Code::DiskTooSmall, "no room for the package");
+        }
+        let news = !std::mem::replace(&mut self.cluster.hosts[h].staged, true);
+        if news && call.what == What::Stage {
+            self.unpacked_beside(h);
+        }
+        FINE
+    }
+
+    /// Tells whether this lock has stopped nodes here, undoing that has failed, and an operator retries.
+    fn was_left_down(&self, h: usize) -> bool {
+        self.lock(h).is_some_and(|lock| lock.left_down().is_some())
+    }
+
+    /// The step `guard`: nothing more is stopped beside a node that undoing has left down.
+    fn guard_all(&mut self, h: usize) -> Result<(), (Code, String)> {
+        if self.was_left_down(h) && !self.cluster.all_up(h) {
+            self.tally.note("guard saw that undoing had left some nodes down");
+            return Err((Code::NodeDown, "a node is down since the attempt before".to_owned()));
+        }
+        self.guard_host(h)
+    }
+
+    pub(crate) fn guard_now(&mut self, h: usize) -> Result<(), (Code, String)> {
+        let blur = self.blur_of(h);
+        let judged = guard(&self.cluster, h, blur);
+        if judged.is_err() {
+            let what = if blur == Blur::Clear { "guard refused" } else { "guard saw nothing" };
+            self.tally.note(what);
+        }
+        judged.map(drop)
+    }
+
+    fn captured_units(&self, h: usize) -> Option<bool> {
+        self.lock(h)?.captured("units").and_then(Value::as_bool)
+    }
+
+    fn back_up(&mut self, h: usize, call: &Call) -> Flow {
+        self.cluster.hosts[h].interlock = true;
+        if self.cluster.runs(h) {
+            return fail(Code::ProcessAppeared, "processes run while none may");
+        }
+        if call.at < 3 {
+            return Flow::Wait(self.dice.between(5, 60));
+        }
+        if self.cluster.hosts[h].full {
+            self.tally.note("no room while backing up");
+            return fail(Code::DiskTooSmall, "no room for the backup");
+        }
+        let token = self.lock(h).map_or(Token(0), |lock| lock.token);
+        self.cluster.hosts[h].backup = Some(Backup { token, at_ms: self.now_ms });
+        FINE
+    }
+
+    fn upgrade(&mut self, h: usize, call: &Call) -> Flow {
+        if self.cluster.runs(h) {
+            return fail(Code::ProcessAppeared, "processes run while none may");
+        }
+        if !self.cluster.hosts[h].interlock && self.is_old(h) {
+            // An undoing that the ledger forgot has taken it off: the real executor looks each time.
+            self.tally.note("missing interlock refused an upgrade from an old ledger");
+            return fail(Code::UpgradeFailed, "the interlock is not on");
+        }
+        self.judge_swap(h);
+        if call.at == 1 {
+            self.cluster.hosts[h].tree = Tree::Half;
+            return Flow::Wait(self.dice.between(10, 60));
+        }
+        self.cluster.hosts[h].tree = Tree::New;
+        FINE
+    }
+
+    fn start(&mut self, h: usize, call: &mut Call) -> Flow {
+        self.cluster.hosts[h].interlock = false;
+        if call.at == 1 {
+            if self.awaits_controller(h, call) {
+                return Flow::Wait(20);
+            }
+            self.start_nodes(h, |_| true);
+        }
+        self.wait_for_all(h)
+    }
+
+    /// The controller gets its temporary settings again before anything else of its host starts, unless that takes
+    /// too long.
+    fn awaits_controller(&mut self, h: usize, call: &mut Call) -> bool {
+        if self.settings.none() || self.now_ms + SET_AGAIN_LEFT_MS > call.deadline_ms {
+            return false;
+        }
+        self.start_nodes(h, |role| role == NodeRole::Controller);
+        let awaits = !self.is_set_again(h);
+        if awaits {
+            call.at = 0;
+        }
+        awaits
+    }
+
+    fn start_nodes(&mut self, h: usize, role: impl Fn(NodeRole) -> bool) {
+        for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+            if role(self.cluster.nodes[node].spec.role) && !self.cluster.nodes[node].up {
+                let at = self.now_ms + self.dice.between(10, 80);
+                let begins = self.cluster.nodes[node].starting_at.is_none();
+                let late_ms = if begins { self.slow_start_ms() } else { 0 };
+                self.cluster.start(node, at + late_ms);
+            }
+        }
+    }
+
+    fn wait_for_all(&mut self, h: usize) -> Flow {
+        if self.cluster.all_up(h) {
+            return FINE;
+        }
+        let coming = |n: usize| {
+            let node = &self.cluster.nodes[n];
+            node.up || node.starting_at.is_some()
+        };
+        if self.cluster.of_host(h).all(coming) {
+            return Flow::Wait(20);
+        }
+        self.tally.note("node did not start");
+        fail(Code::StartFailed, "a node does not start")
+    }
+
+    fn join(&mut self, h: usize) -> Flow {
+        if !self.cluster.all_up(h) {
+            self.tally.note("node died after its start");
+            return fail(Code::StartFailed, "a node is gone again");
+        }
+        if let Some(units) = self.captured_units(h) {
+            self.cluster.hosts[h].units_on = units;
+        }
+        if self.cluster.leader.is_none() {
+            return Flow::Wait(30);
+        }
+        FINE
+    }
+
+    /// What was told to end is waited for, and started again then (S4).
+    fn told_are_gone(&mut self, h: usize, call: &mut Call) -> Option<Flow> {
+        let ending = self.cluster.of_host(h).any(|n| self.cluster.nodes[n].ending());
+        if rule("ended-before-up-again", !ending) {
+            return None;
+        }
+        self.tally.note("undo waited for a node on its way down");
+        call.at = 0;
+        Some(Flow::Wait(20))
+    }
+
+    /// Tells whether the host agent works from an old ledger, whether anybody knows or not.
+    fn is_old(&self, h: usize) -> bool {
+        let truth = &self.truth.hosts[h];
+        truth.stale_ledger || truth.untold
+    }
+
+    fn undo(&mut self, h: usize, step: Step, call: &mut Call) -> Flow {
+        match step {
+            Step::Upgrade => {
+                if self.cluster.runs(h) {
+                    return fail(Code::ProcessAppeared, "processes run while none may");
+                }
+                if self.cluster.hosts[h].rewritten && self.is_old(h) {
+                    // The metadata is not what the backup's manifest says: an old ledger alone is not
+                    // believed (the real executor compares every file).
+                    self.tally.note("metadata refused an undo from an old ledger");
+                    return fail(Code::UndoImpossible, "the metadata was rewritten");
+                }
+                self.judge_undo(h);
+                if call.at == 1 && self.cluster.hosts[h].tree != Tree::Old {
+                    self.cluster.hosts[h].tree = Tree::Half;
+                    return Flow::Wait(20);
+                }
+                self.cluster.hosts[h].tree = Tree::Old;
+                FINE
+            }
+            Step::Backup => {
+                self.cluster.hosts[h].interlock = false;
+                FINE
+            }
+            Step::Stop => {
+                if call.at == 1 {
+                    if self.awaits_controller(h, call) {
+                        return Flow::Wait(20);
+                    }
+                    self.start_nodes(h, |role| role != NodeRole::DataNode);
+                    return Flow::Wait(30);
+                }
+                self.told_are_gone(h, call).unwrap_or(FINE)
+            }
+            Step::Quiesce => {
+                if let Some(units) = self.captured_units(h) {
+                    self.cluster.hosts[h].units_on = units;
+                }
+                if call.at == 1 {
+                    self.start_nodes(h, |_| true);
+                }
+                self.told_are_gone(h, call).unwrap_or_else(|| self.wait_for_all(h))
+            }
+            Step::Start => self.take_start_back(h),
+            Step::Stage | Step::Guard | Step::Join => FINE,
+        }
+    }
+
+    /// Looks whether a start that failed for good has changed anything.
+    fn take_start_back(&mut self, h: usize) -> Flow {
+        let comes = |n: usize| self.cluster.nodes[n].starting_at.is_some();
+        if self.cluster.runs(h) || self.cluster.of_host(h).any(comes) {
+            return fail(Code::ProcessAppeared, "processes run while none may");
+        }
+        if !rule("start-changed-nothing", !self.cluster.hosts[h].rewritten) {
+            self.tally.note("failed start had changed the metadata");
+            return fail(Code::UndoImpossible, "the metadata was rewritten");
+        }
+        self.cluster.hosts[h].interlock = true;
+        self.tally.note("failed start had changed nothing");
+        FINE
+    }
+}

@@ -1,0 +1,79 @@
+//! What comes late: calls that nobody waits for any more, and acts of a host agent that stood still between its
+//! intent and the act.
+
+use grayfin_types::{Token, temporary_settings::Effect};
+
+use crate::{message::Happening, world::World};
+
+/// The first seed of a range that is played apart: see [`crate::run::everywhere`].
+pub const LATE_FROM: u64 = 1_100_000_000_000;
+
+/// What comes late.
+#[derive(Debug, Clone)]
+pub enum Coming {
+    /// A controller carries a call out, if it is still the same process.
+    Call {
+        /// The controller, by its place in the cluster.
+        node: usize,
+        /// Which process of it has the call.
+        ticks: u64,
+        /// What it changes.
+        effect: Effect,
+        /// Whether it restores that.
+        undo: bool,
+    },
+    /// A host agent that was stopped between its intent and the act goes on.
+    Down {
+        /// The host, by its place in the cluster.
+        host: usize,
+        /// Which process of it.
+        life: u64,
+        /// Under which lock.
+        token: Token,
+        /// What goes down.
+        nodes: Vec<usize>,
+    },
+}
+
+impl World {
+    /// Nodes are told to end: at once after the durable intent, or when a host agent that was stopped
+    /// between the two goes on.
+    pub(crate) fn go_down(&mut self, host: usize, token: Token, nodes: Vec<usize>) {
+        let thaws = self.thaws_in(host);
+        if thaws > 0 {
+            let life = self.agents[host].life;
+            self.after(thaws, Happening::Late(Coming::Down { host, life, token, nodes }));
+            return;
+        }
+        self.judge_down(host, token, &nodes);
+        for node in nodes {
+            let loaded = self.dice.percent(20).then(|| self.dice.between(50, 900));
+            let idle = self.dice.between(5, 120);
+            // Earlier seeds stay the same runs.
+            let loaded = loaded.filter(|_| self.agent_first);
+            if loaded.is_some() {
+                self.tally.note("node took long to stop");
+            }
+            self.cluster.stop(node, self.now_ms + loaded.unwrap_or(idle));
+        }
+    }
+
+    /// It comes.
+    pub(crate) fn comes_late(&mut self, what: Coming) {
+        match what {
+            Coming::Call { node, ticks, effect, undo } => {
+                let one = &self.cluster.nodes[node];
+                if one.up && one.ticks == ticks {
+                    self.tally.note("controller carried out a call that nobody waited for");
+                    self.take_call(node, effect, undo);
+                }
+            }
+            Coming::Down { host, life, token, nodes } => {
+                if self.lives(host, life) {
+                    self.tally.note("host agent stood still between its intent and the act");
+                    self.go_down(host, token, nodes);
+                }
+            }
+        }
+    }
+}

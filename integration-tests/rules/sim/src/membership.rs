@@ -1,0 +1,130 @@
+//! The coordinators' own group: some join, some are taken out, and some come back with what they knew.
+//!
+//! As the coordinator does it (`coordinator/src/coordinators/mod.rs`): a change is a command first and
+//! the engine's business then; only the one that leads makes it, never takes itself out, and never takes
+//! the majority away. Whoever is out is told so when it asks, and ends. It can still lead alone: a copy
+//! of some folders from before the group changed is a majority in its own eyes. Host agents that have
+//! seen a newer membership do not listen to it (`fence::welcome`); for the others there are promises.
+
+use grayfin_coordinator_core::{
+    Cmd, Response, State,
+    state::{GroupAct, joining::CoordinatorsWish},
+};
+
+use crate::{
+    group::{Group, Replica},
+    message::Happening,
+    world::World,
+};
+
+/// More coordinators than this are no use to anybody.
+const COORDINATORS_MAX: usize = 5;
+
+/// What coordinators knew before the group changed, as a copy of their folders keeps it.
+#[derive(Debug, Clone)]
+pub struct Before {
+    state: State,
+    membership: u64,
+    /// How many voted then.
+    voters: usize,
+}
+
+impl World {
+    /// Draws whether, and when, the group changes.
+    pub(crate) fn plan_members(&mut self) {
+        if self.chaos.as_before || !self.chaos.members.percent(25) {
+            return;
+        }
+        for _ in 0..self.chaos.members.between(2, 5) {
+            let at = self.chaos.members.between(300, self.chaos.until_ms);
+            self.after(at, Happening::Members);
+        }
+    }
+
+    /// The group changes, or somebody from before a change comes back.
+    pub(crate) fn change_members(&mut self) {
+        if self.chaos.over {
+            return;
+        }
+        let back = self.chaos.before.is_some() && self.chaos.members.percent(40);
+        match self.groups[0].members().count() {
+            _ if back => self.old_coordinators_return(),
+            2.. if self.chaos.members.percent(50) => self.coordinator_leaves(),
+            count if count < COORDINATORS_MAX => self.coordinator_joins(),
+            _ => self.coordinator_leaves(),
+        }
+    }
+
+    fn wish(&mut self, what: GroupAct, r: usize) -> bool {
+        let group = &self.groups[0];
+        let before = Before {
+            state: group.state.clone(),
+            membership: group.membership,
+            voters: group.members().count(),
+        };
+        let wish = CoordinatorsWish {
+            request_id: format!("members-{}-{}", self.cluster.id, self.now_ms),
+            what,
+            id: r as u64,
+            address: String::new(),
+            certificate: String::new(),
+            holder: String::new(),
+            reason: "because".to_owned(),
+            by: "ann".to_owned(),
+        };
+        let done = self.propose(0, Cmd::Coordinators(wish)) == Some(Response::Done);
+        // Who leads may die between the command and the engine's change: then nothing has changed yet.
+        if !done || self.groups[0].leader.is_none() || !self.groups[0].has_majority() {
+            return false;
+        }
+        self.chaos.before.get_or_insert(before);
+        self.groups[0].membership += 1;
+        true
+    }
+
+    fn coordinator_joins(&mut self) {
+        let r = self.groups[0].replicas.len();
+        if self.wish(GroupAct::Add, r) {
+            self.groups[0].replicas.push(Replica { up: true, ..Replica::default() });
+            self.say(|_| format!("coordinator 0.{r} joins"));
+            self.tally.note("coordinator joined the group");
+        }
+    }
+
+    fn coordinator_leaves(&mut self) {
+        let group = &self.groups[0];
+        let others: Vec<usize> = group.members().filter(|r| Some(*r) != group.leader).collect();
+        if others.is_empty() {
+            return;
+        }
+        let r = others[self.chaos.members.index(others.len())];
+        let stay = || self.groups[0].members().filter(|other| *other != r);
+        let alive = stay().filter(|other| self.groups[0].replicas[*other].up).count();
+        if alive * 2 <= stay().count() || !self.wish(GroupAct::Remove, r) {
+            return;
+        }
+        let one = &mut self.groups[0].replicas[r];
+        one.out = true;
+        // One that led before and does not know better goes on until it asks.
+        one.up &= one.stale.is_some();
+        self.say(|_| format!("coordinator 0.{r} is taken out"));
+        self.tally.note("coordinator taken out of the group");
+    }
+
+    /// Starts old folders of a majority of the coordinators again. They do not know of the change of their
+    /// group, and elect a leader.
+    fn old_coordinators_return(&mut self) {
+        if self.groups.len() > 1 {
+            return;
+        }
+        let Some(before) = self.chaos.before.clone() else { return };
+        self.say(|_| "FAULT coordinators from before the group changed come back".to_owned());
+        self.tally.note("coordinators from before a change of the group came back");
+        let voters = before.voters / 2 + 1;
+        let membership = before.membership;
+        self.groups.push(Group { membership, ..Group::new(voters, before.state) });
+        self.elect_soon(1);
+        let after = self.chaos.members.between(500, 4_000);
+        self.after(after, Happening::CloneEnds);
+    }
+}

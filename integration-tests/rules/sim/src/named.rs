@@ -1,0 +1,39 @@
+//! Whether the product names what people do after the faults.
+
+use grayfin_coordinator_core::{situation::hosts::explain, state::commands::Action};
+use grayfin_types::RolloutId;
+
+use crate::world::World;
+
+impl World {
+    /// Tells that an act is named nowhere, in the words under which that is counted. It is named if its
+    /// command stands anywhere in what `explain` says of the rollout, or of the one that is active, or
+    /// in what stands against the next plan.
+    pub(crate) fn unnamed(&self, id: &RolloutId, action: &Action) -> Option<&'static str> {
+        let (command, what) = match action {
+            Action::Pause => ("rollout pause", "not named when it was done: pause"),
+            Action::Resume => ("rollout resume", "not named when it was done: resume"),
+            Action::Abort => ("rollout abort", "not named when it was done: abort"),
+            Action::Retry => ("rollout retry", "not named when it was done: retry"),
+            Action::Skip { .. } => ("rollout skip", "not named when it was done: skip"),
+            Action::RollbackHost => {
+                ("rollout rollback-host", "not named when it was done: rollback-host")
+            }
+            Action::BreakLock { .. } => ("lock break", "not named when it was done: lock break"),
+            Action::AttestPoweredOff { .. } => {
+                ("host declare-dead", "not named when it was done: host declare-dead")
+            }
+            Action::Readmit { .. } => ("host readmit", "not named when it was done: host readmit"),
+        };
+        let group = &self.groups[0];
+        let view = &group.replicas[group.leader?].view;
+        let active = group.state.active(&self.cluster.id).map(|rollout| &rollout.id);
+        let told = active.into_iter().chain([id]).filter_map(|of| {
+            let told = explain(&group.state, view, of, self.now_ms)?;
+            serde_json::to_string(&told).ok()
+        });
+        let against = self.operator.against.iter().map(|reason| reason.remedy.clone());
+        let named = told.chain(against).any(|text| text.contains(command));
+        (!named).then_some(what)
+    }
+}

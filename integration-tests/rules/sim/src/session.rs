@@ -1,0 +1,194 @@
+//! How a host agent comes to a session: hello, enrolment, welcome.
+
+use std::collections::BTreeMap;
+
+use grayfin_agent_core::fence::{self, Readmission};
+use grayfin_coordinator_core::{
+    Cmd, Response,
+    state::commands::{Enrol, LedgerSaid},
+    view::{Connection, Fence},
+};
+use grayfin_types::lost_state::{LedgerMark, Readmit, RecoveryAct, SignedRecoveryAct};
+
+use crate::{
+    agent::{Session, Trust, Written},
+    group::Group,
+    message::FromHost,
+    world::World,
+};
+
+/// Stands for the operator's key.
+const SIGNED: &str = "signed by ann";
+
+/// Signs an operator's act, as the operator's tool does.
+pub fn sign(recovery_act: &RecoveryAct) -> SignedRecoveryAct {
+    SignedRecoveryAct {
+        text: serde_json::to_string(recovery_act).expect("plain fields make a document"),
+        certificate: "ann".to_owned(),
+        signature: SIGNED.to_owned(),
+    }
+}
+
+fn verify(signed: &SignedRecoveryAct) -> Option<RecoveryAct> {
+    if signed.signature != SIGNED {
+        return None;
+    }
+    serde_json::from_str(&signed.text).ok()
+}
+
+impl World {
+    /// Tries to reach a coordinator that leads.
+    pub(crate) fn connect(&mut self, h: usize) {
+        if self.agents[h].session.is_some() || self.chaos.is_cut(h, self.now_ms) {
+            return;
+        }
+        let alive: Vec<usize> = (0..self.groups.len()).filter(|g| self.groups[*g].alive).collect();
+        if alive.is_empty() {
+            return;
+        }
+        let g = alive[self.dice.index(alive.len())];
+        let Some(r) = self.groups[g].leader else { return };
+        let position = self.agents[h].state.position;
+        let hello = self.hello(h, g);
+        let fence = Fence {
+            floor: self.agents[h].state.floor,
+            open_lock: self.agents[h].state.open_lock(),
+            last_order: self.agents[h].state.last_order(&self.cluster.id),
+        };
+        let ledger_id = hello.ledger_id.clone();
+        let known = self.groups[g].state.hosts.get(&hello.host);
+        let known = known.map(|e| {
+            let agent = &self.agents[h];
+            // What this group has heard of the very copy that speaks tells nothing against it.
+            let same = e.mark.as_ref().is_some_and(|mark| {
+                mark.position <= agent.state.position && agent.chain_at(mark.position) == mark.chain
+            });
+            (e.ledger_id.clone(), if same { 0 } else { e.ledger_position })
+        });
+        let Some(Response::Enrolled { committed_position, stale_ledger, readmit }) =
+            self.propose(g, Cmd::Enrol(hello))
+        else {
+            return;
+        };
+        if stale_ledger.is_none() {
+            self.judge_whole(g, h, known);
+        }
+        self.end_stale(g);
+        if !self.welcomed(h, g) {
+            return;
+        }
+        let old = stale_ledger.is_some() || committed_position > position || self.agents[h].lost;
+        if let Some(readmit) = readmit
+            && self.readmitted(h, g, &readmit, old)
+        {
+            // The session ends, and it says hello again.
+            return;
+        }
+        let trust = if old { Trust::StaleLedger } else { Trust::Confirmed };
+        if trust == Trust::StaleLedger {
+            self.tally.note("host agent told that its ledger is old");
+        }
+        self.agents[h].trust = trust;
+        let id = self.next_session();
+        let connection = Connection {
+            session: id,
+            since_ms: self.now_ms,
+            ledger_id,
+            fences: BTreeMap::from([(self.cluster.id.clone(), fence)]),
+        };
+        let host = self.agents[h].id.clone();
+        self.groups[g].replicas[r].view.connected(&host, connection);
+        let session =
+            Session { id, group: g, replica: r, fifo_ms: 0, reported: committed_position };
+        self.agents[h].session = Some(session);
+        let answered: Vec<_> = self.agents[h].writer.answered.values().cloned().collect();
+        for report in answered {
+            self.tell(h, FromHost::Canary(report));
+        }
+        self.send_reports(h);
+        self.look(h);
+        self.wake(h, 2);
+        self.hurry(g, r);
+    }
+
+    /// The host agent takes an operator's readmission in. False if it does not, or not now.
+    fn readmitted(&mut self, h: usize, g: usize, readmit: &Readmit, old: bool) -> bool {
+        let by = Group::authority(&self.groups[g].state);
+        let state = &self.agents[h].state;
+        let body = match fence::readmission(state, &by, readmit, old, &self.boot(h)) {
+            Readmission::Record(body) => *body,
+            Readmission::Already => return true,
+            Readmission::Refuse(refusal) => {
+                self.say(|w| format!("{} refuses: {}", w.agents[h].id, refusal.why));
+                self.tally.note("readmission not taken in yet");
+                return false;
+            }
+        };
+        // Nothing runs any more that an earlier step began.
+        self.agents[h].call = None;
+        self.cluster.hosts[h].helper_until = None;
+        self.append(h, body);
+        true
+    }
+
+    fn hello(&self, h: usize, g: usize) -> Enrol {
+        let agent = &self.agents[h];
+        let known = self.groups[g].state.hosts.get(&agent.id);
+        let mark = known.and_then(|e| e.mark.as_ref()).map(|mark| mark.position);
+        let said = LedgerSaid {
+            chain: agent.chain_at(agent.state.position),
+            proof: mark.map(|position| LedgerMark { position, chain: agent.chain_at(position) }),
+            floor: agent.state.floor,
+            open_lock: agent.state.open_lock(),
+            readmitted: agent.state.readmitted.clone(),
+            own: agent.state.own,
+            promised_for: agent.state.promised_for.clone(),
+            lost: agent.lost.then(|| "a mark says more".to_owned()),
+        };
+        Enrol {
+            host: agent.id.clone(),
+            clusters: std::collections::BTreeSet::from([self.cluster.id.clone()]),
+            generation: agent.generation(),
+            ledger_id: agent.state.ledger.clone().expect("every ledger begins with its id"),
+            ledger_position: agent.state.position,
+            agent_version: "0.1.0".to_owned(),
+            last_orders: BTreeMap::from([(
+                self.cluster.id.clone(),
+                agent.state.last_order(&self.cluster.id),
+            )]),
+            ledger: Some(said),
+        }
+    }
+
+    /// The host agent judges whom it talks to. False if it refuses.
+    fn welcomed(&mut self, h: usize, g: usize) -> bool {
+        let state = &self.groups[g].state;
+        let by = Group::authority(state);
+        let recovery_act = state.coordinators.recovery_act.as_ref().and_then(verify);
+        let membership = self.groups[g].membership;
+        let asked = (by.incarnation.0, membership);
+        match fence::welcome(&self.agents[h].state, &by, membership, recovery_act.as_ref()) {
+            Ok(None) => {
+                self.judge_membership(h, asked);
+                true
+            }
+            // Written before the session exists, so that nothing is reported into the void.
+            Ok(Some(body)) => {
+                let written = self.append(h, body) == Written::Yes;
+                if written {
+                    self.judge_membership(h, asked);
+                }
+                written
+            }
+            Err(_) => {
+                self.tally.note(if membership < self.agents[h].state.membership {
+                    "host agent refused an older membership"
+                } else {
+                    "host agent refused an older authority"
+                });
+                self.operator.refused += 1;
+                false
+            }
+        }
+    }
+}

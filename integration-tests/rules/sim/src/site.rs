@@ -1,0 +1,200 @@
+//! What goes wrong at the site itself (S14): a host that could not start again, starts that take very long, other
+//! hosts without room for copies, settings that somebody saves between two hosts, an old host that dies among new
+//! ones and is refused by them.
+//!
+//! Only seeds from [`SITES_FROM`] on have any of it, drawn from a chance of its own: the others stay what they were.
+
+use grayfin_agent_core::HostLock;
+use grayfin_types::{Code, Token, host::Problem, plan::RecoveryPolicy};
+
+use crate::{cluster::Tree, dice::Dice, world::World};
+
+/// The first seed of a range that is played apart: see [`crate::run::everywhere`].
+pub const SITES_FROM: u64 = 10_000_000_000_000;
+
+/// Makes another stream of chance of the same seed.
+const SIDE: u64 = 0x0051_7e5a;
+
+/// A node goes down so soon after its host agent has looked.
+const PROVEN_MS: u64 = 100;
+
+/// Whether a machine's nodes come up when they are started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Starts {
+    /// They do.
+    Well,
+    /// They do not until somebody mends it, and nobody sees that while they run.
+    Never {
+        /// Since when.
+        since_ms: u64,
+    },
+    /// Only with the new version: the other hosts refuse the old one.
+    OnlyNew,
+}
+
+impl Starts {
+    /// Tells whether nodes come up from this software.
+    pub fn allows(self, tree: Tree) -> bool {
+        match self {
+            Self::Well => true,
+            Self::Never { .. } => false,
+            Self::OnlyNew => tree == Tree::New,
+        }
+    }
+}
+
+/// What is to go wrong at the site.
+#[derive(Debug)]
+pub struct Site {
+    dice: Dice,
+    there: bool,
+    /// The other hosts have no room for copies of one that stays away, and DolphinDB would make some.
+    pub crowded: bool,
+    /// The replication factor was raised.
+    pub raised: bool,
+    /// A host that is not to start any more, and from when on.
+    unfit: Option<(usize, u64)>,
+    /// The last old host is to die.
+    dies: bool,
+    /// Somebody is to save a setting when the first host is done.
+    saves: bool,
+    /// On which host it was, and under which lock that was told.
+    saved: Option<(usize, Option<Token>)>,
+}
+
+impl Site {
+    /// Draws what will be.
+    pub fn new(seed: u64) -> Self {
+        let mut dice = Dice::new(seed ^ SIDE);
+        let there = seed >= SITES_FROM;
+        let mut draw = |chance| there && dice.percent(chance);
+        let (crowded, unfit, dies, saves) = (draw(40), draw(35), draw(50), draw(40));
+        let unfit = unfit.then(|| (dice.index(3), dice.between(300, 6_000)));
+        // From another chance again: these came later, and the others stay what they were.
+        let mut late = Dice::new(seed ^ SIDE ^ 1);
+        let raised = there && late.percent(60);
+        Self { dice, there, crowded, raised, unfit, dies, saves, saved: None }
+    }
+}
+
+impl World {
+    /// What was drawn happens when its time has come.
+    pub(crate) fn site_changes(&mut self) {
+        if !self.site.there || self.chaos.over {
+            return;
+        }
+        let calm = |w: &Self, h: usize| w.truth.hosts[h].disturbed.is_none() && w.cluster.all_up(h);
+        let unfit = self.site.unfit.filter(|(_, at_ms)| self.now_ms >= *at_ms);
+        if let Some((h, _)) = unfit.filter(|(h, _)| calm(self, *h)) {
+            self.site.unfit = None;
+            self.cluster.hosts[h].starts = Starts::Never { since_ms: self.now_ms };
+            self.say(|w| format!("FAULT {} could not start again", w.agents[h].id));
+            self.tally.note("host that could not start again");
+        }
+        let old = |h: &usize| self.cluster.hosts[*h].tree == Tree::Old;
+        let old: Vec<usize> = (0..self.agents.len()).filter(old).collect();
+        let between = self.truth.hosts.iter().all(|host| host.disturbed.is_none());
+        let Some(h) = old.first().copied().filter(|h| between && calm(self, *h)) else { return };
+        if self.site.saves && old.len() < self.agents.len() {
+            self.site.saves = false;
+            self.site.saved = Some((h, None));
+            self.say(|w| format!("FAULT somebody saves a setting on {}", w.agents[h].id));
+            self.tally.note("setting saved between two hosts");
+        }
+        if self.site.dies && old.len() == 1 {
+            self.site.dies = false;
+            self.cluster.hosts[h].starts = Starts::OnlyNew;
+            for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+                self.cluster.gone(node, self.now_ms);
+            }
+            self.say(|w| format!("FAULT {} dies, and the new ones refuse it", w.agents[h].id));
+            self.tally.note("old host died among new ones");
+        }
+    }
+
+    /// The last fault clears: people have mended what kept a host from starting. Nobody can mend what only an
+    /// upgrade mends.
+    pub(crate) fn site_calms(&mut self) {
+        self.site.saved = None;
+        for host in &mut self.cluster.hosts {
+            if matches!(host.starts, Starts::Never { .. }) {
+                host.starts = Starts::Well;
+            }
+        }
+    }
+
+    /// How much longer than usual a node takes to be there.
+    pub(crate) fn slow_start_ms(&mut self) -> u64 {
+        if !self.site.there || !self.site.dice.percent(10) {
+            return 0;
+        }
+        self.tally.note("start took very long");
+        self.site.dice.between(1_000, 6_000)
+    }
+
+    /// What a host agent proves before nodes go down: that the others do without them, and before the first one
+    /// that they could start again.
+    pub(crate) fn guard_host(&mut self, h: usize) -> Result<(), (Code, String)> {
+        self.guard_now(h)?;
+        if self.lock(h).is_some_and(HostLock::disturbed) {
+            return Ok(());
+        }
+        let unproven = grayfin_types::rule::broken("next-start-proven");
+        if matches!(self.cluster.hosts[h].starts, Starts::Never { .. }) && !unproven {
+            self.tally.note("guard spared a host that could not start again");
+            return Err((Code::MayNotRestart, "a node could not start again".to_owned()));
+        }
+        let token = self.lock(h).map(|lock| lock.token).unwrap_or_default();
+        let Some((_, told)) = self.site.saved.as_mut().filter(|(host, _)| *host == h) else {
+            return Ok(());
+        };
+        // Whoever retries after having been told means it, and gets a new lock.
+        if told.get_or_insert(token).0 < token.0 {
+            return Ok(());
+        }
+        Err((Code::SettingsSaved, "somebody has saved another setting".to_owned()))
+    }
+
+    /// What it says of that at each look.
+    pub(crate) fn start_problems(&self, h: usize) -> Vec<Problem> {
+        let detail = "it could not start again".to_owned();
+        let problem = Problem { code: Code::MayNotRestart, subject: "a node".to_owned(), detail };
+        let never = matches!(self.cluster.hosts[h].starts, Starts::Never { .. });
+        never.then_some(problem).into_iter().collect()
+    }
+
+    /// S14, when the first node of a host goes down.
+    pub(crate) fn judge_startable(&mut self, h: usize) {
+        let Starts::Never { since_ms } = self.cluster.hosts[h].starts else { return };
+        let first = self.truth.hosts[h].disturbed.is_none();
+        let known = first && self.now_ms > since_ms + PROVEN_MS && !self.thawed(h);
+        self.truth.expect("S14", !known, || format!("host {h} goes down and cannot start again"));
+    }
+
+    /// What the operator wants of recovery. Where others have no room, nobody has thought of it, or somebody wants
+    /// the copies all the same.
+    pub(crate) fn recovery_wish(&mut self) -> Option<RecoveryPolicy> {
+        if !self.site.crowded {
+            return self.settings.recovery();
+        }
+        let rash = !self.chaos.over && self.site.dice.percent(10);
+        self.tally.note("others had no room for copies");
+        rash.then_some(RecoveryPolicy::Allow)
+    }
+
+    /// Sets `nodes-up` aside for an old host that only its upgrade can start, once the plan has named that way.
+    pub(crate) fn word_for_the_dead(&mut self) -> Option<(String, String)> {
+        let dead = |h: usize| {
+            let host = &self.cluster.hosts[h];
+            host.starts == Starts::OnlyNew && host.tree == Tree::Old && !self.cluster.all_up(h)
+        };
+        let named = |why: &grayfin_types::why::Reason| {
+            why.code == Code::NodeDown && why.remedy.contains("--override nodes-up=REASON")
+        };
+        let any = (0..self.agents.len()).any(dead) && self.operator.against.iter().any(named);
+        any.then(|| {
+            self.tally.note("remedy: a dead old host is upgraded next");
+            ("nodes-up".to_owned(), "the new ones refuse it".to_owned())
+        })
+    }
+}

@@ -1,0 +1,376 @@
+//! The world: one queue of happenings in virtual time, one source of chance, no threads.
+
+use std::collections::BTreeMap;
+
+use grayfin_coordinator_core::State;
+use grayfin_types::{HostId, host::AgentStanding, ids::NodeRole};
+
+use crate::{
+    agent::HostAgent,
+    cluster::{CameUp, Cluster, Tree},
+    deaths::Deaths,
+    dice::Dice,
+    executor::AGENT_FIRST_FROM,
+    facts::{Blur, cluster_facts, host_facts},
+    faults::Chaos,
+    fleet::Among,
+    group::Group,
+    message::{FromHost, Happening},
+    operator::Operator,
+    service::Service,
+    site::Site,
+    tally::Tally,
+    temporary::Settings,
+    truth::{HostTruth, Truth},
+};
+
+/// The cluster's own time passes in steps of this.
+const TICK_MS: u64 = 25;
+/// Coordinators look at least this often.
+const COORDINATOR_TICK_MS: u64 = 200;
+/// Host agents look this often.
+const LOOK_MS: u64 = 120;
+/// A host agent tries to connect this often.
+const CONNECT_MS: u64 = 120;
+
+/// One run: the cluster, its coordinators and host agents, and everything that is still to happen.
+#[derive(Debug)]
+pub struct World {
+    /// Now, in milliseconds of virtual time.
+    pub now_ms: u64,
+    /// The source of chance.
+    pub dice: Dice,
+    /// DolphinDB and the machines.
+    pub cluster: Cluster,
+    /// Host agents.
+    pub agents: Vec<HostAgent>,
+    /// Groups of coordinators: the real one, and perhaps a clone of it.
+    pub groups: Vec<Group>,
+    /// What really happened.
+    pub truth: Truth,
+    /// Interesting things.
+    pub tally: Tally,
+    /// What goes wrong.
+    pub chaos: Chaos,
+    /// Who dies where, on purpose.
+    pub deaths: Deaths,
+    /// Who steers.
+    pub operator: Operator,
+    /// What DolphinDB's controllers have set.
+    pub settings: Settings,
+    /// Who restarts nodes without being asked.
+    pub service: Service,
+    /// What is wrong at the site.
+    pub site: Site,
+    /// A service manager spares data nodes when their DolphinDB agent ends: so it goes first.
+    pub agent_first: bool,
+    /// The fleet that the cluster belongs to, if there are others.
+    pub fleet: Option<Among>,
+    /// What happened, for people.
+    pub trace: Option<Vec<String>>,
+    /// Happenings so far.
+    pub happenings: u64,
+    queue: BTreeMap<(u64, u64), Happening>,
+    queued: u64,
+    /// Sessions so far.
+    pub(crate) sessions: u64,
+}
+
+impl World {
+    /// Makes a world from a seed.
+    pub fn new(seed: u64, traced: bool) -> Self {
+        Self::in_fleet(seed, traced, None)
+    }
+
+    /// The same for a cluster of a fleet, with its number and so many hosts.
+    pub(crate) fn in_fleet(seed: u64, traced: bool, place: Option<(usize, usize)>) -> Self {
+        let mut dice = Dice::new(seed);
+        let hosts = if dice.percent(25) { 4 } else { 3 };
+        let hosts = place.map_or(hosts, |(_, hosts)| hosts);
+        let coordinators = if dice.percent(50) { 3 } else { 1 };
+        let site = Site::new(seed);
+        let mut cluster = Cluster::new(hosts, &mut dice);
+        cluster.crowded = site.crowded;
+        // With three hosts no room for new partitions would be left.
+        if site.raised && hosts > 3 {
+            cluster.factor += 1;
+        }
+        if let Some((number, _)) = place {
+            cluster.rename(number);
+        }
+        let agents = cluster.hosts.iter().map(|h| HostAgent::new(h.id.clone())).collect();
+        let chaos = Chaos::new(seed, &mut dice);
+        let operator = Operator::new(&mut dice);
+        let truth = Truth { hosts: vec![HostTruth::default(); hosts], ..Truth::default() };
+        let mut world = Self {
+            now_ms: 1,
+            dice,
+            cluster,
+            agents,
+            groups: vec![Group::new(coordinators, State::default())],
+            truth,
+            tally: Tally::default(),
+            chaos,
+            deaths: Deaths::default(),
+            operator,
+            settings: Settings::new(seed, site.crowded),
+            service: Service::new(seed),
+            site,
+            agent_first: seed >= AGENT_FIRST_FROM,
+            fleet: None,
+            trace: traced.then(Vec::new),
+            happenings: 0,
+            queue: BTreeMap::new(),
+            queued: 0,
+            sessions: 0,
+        };
+        world.vary();
+        world.set_going();
+        world
+    }
+
+    fn set_going(&mut self) {
+        self.elect_soon(0);
+        self.after(TICK_MS, Happening::Tick);
+        self.after(50, Happening::CoordinatorTick);
+        for host in 0..self.agents.len() {
+            let life = self.agents[host].life;
+            let at = self.dice.between(1, 100);
+            self.after(at, Happening::Connect { host, life });
+            self.after(at + 20, Happening::Look { host, life });
+        }
+        self.after(200, Happening::Operator);
+        self.plan_faults();
+        self.plan_members();
+        self.plan_steps();
+    }
+
+    /// Tells something to whoever reads the trace.
+    pub(crate) fn say(&mut self, what: impl FnOnce(&Self) -> String) {
+        if self.trace.is_some() {
+            let of = self.fleet.as_ref().map(|_| format!("{}: ", self.cluster.id));
+            let line = format!("{:>7} ms  {}{}", self.now_ms, of.unwrap_or_default(), what(self));
+            if let Some(trace) = &mut self.trace {
+                trace.push(line);
+            }
+        }
+    }
+
+    /// Has something happen later.
+    pub(crate) fn after(&mut self, ms: u64, what: Happening) {
+        self.queued += 1;
+        self.queue.insert((self.now_ms + ms, self.queued), what);
+    }
+
+    /// Finds a host by its id.
+    pub(crate) fn host_index(&self, id: &HostId) -> Option<usize> {
+        self.agents.iter().position(|a| &a.id == id)
+    }
+
+    /// A host's wall clock: it may be hours off, and jumps.
+    pub(crate) fn wall_ms(&self, h: usize) -> u64 {
+        (1_700_000_000_000 + self.now_ms).saturating_add_signed(self.chaos.skew_ms(h))
+    }
+
+    /// The next thing happens, and the rules are judged.
+    pub fn step(&mut self) {
+        let Some(((at, _), what)) = self.queue.pop_first() else { return };
+        self.now_ms = self.now_ms.max(at);
+        self.happenings += 1;
+        self.happen(what);
+        self.judge();
+    }
+
+    /// What must be true after everything that happens.
+    pub(crate) fn judge(&mut self) {
+        self.judge_all();
+        self.judge_settings();
+    }
+
+    /// When the next thing happens.
+    pub(crate) fn next_ms(&self) -> u64 {
+        self.queue.first_key_value().map_or(u64::MAX, |((at, _), _)| *at)
+    }
+
+    fn happen(&mut self, what: Happening) {
+        match what {
+            Happening::Tick => self.tick(),
+            Happening::CoordinatorTick => {
+                for group in 0..self.groups.len() {
+                    for replica in 0..self.groups[group].replicas.len() {
+                        self.hurry(group, replica);
+                    }
+                }
+                self.drive_campaign();
+                self.after(COORDINATOR_TICK_MS, Happening::CoordinatorTick);
+            }
+            Happening::Decide { group, replica } => self.decide(group, replica),
+            Happening::Elect { group } => self.elect(group),
+            Happening::ReplicaStart { group, replica } if self.groups[group].is_out(replica) => {
+                self.tally.note("coordinator that was taken out was started, and ended");
+            }
+            Happening::ReplicaStart { group, replica } => {
+                if let Some(one) = self.groups[group].replicas.get_mut(replica) {
+                    one.up = true;
+                }
+                if self.groups[group].leader.is_none() {
+                    self.elect_soon(group);
+                }
+            }
+            Happening::ToHost { host, line, session, bound, message } => {
+                self.reach_host(host, line, (session, bound), message);
+            }
+            Happening::FromHost { host, session, message } => {
+                self.reach_coordinator(host, session, message);
+            }
+            Happening::Wake { host, life } => {
+                if self.lives(host, life) {
+                    match self.thaws_in(host) {
+                        0 => self.turn(host),
+                        ms => self.after(ms, Happening::Wake { host, life }),
+                    }
+                }
+            }
+            Happening::Connect { host, life } => {
+                if self.lives(host, life) {
+                    if self.thaws_in(host) == 0 {
+                        self.connect(host);
+                    }
+                    self.after(CONNECT_MS, Happening::Connect { host, life });
+                }
+            }
+            Happening::Look { host, life } => {
+                if self.lives(host, life) {
+                    if self.thaws_in(host) == 0 {
+                        self.keep(host);
+                        self.look(host);
+                    }
+                    self.after(LOOK_MS, Happening::Look { host, life });
+                }
+            }
+            Happening::AgentStart { host } => self.start_agent(host),
+            Happening::PowerOn { host } => {
+                if !self.cluster.hosts[host].dead && !self.cluster.hosts[host].on {
+                    self.cluster.power_on(host, self.now_ms);
+                    self.start_agent(host);
+                }
+            }
+            Happening::Settings { host, life } => self.keep_on(host, life),
+            Happening::Late(what) => self.comes_late(what),
+            Happening::Fault => self.fault(),
+            Happening::Members => self.change_members(),
+            Happening::Step => self.next_step_fails(),
+            Happening::Heal { host } => self.chaos.heal(host),
+            Happening::CloneEnds => self.end_clone(),
+            Happening::Operator => self.operate(),
+        }
+    }
+
+    pub(crate) fn lives(&self, h: usize, life: u64) -> bool {
+        self.agents[h].up && self.agents[h].life == life
+    }
+
+    pub(crate) fn thaws_in(&self, h: usize) -> u64 {
+        self.agents[h].frozen_until.saturating_sub(self.now_ms)
+    }
+
+    fn tick(&mut self) {
+        let came = self.cluster.tick(self.now_ms);
+        for up in came {
+            self.judge_start(up);
+        }
+        self.helpers();
+        self.site_changes();
+        for h in 0..self.agents.len() {
+            let writes = self.agents[h].up && self.thaws_in(h) == 0;
+            if writes && self.agents[h].writer.runs.is_some() && self.dice.percent(30) {
+                let chunk = self.dice.index(self.cluster.chunks.len());
+                let said = self.agents[h].writer.write(&mut self.cluster, chunk);
+                if let Some((order, status)) = said {
+                    let report = grayfin_coordinator_core::state::commands::CanaryReported {
+                        rollout: order.rollout,
+                        host: self.agents[h].id.clone(),
+                        epoch: order.epoch,
+                        order: grayfin_types::OrderNumber(0),
+                        status,
+                    };
+                    self.tell(h, FromHost::Canary(report));
+                }
+            }
+        }
+        self.after(TICK_MS, Happening::Tick);
+    }
+
+    /// A helper that nobody ended goes on with the copy that it was started for.
+    fn helpers(&mut self) {
+        for h in 0..self.cluster.hosts.len() {
+            if self.cluster.hosts[h].helper_until.is_some_and(|until| until <= self.now_ms) {
+                self.cluster.hosts[h].helper_until = None;
+                if self.cluster.hosts[h].tree == Tree::Half {
+                    self.cluster.hosts[h].tree = Tree::New;
+                    self.tally.note("helper of a dead host agent changed the installation");
+                }
+            }
+        }
+    }
+
+    /// A host agent looks and tells.
+    pub(crate) fn look(&mut self, h: usize) {
+        let Some(session) = self.agents[h].session.clone() else { return };
+        self.agents[h].looks += 1;
+        let look = self.agents[h].looks;
+        let agent = &self.agents[h];
+        let standing = AgentStanding {
+            version: "0.1.0".to_owned(),
+            generation: agent.generation(),
+            ledger_id: agent.state.ledger.clone().expect("every ledger begins with its id"),
+            ledger_position: agent.state.position,
+            floor: agent.state.floor,
+            open_lock: agent.state.open_lock(),
+        };
+        let mut facts = host_facts(&self.cluster, h, standing, look);
+        self.hide_stray(&mut facts);
+        facts.temporary = Some(self.temporary_facts(h));
+        facts.problems = self.start_problems(h);
+        self.tell(h, FromHost::Host(Box::new(facts)));
+        let replica = &self.groups[session.group].replicas[session.replica];
+        let observer =
+            replica.view.clusters.get(&self.cluster.id).and_then(|c| c.observer.as_ref());
+        let asked = observer.is_some_and(|o| o.host == self.agents[h].id);
+        if asked {
+            let blur = self.blur_of(h);
+            let state = &self.groups[session.group].state;
+            let rollout = state.active(&self.cluster.id);
+            let wanted = rollout.and_then(|it| replica.view.list_wanted(it, &self.agents[h].id));
+            let mut facts = cluster_facts(&self.cluster, &self.agents[h].id, look, blur);
+            if let Some(wanted) = wanted {
+                self.add_list(h, &mut facts, wanted);
+            }
+            self.tell(h, FromHost::Cluster(Box::new(facts)));
+        }
+    }
+
+    pub(crate) fn blur_of(&self, h: usize) -> Blur {
+        let agent = &self.agents[h];
+        if agent.blur_until > self.now_ms { agent.blur } else { Blur::Clear }
+    }
+
+    /// A DolphinDB node came up.
+    fn judge_start(&mut self, up: CameUp) {
+        let node = &self.cluster.nodes[up.node];
+        let (host, alias, role) = (node.host, node.spec.alias.clone(), node.spec.role);
+        self.say(|_| format!("{alias} comes up from {:?}", up.tree));
+        let first_start = self.truth.hosts[host].first_start;
+        let words = || format!("`{alias}` came up from {:?}", up.tree);
+        self.truth.expect("S6", up.tree != Tree::Half && !up.interlock, words);
+        self.truth.expect("S12", up.tree != Tree::Old || !up.rewritten, || {
+            format!("`{alias}` started with the old version on metadata of the new one")
+        });
+        self.truth.expect("S12", up.tree != Tree::New || first_start.is_some(), || {
+            format!("`{alias}` runs the new version and no first start was recorded")
+        });
+        if role == NodeRole::Controller {
+            self.tally.note("controller came up");
+        }
+    }
+}

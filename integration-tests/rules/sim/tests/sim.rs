@@ -1,0 +1,179 @@
+//! What every change must pass in the simulator: fixed seeds, every seed that ever failed, that every
+//! interesting thing did happen, and that every mutation of the cores is found. Fresh seeds have a part of
+//! `cargo lab suite`.
+
+use std::{
+    collections::BTreeSet,
+    io::Write as _,
+    num::NonZero,
+    thread,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use grayfin_sim::{
+    blows::Blow,
+    deaths::{Scenario, Share, explore},
+    executor::AGENT_FIRST_FROM,
+    fixed,
+    fleet::FLEETS_FROM,
+    late::LATE_FROM,
+    mutations,
+    run::{everywhere, replay_command, run},
+    site::SITES_FROM,
+    tally::Tally,
+    temporary::PLAYED_FROM,
+};
+use grayfin_types::{host_sequence::Step, rule::BREAKABLE};
+
+/// Fresh seeds; as many again from [`AGENT_FIRST_FROM`] and [`SITES_FROM`] on.
+const FRESH: u64 = 200;
+
+/// The same from [`FLEETS_FROM`].
+const FRESH_FLEETS: u64 = 20;
+
+/// What must happen when something strikes at each place.
+const STRUCK: &str = "
+    helper outlives its host agent
+    lock of a host agent that stands still broken
+    host agent stood still between its intent and the act
+    ledger put back to an older copy
+    ledger wiped
+    machine restarted
+";
+
+/// The scenarios of `cargo sim deaths` that together have all of them: one coordinator and three, undoing or not,
+/// temporary settings or not.
+const STRUCK_IN: [&str; 2] = ["three-coordinators", "effects-undo"];
+
+/// Seeds that failed once.
+const REGRESSIONS: &str = include_str!("regressions.txt");
+
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// Runs the seeds on every processor.
+fn all_good(seeds: impl Iterator<Item = u64>) -> Tally {
+    let seeds: Vec<u64> = seeds.collect();
+    let threads = thread::available_parallelism().map_or(1, NonZero::get);
+    let part = |first: usize| {
+        let mut tally = Tally::default();
+        for seed in seeds.iter().copied().skip(first).step_by(threads) {
+            let outcome = run(seed, None, false);
+            let replay = replay_command(seed, None);
+            assert!(outcome.broken.is_empty(), "{:?}\nreplay: {replay}", outcome.broken);
+            tally.add(&outcome.tally);
+        }
+        tally
+    };
+    let mut tally = Tally::default();
+    thread::scope(|scope| {
+        let parts: Vec<_> = (0..threads).map(|first| scope.spawn(move || part(first))).collect();
+        for part in parts {
+            tally.add(&part.join().expect("no rule is broken"));
+        }
+    });
+    tally
+}
+
+#[test]
+fn no_rule_is_broken_over_the_fixed_seeds_and_everything_interesting_happens() {
+    let (some, others) = fixed::parts();
+    let mut tally = all_good(some.into_iter());
+    if !fixed::missing(&tally).is_empty() {
+        let hint = b"`cargo sim telling` names fewer seeds that show everything\n";
+        std::io::stdout().write_all(hint).unwrap();
+        tally.add(&all_good(others.into_iter()));
+    }
+    let never = fixed::missing(&tally);
+    assert!(never.is_empty(), "these never happened or met over the fixed seeds: {never:?}");
+}
+
+/// By these a change could fail that has nothing to do with it. The seed that fails is printed.
+#[test]
+#[ignore = "takes other seeds each time: `cargo lab suite --part fresh` runs it"]
+fn no_rule_is_broken_over_fresh_seeds() {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let first = now.as_secs() * 1_000;
+    all_good(first..first + FRESH);
+    for (range, seeds) in
+        [(AGENT_FIRST_FROM, FRESH), (SITES_FROM, FRESH), (FLEETS_FROM, FRESH_FLEETS)]
+    {
+        all_good(range + first..range + first + seeds);
+    }
+}
+
+#[test]
+fn seeds_that_failed_once_are_good_now() {
+    all_good(lines(REGRESSIONS).map(|line| line.parse().unwrap()));
+}
+
+/// A part of `cargo sim deaths`: some writes and commits, and every step for everything that strikes.
+#[test]
+fn nothing_breaks_when_something_strikes_at_any_write_commit_or_step_and_again_in_the_recovery() {
+    let share = Share { first: 31, second: 60 };
+    let within = |blow: &Blow| !blow.at_commits();
+    let every: BTreeSet<(Blow, Step)> = Blow::ALL
+        .into_iter()
+        .filter(within)
+        .flat_map(|blow| Step::ALL.map(|step| (blow, step)))
+        .collect();
+    let mut tally = Tally::default();
+    for scenario in STRUCK_IN.map(|name| Scenario::named(name).unwrap()) {
+        let all = explore(scenario, share, None);
+        let told = format!("{}: {all}\n", scenario.name);
+        std::io::stdout().write_all(told.as_bytes()).unwrap();
+        assert!(all.broken.is_empty(), "{told}{:#?}", all.broken);
+        assert!(all.writes > 50 && all.commits > 50 && all.twice > 20, "{told}");
+        let left: Vec<_> = every.difference(&all.struck).collect();
+        assert!(left.is_empty(), "{}: these were left out: {left:?}", scenario.name);
+        tally.add(&all.tally);
+    }
+    let never: Vec<&str> = lines(STRUCK).filter(|what| tally.count(what) == 0).collect();
+    assert!(never.is_empty(), "these never happened: {never:?}");
+}
+
+#[test]
+fn a_long_run_without_a_first_seed_goes_through_every_range() {
+    let ranges = everywhere(120);
+    assert_eq!(ranges.iter().map(|range| range.end - range.start).sum::<u64>(), 120);
+    assert!(ranges.iter().all(|range| range.end - range.start == 20), "{ranges:?}");
+    let firsts: Vec<u64> = ranges.iter().map(|range| range.start).collect();
+    assert_eq!(firsts, [0, PLAYED_FROM, LATE_FROM, AGENT_FIRST_FROM, SITES_FROM, FLEETS_FROM]);
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    for seed in [7, FLEETS_FROM] {
+        let (one, other) = (run(seed, None, true), run(seed, None, true));
+        assert!(one.trace.len() > 100);
+        assert_eq!(one.trace, other.trace);
+    }
+}
+
+#[test]
+fn every_mutation_is_found() {
+    if !BREAKABLE {
+        // They are not in release builds.
+        return;
+    }
+    // A panic of an assertion in the cores counts as found; it need not be printed. One in another test names the seed
+    // that broke a rule.
+    let (own, usual) = (thread::current().id(), std::panic::take_hook());
+    std::panic::set_hook(Box::new(move |panic| {
+        if thread::current().id() != own {
+            usual(panic);
+        }
+    }));
+    let mut missed = Vec::new();
+    for (name, what) in mutations::all().into_iter().filter(|(name, _)| !mutations::is_rare(name)) {
+        let first = mutations::first_seed(name);
+        let mut seeds = first..first + mutations::FOUND_WITHIN;
+        let found = seeds.any(|seed| !run(seed, Some(name), false).broken.is_empty());
+        if !found {
+            missed.push(format!("{name}: {what}"));
+        }
+    }
+    drop(std::panic::take_hook());
+    assert!(missed.is_empty(), "`cargo sim mutations --find 3000` looks for them: {missed:#?}");
+}

@@ -1,0 +1,122 @@
+//! Root's work in folders that others can change has one door: `agent/src/files`.
+
+use std::collections::BTreeSet;
+
+use crate::{every_source, is_for_tests, product_part, root};
+
+/// Parts of the host agent's source that work as root where others can change files.
+const BEHIND_THE_DOOR: [&str; 14] = [
+    "backup",
+    "checks/account.rs",
+    "checks/stop_script.rs",
+    "cli/backup.rs",
+    "coordinators",
+    "host/state_folders.rs",
+    "host_sequence",
+    "joining/files.rs",
+    "joining/mod.rs",
+    "joining/questions.rs",
+    "joining/request.rs",
+    "ledger",
+    "step_context.rs",
+    "steps",
+];
+
+/// Functions there that touch no such folder, and why.
+const NO_DOOR: [(&str, &[&str], &str); 10] = [
+    ("checks/stop_script.rs", &["line_of", "lines"], "they read /proc"),
+    ("host_sequence/staging.rs", &["remove", "sweep"], "folders of locks are in the state folder"),
+    (
+        "joining/files.rs",
+        &["beside", "drop", "public", "take_room", "write"],
+        "they write /etc/grayfin",
+    ),
+    ("joining/mod.rs", &["ensure_first", "machine_id", "run"], "they read /etc"),
+    ("joining/questions.rs", &["read", "settle"], "they read what the person who joins has named"),
+    (
+        "joining/request.rs",
+        &[
+            "ensure_idle",
+            "ensure_nobody_works",
+            "ensure_nothing_open",
+            "run",
+            "set_aside",
+            "set_aside_before",
+        ],
+        "/etc/grayfin and the state folder are the host agent's own",
+    ),
+    ("ledger/log.rs", &["open"], "the state folder is the host agent's own"),
+    ("ledger/mod.rs", &["entries", "lock", "open"], "the state folder is the host agent's own"),
+    ("steps/start/attempts.rs", &["sockets_on"], "it reads /proc"),
+    (
+        "steps/start/mod.rs",
+        &["environment_of", "gave_up", "last_command", "last_words", "note_given_up", "note_start"],
+        "their notes are in the folder of a lock",
+    ),
+];
+
+/// What goes past the door. A look at what was found already is none.
+fn goes_past_the_door(line: &str) -> bool {
+    let looks = ["exists", "is_dir", "is_file", "is_symlink", "canonicalize", "symlink_metadata"];
+    let known = ["found", "metadata", "kind", "file_type()"];
+    let looks = looks.iter().any(|look| {
+        let mut parts = line.split(&format!(".{look}()")).collect::<Vec<_>>();
+        parts.pop();
+        parts.iter().any(|before| !known.iter().any(|it| before.ends_with(it)))
+    });
+    let is_call = |rest: &str| {
+        let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or("");
+        name.starts_with(char::is_lowercase)
+            && rest.get(name.len()..).is_some_and(|it| it.starts_with('('))
+    };
+    // `std::fs`, but neither `rustix::fs` nor `procfs`.
+    let plain = line.replace("rustix::fs::", "").replace("procfs::", "");
+    let calls = plain.split("fs::").skip(1).any(is_call);
+    let opens = ["File::open(", "File::create(", "File::options(", "OpenOptions::"];
+    looks || calls || opens.iter().any(|open| line.contains(open))
+}
+
+/// Root's work in folders that others can change goes through `crate::files`, which no link leads elsewhere.
+#[test]
+fn root_works_through_one_door_where_others_can_change_files() {
+    for past in [
+        "std::fs::read(file)",
+        "let a = fs::create_dir_all(&to)?;",
+        "tokio::fs::metadata(x).await",
+        "File::open(path)?",
+        "if path.is_dir() {",
+    ] {
+        assert!(goes_past_the_door(past), "{past}");
+    }
+    for fine in
+        ["found.metadata.is_dir()", "rustix::fs::statvfs(path)", "fs::Metadata", "path.is_folder()"]
+    {
+        assert!(!goes_past_the_door(fine), "{fine}");
+    }
+    let agent = root().join("agent/src");
+    let mut found = BTreeSet::new();
+    for (path, text) in every_source() {
+        let Ok(path) = path.strip_prefix(&agent) else { continue };
+        if is_for_tests(path) || !BEHIND_THE_DOOR.iter().any(|part| path.starts_with(part)) {
+            continue;
+        }
+        let mut function = "";
+        for line in product_part(&text).lines().filter(|line| !line.trim_start().starts_with("//"))
+        {
+            if let Some((_, rest)) = line.split_once("fn ") {
+                function = rest.split(['(', '<']).next().unwrap_or(rest);
+            }
+            if goes_past_the_door(line) {
+                found.insert(format!("{}: {function}", path.display()));
+            }
+        }
+    }
+    let excepted: BTreeSet<String> = NO_DOOR
+        .iter()
+        .flat_map(|(file, functions, _)| functions.iter().map(move |it| format!("{file}: {it}")))
+        .collect();
+    let past: Vec<_> = found.difference(&excepted).collect();
+    assert!(past.is_empty(), "use `crate::files` instead, in {past:?}");
+    let unused: Vec<_> = excepted.difference(&found).collect();
+    assert!(unused.is_empty(), "these need no exception any more: {unused:?}");
+}

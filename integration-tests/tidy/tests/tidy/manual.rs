@@ -1,0 +1,183 @@
+//! Whatever the code lists, the manual lists as well; whatever the manual names is there.
+
+use std::fs;
+
+use grayfin_coordinator_core::gates::Gate;
+use grayfin_types::{Code, host_sequence::Step};
+
+use crate::{every_source, root};
+
+#[test]
+fn every_error_code_has_its_page_and_no_page_is_left_over() {
+    let dir = root().join("docs/errors");
+    let mut pages: Vec<String> = fs::read_dir(&dir)
+        .expect("the folder of error pages is there")
+        .map(|e| e.expect("readable").file_name().to_string_lossy().into_owned())
+        .collect();
+    pages.sort();
+    let codes: Vec<String> = Code::ALL.iter().map(|c| format!("{c}.md")).collect();
+    assert_eq!(pages, codes);
+    for code in Code::ALL {
+        let text =
+            fs::read_to_string(dir.join(format!("{code}.md"))).expect("the page is readable");
+        let title = format!("# {code}: {}\n", code.title());
+        assert!(text.starts_with(&title), "{code}.md must begin with: {title}");
+        for part in ["**What happened.**", "**What Grayfin did.**", "**What to do.**"] {
+            assert!(text.contains(part), "{code}.md lacks {part}");
+        }
+    }
+}
+
+/// Whoever changes something looks up there which labs to run.
+#[test]
+fn every_part_of_the_labs_is_in_the_manual() {
+    let text = fs::read_to_string(root().join("docs/develop/testing.md")).expect("it is readable");
+    let labs = fs::read_to_string(root().join("integration-tests/labs/tests/labs/main.rs"));
+    let labs = labs.expect("it is readable");
+    let parts: Vec<&str> = labs.lines().filter_map(|l| l.strip_prefix("mod ")).collect();
+    assert!(parts.len() > 10, "{parts:?}");
+    for part in parts {
+        let part = part.trim_end_matches(';');
+        let row = |line: &str| line.starts_with('|') && line.contains(&format!("`{part}`"));
+        assert!(text.lines().any(row), "docs/develop/testing.md names no change for `{part}`");
+    }
+}
+
+/// Operators look up there what a check means, and whether `--override` takes it.
+#[test]
+fn every_gate_is_in_the_table_of_checks() {
+    let text = fs::read_to_string(root().join("docs/rules.md")).expect("it is readable");
+    let (_, table) = text.split_once("## Checks").expect("it has the table");
+    let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("| `")).collect();
+    for gate in Gate::ALL {
+        let begins = format!("| `{}` |", gate.name());
+        let ends = format!("| {} | {}|", gate.rule(), if gate.overridable() { "yes " } else { "" });
+        let fits = |row: &&str| row.starts_with(&begins) && row.ends_with(&ends);
+        assert!(rows.iter().any(fits), "docs/rules.md lacks a row `{begins} … {ends}`");
+    }
+    assert_eq!(rows.len(), Gate::ALL.len(), "docs/rules.md names checks that do not exist");
+}
+
+/// Returns the names of what a struct or an enum has, as its source lists them.
+fn members(file: &str, head: &str) -> Vec<String> {
+    let text = fs::read_to_string(root().join(file)).expect("it is readable");
+    let (_, rest) = text.split_once(head).expect("the type is there");
+    names_in(rest)
+}
+
+/// Returns the names up to the end of a struct or an enum.
+fn names_in(rest: &str) -> Vec<String> {
+    let body = rest.split("\n}\n").next().unwrap_or(rest);
+    let lines = body.lines().filter_map(|line| line.strip_prefix("    "));
+    let lines = lines.map(|line| line.strip_prefix("pub ").unwrap_or(line));
+    let names = lines.filter(|line| line.starts_with(char::is_alphabetic)).filter_map(|line| {
+        line.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next()
+    });
+    names.map(str::to_owned).collect()
+}
+
+/// Writes a name as JSON documents have it.
+fn in_json(name: &str) -> String {
+    let mut written = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && !written.is_empty() {
+            written.push('_');
+        }
+        written.extend(letter.to_lowercase());
+    }
+    written
+}
+
+/// Scripts read these documents, and the manual says what is in them.
+#[test]
+fn every_field_of_a_rollout_and_every_event_is_in_the_manual() {
+    let text = fs::read_to_string(root().join("docs/operate/scripts.md")).expect("it is readable");
+    let mut names = members("proto/types/src/rollout.rs", "pub struct RolloutStatus {");
+    names.extend(members("proto/types/src/events.rs", "pub enum Body {"));
+    assert!(names.len() > 30, "{names:?}");
+    for name in names.iter().map(|name| in_json(name)) {
+        let is_named = text.contains(&format!("`{name}`")) || text.contains(&format!("\"{name}\""));
+        assert!(is_named, "docs/operate/scripts.md does not name `{name}`");
+    }
+}
+
+/// Scripts look up there what a command prints, and whether it has a document.
+#[test]
+fn every_verb_of_a_command_is_in_the_table_of_documents() {
+    let text = fs::read_to_string(root().join("docs/operate/scripts.md")).expect("it is readable");
+    let (_, table) = text.split_once("| command | document |\n").expect("it has the table");
+    let rows = table.lines().take_while(|line| line.starts_with('|'));
+    let told: Vec<&str> = rows.filter_map(|row| row.split(" | ").next()).collect();
+    let folder = root().join("coordinator/src/cli");
+    let mut verbs = Vec::new();
+    for (_, text) in every_source().iter().filter(|(path, _)| path.starts_with(&folder)) {
+        for rest in text.split("#[derive(Debug, Subcommand)]\npub(crate) enum ").skip(1) {
+            let group = in_json(rest.split(' ').next().unwrap_or_default());
+            let names = names_in(rest).into_iter();
+            verbs.extend(names.map(|name| (group.clone(), in_json(&name).replace('_', "-"))));
+        }
+    }
+    assert!(verbs.len() > 40, "{verbs:?}");
+    // Commands themselves, for whom a certificate is, and an old name.
+    let others =
+        |group: &str, verb: &str| ["command", "party"].contains(&group) || verb == "attest";
+    for (group, verb) in verbs.iter().filter(|(group, verb)| !others(group, verb)) {
+        let is_named = |cell: &&str| {
+            let beside =
+                cell.contains(&format!("`{group} ")) && cell.contains(&format!("`{verb}`"));
+            beside
+                || [verb.as_str(), "…"].iter().any(|it| cell.contains(&format!("`{group} {it}`")))
+        };
+        assert!(told.iter().any(is_named), "docs/operate/scripts.md lacks `{group} {verb}`");
+    }
+}
+
+/// What the compiler does not ask for when a step is added.
+#[test]
+fn every_step_has_a_file_and_a_place_in_the_manual_and_is_undone_if_it_can_be() {
+    let read = |file: &str| fs::read_to_string(root().join(file)).expect("it is readable");
+    let manual = read("docs/operate/upgrade.md");
+    let calls = read("agent/src/steps/mod.rs");
+    let sequence = read("agent/core/src/host_sequence.rs");
+    let (_, undoable) = sequence.split_once("pub const UNDOABLE").expect("the list is there");
+    let undoable = undoable.split("];").next().unwrap_or_default();
+    let names = Step::ALL.map(Step::name).join(", ");
+    assert!(read("docs/glossary.md").contains(&names), "docs/glossary.md does not list {names}");
+    for step in Step::ALL {
+        let own = root().join("agent/src/steps").join(step.name());
+        assert!(own.is_dir() || own.with_extension("rs").is_file(), "{} is missing", own.display());
+        assert!(manual.contains(&format!("`{step}`")), "docs/operate/upgrade.md lacks `{step}`");
+        let listed = undoable.contains(&format!("Step::{step:?}"));
+        let undone = calls.contains(&format!("self.undo_{step}(ctx)"));
+        assert_eq!(listed, undone, "`UNDOABLE` and what the host agent undoes differ: `{step}`");
+    }
+}
+
+/// Whoever adds something goes by that page.
+#[test]
+fn every_file_that_the_page_about_adding_names_is_there() {
+    let text = fs::read_to_string(root().join("docs/develop/adding.md")).expect("it is readable");
+    let words = text.split('`').skip(1).step_by(2).filter(|word| word.contains('/'));
+    let placeholders = ["NAME", "GFnnnn", "*", "--"];
+    let files = words.filter(|word| !placeholders.iter().any(|part| word.contains(part)));
+    let gone: Vec<&str> = files.filter(|file| !root().join(file).exists()).collect();
+    assert!(gone.is_empty(), "docs/develop/adding.md names {gone:?}");
+}
+
+/// Of each row in the table of what `security.md` says.
+#[test]
+fn the_tests_behind_the_page_about_security_are_there() {
+    let text = fs::read_to_string(root().join("docs/develop/testing.md")).expect("it is readable");
+    let part = text.split("\n## ").find(|part| part.starts_with("Who can do what"));
+    let rows = part.expect("the part is there").lines().filter(|line| line.starts_with("| "));
+    let sources = every_source();
+    let mut named = 0;
+    for row in rows.skip(1) {
+        for name in row.split('`').skip(1).step_by(2) {
+            let test = format!("fn {name}(");
+            assert!(sources.iter().any(|(_, text)| text.contains(&test)), "no test `{name}`");
+            named += 1;
+        }
+    }
+    assert!(named > 30, "only {named} tests are named");
+}

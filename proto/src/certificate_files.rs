@@ -1,0 +1,737 @@
+//! The three files of a party (certificate, key, CA): whether they fit, how long they are good, which are revoked.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::{MetadataExt, fchown},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use arc_swap::ArcSwap;
+use rustls::{
+    CertificateError,
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    server::WebPkiClientVerifier,
+};
+
+use crate::certificates;
+
+/// Tells whether a certificate is not good at this time.
+pub(crate) const fn is_over(why: &CertificateError) -> bool {
+    matches!(
+        why,
+        CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. }
+    )
+}
+
+/// Tells whether another CA than the one that is trusted made a certificate. Two that Grayfin made have one
+/// name, so that the signature is what differs.
+pub(crate) const fn is_of_another_ca(why: &CertificateError) -> bool {
+    matches!(why, CertificateError::UnknownIssuer | CertificateError::BadSignature)
+}
+
+// ----
+// mTLS for both ends: one private CA, and files that are read again when they are renewed.
+
+/// Ping a silent peer after this; with [`KEEPALIVE_TIMEOUT`] a dead one is noticed in 5 s.
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A ping not answered in this time ends the connection. A link that is slow, or a machine so busy that an
+/// answer takes a second, would otherwise be cut off again and again.
+pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The three files that every party has.
+#[derive(Debug, Clone, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Files {
+    /// The CA's certificate, PEM.
+    pub ca: PathBuf,
+    /// This party's certificate chain, PEM.
+    pub cert: PathBuf,
+    /// This party's private key, PEM.
+    pub key: PathBuf,
+}
+
+/// Why TLS could not be set up. The key's content is never part of it.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A file could not be read.
+    #[error("read `{file}`")]
+    Read {
+        /// Which file.
+        file: PathBuf,
+        /// What the operating system says.
+        #[source]
+        source: io::Error,
+    },
+    /// A file could not be written.
+    #[error("write `{file}`")]
+    Write {
+        /// Which file.
+        file: PathBuf,
+        /// What the operating system says.
+        #[source]
+        source: io::Error,
+    },
+    /// A file is not what it should be.
+    #[error("`{file}` holds no usable {what}: {why}")]
+    Content {
+        /// Which file.
+        file: PathBuf,
+        /// `certificate` or `private key`.
+        what: &'static str,
+        /// What is wrong with its content.
+        why: String,
+    },
+    /// An address is none.
+    #[error("`{address}` is not an address of the form host:port")]
+    Address {
+        /// As given.
+        address: String,
+    },
+    /// The engine refused.
+    #[error("set up TLS: {0}")]
+    Setup(String),
+}
+
+/// Installs ring as the process's only cryptography provider. Call it first in every `main`.
+pub fn install_provider() {
+    // A second call in the same process, as in tests, finds the provider installed already.
+    drop(rustls::crypto::ring::default_provider().install_default());
+}
+
+fn read(file: &Path) -> Result<Vec<u8>, Error> {
+    fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })
+}
+
+/// Reads the serial number of the first certificate in a PEM file.
+pub fn serial_of(file: &Path) -> Result<String, Error> {
+    only(file).serial()
+}
+
+/// Reads whose certificate a PEM file has.
+pub fn identity_of(file: &Path) -> Result<certificates::Identity, Error> {
+    only(file).own_identity()
+}
+
+fn only(cert: &Path) -> Files {
+    Files { ca: PathBuf::new(), cert: cert.to_owned(), key: PathBuf::new() }
+}
+
+impl Files {
+    /// Reads the serial number of this party's own certificate.
+    pub fn serial(&self) -> Result<String, Error> {
+        let chain = self.chain()?;
+        let first = chain.first().map(|der| certificates::serial(der));
+        first
+            .filter(|serial| !serial.is_empty())
+            .ok_or_else(|| self.content("certificate", "it has no serial number"))
+    }
+
+    /// Reads this party's own identity from its certificate.
+    pub fn own_identity(&self) -> Result<certificates::Identity, Error> {
+        let chain = self.chain()?;
+        let first =
+            chain.first().ok_or_else(|| self.content("certificate", "the file is empty"))?;
+        certificates::of_certificate(first).map_err(|e| self.content("certificate", &e.to_string()))
+    }
+
+    pub(crate) fn chain(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
+        self.chain_of(&read(&self.cert)?)
+    }
+
+    fn chain_of(&self, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+        CertificateDer::pem_slice_iter(pem)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|e| self.content("certificate", &e.to_string()))
+    }
+
+    /// Reads the certificates of the CA.
+    pub(crate) fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
+        let read = CertificateDer::pem_slice_iter(&read(&self.ca)?).collect::<Result<Vec<_>, _>>();
+        let bad = |why: String| Error::Content { file: self.ca.clone(), what: "certificate", why };
+        let all = read.map_err(|e| bad(e.to_string()))?;
+        if all.is_empty() { Err(bad("there is none in it".to_owned())) } else { Ok(all) }
+    }
+
+    /// Reads whom to trust.
+    pub(crate) fn roots(&self) -> Result<rustls::RootCertStore, Error> {
+        let mut roots = rustls::RootCertStore::empty();
+        for certificate in self.authorities()? {
+            roots.add(certificate).map_err(|e| Error::Setup(e.to_string()))?;
+        }
+        Ok(roots)
+    }
+
+    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, Error> {
+        PrivateKeyDer::from_pem_slice(&read(&self.key)?).map_err(|_| Error::Content {
+            file: self.key.clone(),
+            what: "private key",
+            why: "not a PEM private key".to_owned(),
+        })
+    }
+
+    /// Reads certificate and key.
+    pub(crate) fn certified(&self) -> Result<rustls::sign::CertifiedKey, Error> {
+        let bad_key =
+            |why: String| Error::Content { file: self.key.clone(), what: "private key", why };
+        let key = self.private_key()?;
+        let signer = rustls::crypto::ring::sign::any_supported_type(&key)
+            .map_err(|_| bad_key("key type not supported".to_owned()))?;
+        Ok(rustls::sign::CertifiedKey::new(self.chain()?, signer))
+    }
+
+    fn content(&self, what: &'static str, why: &str) -> Error {
+        Error::Content { file: self.cert.clone(), what, why: why.to_owned() }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Reloadable {
+    pub(crate) files: Files,
+    pub(crate) current: ArcSwap<rustls::sign::CertifiedKey>,
+}
+
+impl rustls::server::ResolvesServerCert for Reloadable {
+    fn resolve(
+        &self,
+        _: rustls::server::ClientHello<'_>,
+    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        Some(self.current.load_full())
+    }
+}
+
+// ----
+// Whether certificate, key and CA belong together: found out before anybody is called.
+
+/// What does not fit.
+#[derive(Debug, thiserror::Error)]
+pub enum Misfit {
+    /// A file cannot be used.
+    #[error(transparent)]
+    Files(#[from] Error),
+    /// The files were mixed up.
+    #[error(
+        "`{0}` is a private key, and a certificate is needed here: the file that ends in `.pem`"
+    )]
+    KeyAsCertificate(PathBuf),
+    /// The files were mixed up.
+    #[error(
+        "`{0}` is a certificate, and a private key is needed here: the file that ends in `.key`"
+    )]
+    CertificateAsKey(PathBuf),
+    /// The key is that of another certificate.
+    #[error("`{key}` does not belong to `{cert}`")]
+    OtherKey {
+        /// The key.
+        key: PathBuf,
+        /// The certificate.
+        cert: PathBuf,
+    },
+    /// Another CA made the certificate.
+    #[error("`{cert}` was not issued by `{ca}`")]
+    OtherCa {
+        /// The certificate.
+        cert: PathBuf,
+        /// The CA.
+        ca: PathBuf,
+    },
+}
+
+impl Files {
+    /// Checks that certificate and key belong together. Whether the certificate has ended is for the clock of
+    /// whoever looks at it: [`Files::lifetime`].
+    pub fn check(&self) -> Result<(), Misfit> {
+        let (cert, key) = (self.cert.clone(), self.key.clone());
+        let chain = self.chain()?;
+        if chain.is_empty() {
+            return Err(if PrivateKeyDer::from_pem_file(&cert).is_ok() {
+                Misfit::KeyAsCertificate(cert)
+            } else {
+                self.content("certificate", "there is none in it").into()
+            });
+        }
+        if let Err(error) = self.private_key() {
+            let holds_certificate = CertificateDer::from_pem_file(&key).is_ok();
+            return Err(if holds_certificate {
+                Misfit::CertificateAsKey(key)
+            } else {
+                error.into()
+            });
+        }
+        let inconsistent = rustls::InconsistentKeys::KeyMismatch.into();
+        if self.certified()?.keys_match() == Err(inconsistent) {
+            return Err(Misfit::OtherKey { key, cert });
+        }
+        Ok(())
+    }
+
+    /// Checks that the CA made the certificate. While one CA takes the place of another it may be from the
+    /// older one, and good all the same.
+    pub fn check_issuer(&self) -> Result<(), Misfit> {
+        let chain = self.chain()?;
+        if is_issued(&chain, self.roots()?) {
+            return Ok(());
+        }
+        Err(Misfit::OtherCa { cert: self.cert.clone(), ca: self.ca.clone() })
+    }
+
+    /// Returns the certificate of the CA that this party's own certificate is from.
+    pub fn issuer(&self) -> Result<CertificateDer<'static>, Error> {
+        let chain = self.chain()?;
+        let of_ours = |ca: &CertificateDer<'static>| {
+            let mut roots = rustls::RootCertStore::empty();
+            roots.add(ca.clone()).is_ok() && is_issued(&chain, roots)
+        };
+        let found = self.authorities()?.into_iter().find(of_ours);
+        found.ok_or_else(|| self.content("certificate", "none of the CA's certificates signed it"))
+    }
+}
+
+/// Tells whether one of these CAs made a certificate. What else may be wrong with it does not count here.
+fn is_issued(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) -> bool {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+    let (Ok(verifier), Some((own, rest))) = (built, chain.split_first()) else { return false };
+    // In the middle of its life, for one that has ended was issued all the same.
+    let at_ms = Lifetime::of(own).map_or(0, |life| life.from_ms.midpoint(life.until_ms));
+    let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
+    let verified = verifier.verify_client_cert(own, rest, at);
+    !matches!(verified, Err(rustls::Error::InvalidCertificate(why)) if is_of_another_ca(&why))
+}
+
+// ----
+// How long a certificate is still good, and putting a renewed one in its place.
+
+/// A day, in milliseconds.
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// A third of a year. A certificate that is good for many years is not renewed before: the new one would
+/// not last longer.
+const LATE_MS: u64 = 122 * DAY_MS;
+
+/// Why a party cannot renew its own certificate with a CA that is at hand.
+#[derive(Debug, thiserror::Error)]
+pub enum NotRenewed {
+    /// Certificate, key and CA do not belong together.
+    #[error(transparent)]
+    Misfit(#[from] Misfit),
+    /// The CA cannot be used.
+    #[error(transparent)]
+    Issuer(#[from] certificates::Error),
+    /// The old certificate has names that the new one would lack.
+    #[error("`{cert}` has names that Grayfin does not write into certificates: {names}")]
+    Names {
+        /// The old certificate.
+        cert: PathBuf,
+        /// These names.
+        names: String,
+    },
+    /// A file cannot be read or written, or the new certificate is of no use.
+    #[error(transparent)]
+    Files(#[from] Error),
+}
+
+/// From when to when a certificate is good, in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lifetime {
+    /// From when.
+    pub from_ms: u64,
+    /// Until when.
+    pub until_ms: u64,
+}
+
+/// The last day that has a name with four digits for its year.
+const LAST_DAY_MS: u64 = 253_402_214_400_000;
+
+/// Writes the day of a time in milliseconds since 1970, as `2026-12-19` (UTC).
+pub fn day(ms: u64) -> String {
+    let since_1970 = Duration::from_millis(ms.min(LAST_DAY_MS));
+    (rcgen::date_time_ymd(1970, 1, 1) + since_1970).date().to_string()
+}
+
+impl Lifetime {
+    /// Reads it from a DER certificate.
+    pub fn of(der: &[u8]) -> Option<Self> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let validity = certificate.validity();
+        let ms = |seconds: i64| u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000);
+        Some(Self {
+            from_ms: ms(validity.not_before.timestamp()),
+            until_ms: ms(validity.not_after.timestamp()),
+        })
+    }
+
+    /// Whole days that are left; 0 also when it is over.
+    pub const fn days_left(&self, now_ms: u64) -> u64 {
+        self.until_ms.saturating_sub(now_ms) / DAY_MS
+    }
+
+    /// Tells whether less than a third of its life is left, and less than four months: time to renew
+    /// it, and to say so.
+    pub const fn is_late(&self, now_ms: u64) -> bool {
+        let left_ms = self.until_ms.saturating_sub(now_ms);
+        left_ms < LATE_MS && left_ms < self.until_ms.saturating_sub(self.from_ms) / 3
+    }
+}
+
+impl Files {
+    /// Reads how long this party's own certificate is good.
+    pub fn lifetime(&self) -> Result<Lifetime, Error> {
+        let chain = self.chain()?;
+        let first = chain.first().and_then(|der| Lifetime::of(der));
+        first.ok_or_else(|| self.content("certificate", "it cannot be read"))
+    }
+
+    /// Puts a renewed certificate in the place of this party's own: the same identity and key, and a later
+    /// end. New connections use it.
+    pub fn renew(&self, pem: &str) -> Result<Lifetime, Error> {
+        let (chain, old) = (self.chain_of(pem.as_bytes())?, self.chain()?);
+        let refused = |why: &str| self.content("certificate", &format!("the renewed one {why}"));
+        let (Some(new), Some(old)) = (chain.first(), old.first()) else {
+            return Err(refused("is empty"));
+        };
+        let key = |der: &[u8]| {
+            let parsed = x509_parser::parse_x509_certificate(der).ok();
+            parsed.map(|(_, certificate)| certificate.public_key().raw.to_vec())
+        };
+        if certificates::of_certificate(new).ok() != certificates::of_certificate(old).ok() {
+            return Err(refused("is of somebody else"));
+        }
+        if key(new) != key(old) {
+            return Err(refused("is for another key"));
+        }
+        // With it nobody would let this party in any more.
+        if !is_issued(&chain, self.roots()?) {
+            return Err(refused("is from another CA: look at `issuer_dir` of the coordinator"));
+        }
+        // An old one that begins after the new one was made while a clock was ahead, and nobody
+        // accepts it yet.
+        let is_better = |new: &Lifetime, old: Lifetime| {
+            new.until_ms > old.until_ms || new.from_ms < old.from_ms
+        };
+        let later = Lifetime::of(new)
+            .filter(|new| Lifetime::of(old).is_some_and(|old| is_better(new, old)));
+        let later = later.ok_or_else(|| refused("does not last longer"))?;
+        replace(&self.cert, pem.as_bytes())
+            .map_err(|source| Error::Write { file: self.cert.clone(), source })?;
+        Ok(later)
+    }
+
+    /// Makes a new certificate with the CA in a folder, for the same key and the same names, and puts
+    /// it in the place of this party's own. It is good for a year, also where the CA ends before:
+    /// TLS does not ask when a CA ends that is trusted.
+    pub fn renew_with(&self, ca_dir: &Path) -> Result<Lifetime, NotRenewed> {
+        self.check()?;
+        // Others may know only the CA that made the old one.
+        Self { ca: ca_dir.join("ca.pem"), ..self.clone() }.check_issuer()?;
+        let chain = self.chain()?;
+        let old = chain.first().ok_or_else(|| self.content("certificate", "it is empty"))?;
+        let pem = certificates::renew(ca_dir, old, certificates::YEAR)?;
+        let new = self.chain_of(pem.as_bytes())?;
+        let kept = new.first().map(|der| names(der)).unwrap_or_default();
+        let lost: Vec<String> = names(old).difference(&kept).cloned().collect();
+        if !lost.is_empty() {
+            return Err(NotRenewed::Names { cert: self.cert.clone(), names: lost.join(", ") });
+        }
+        Ok(self.renew(&pem)?)
+    }
+}
+
+/// Returns the names in a certificate, each with its kind.
+fn names(der: &[u8]) -> BTreeSet<String> {
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else {
+        return BTreeSet::new();
+    };
+    let names = certificate.subject_alternative_name().ok().flatten();
+    let names = names.iter().flat_map(|names| &names.value.general_names);
+    names.map(ToString::to_string).collect()
+}
+
+/// Replaces a file: afterwards it has the old content or the new one, never a part. Owner and mode
+/// stay, and so does a link that leads to it.
+fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = fs::canonicalize(file)?;
+    let old = fs::metadata(&file)?;
+    let mut beside = file.clone().into_os_string();
+    beside.push(".new");
+    match fs::remove_file(&beside) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        Ok(()) | Err(_) => {}
+    }
+    let put = || {
+        let mut new = File::create_new(&beside)?;
+        new.write_all(bytes)?;
+        let made = new.metadata()?;
+        if (made.uid(), made.gid()) != (old.uid(), old.gid()) {
+            fchown(&new, Some(old.uid()), Some(old.gid()))?;
+        }
+        new.set_permissions(old.permissions())?;
+        new.sync_all()?;
+        fs::rename(&beside, &file)
+    };
+    put().inspect_err(|_| drop(fs::remove_file(&beside)))?;
+    File::open(file.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()
+}
+
+// ----
+// Certificates that nobody accepts any more: kept in a file, so that a restart forgets none.
+
+/// What is known of them: serial numbers, and names of host agents.
+#[derive(Debug)]
+pub struct Revoked {
+    file: PathBuf,
+    /// None before the file was read.
+    names: Mutex<Option<Arc<BTreeSet<String>>>>,
+}
+
+impl Revoked {
+    /// They are kept in this file; each has a line of its own.
+    pub const fn new(file: PathBuf) -> Self {
+        Self { file, names: Mutex::new(None) }
+    }
+
+    /// Returns where they are kept.
+    pub fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// Returns them. As long as the file cannot be read, nobody knows whom to trust.
+    pub fn names(&self) -> io::Result<Arc<BTreeSet<String>>> {
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = &*names {
+            return Ok(Arc::clone(known));
+        }
+        let text = match fs::read_to_string(&self.file) {
+            Ok(text) => text,
+            // There is no file before the first one is revoked.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) => {
+                let why = format!(
+                    "cannot read which certificates were revoked, from `{}`: {error}; if the file is damaged, remove it: the coordinators send the list again",
+                    self.file.display()
+                );
+                return Err(io::Error::new(error.kind(), why));
+            }
+        };
+        let read: Arc<BTreeSet<String>> = Arc::new(text.lines().map(str::to_owned).collect());
+        *names = Some(Arc::clone(&read));
+        Ok(read)
+    }
+
+    /// Adds what a coordinator says. None is ever accepted again: a shorter list proves nothing. If the file
+    /// cannot be written, they are known until the next start only.
+    pub fn learn(&self, told: &[String]) -> io::Result<()> {
+        let known = self.names()?;
+        if told.iter().all(|name| known.contains(name)) {
+            return Ok(());
+        }
+        let all: BTreeSet<String> = known.iter().chain(told).cloned().collect();
+        let text: String = all.iter().map(|name| format!("{name}\n")).collect();
+        *self.names.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(all));
+        let new = self.file.with_extension("new");
+        let mut file = File::create(&new)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(new, &self.file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, chown, symlink};
+
+    use rcgen::{
+        BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+        KeyPair, KeyUsagePurpose, SanType, string::Ia5String,
+    };
+
+    use super::*;
+    use crate::{
+        certificates::{self, Identity},
+        running::system_ms,
+    };
+
+    fn files(dir: &Path, name: &str) -> Files {
+        certificates::issue(dir, &Identity::Operator(name.to_owned()), &dir.join(name)).unwrap();
+        let file = |suffix: &str| dir.join(format!("{name}{suffix}"));
+        Files { ca: dir.join("ca.pem"), cert: file(".pem"), key: file(".key") }
+    }
+
+    #[test]
+    fn what_does_not_fit_is_named() {
+        install_provider();
+        let folder = tempfile::tempdir().unwrap();
+        let dir = folder.path();
+        let (ours, theirs) = (dir.join("ours"), dir.join("theirs"));
+        certificates::make_ca(&ours).unwrap();
+        certificates::make_ca(&theirs).unwrap();
+        let (ann, bob) = (files(&ours, "ann"), files(&ours, "bob"));
+        ann.check().unwrap();
+        ann.check_issuer().unwrap();
+        assert_eq!(ann.issuer().unwrap(), CertificateDer::from_pem_file(&ann.ca).unwrap());
+        let own = CertificateDer::from_pem_file(&ann.cert).unwrap();
+        let renewed =
+            |ca: &Path| ann.renew(&certificates::renew(ca, &own, certificates::YEAR * 2).unwrap());
+        assert!(renewed(&theirs).unwrap_err().to_string().contains("is from another CA"));
+        renewed(&ours).unwrap();
+        let says = |files: Files| {
+            let checked = files.check().and_then(|()| files.check_issuer());
+            checked.unwrap_err().to_string()
+        };
+        for (files, words) in [
+            (Files { key: bob.key, ..ann.clone() }, "bob.key` does not belong to `"),
+            (Files { cert: ann.key.clone(), ..ann.clone() }, "ann.key` is a private key"),
+            (Files { key: ann.cert.clone(), ..ann.clone() }, "ann.pem` is a certificate"),
+            (Files { ca: theirs.join("ca.pem"), ..ann.clone() }, "ann.pem` was not issued by `"),
+            (Files { cert: dir.join("none.pem"), ..ann }, "none.pem"),
+        ] {
+            let said = says(files);
+            assert!(said.contains(words), "{said} should contain {words}");
+        }
+    }
+
+    /// From and until when, in days from today.
+    type Days = (i64, i64);
+
+    fn last(params: &mut CertificateParams, (from, until): Days) {
+        let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(system_ms());
+        let day = |days: i64| {
+            let length = Duration::from_secs(days.unsigned_abs() * 24 * 60 * 60);
+            if days < 0 { now - length } else { now + length }
+        };
+        (params.not_before, params.not_after) = (day(from), day(until));
+    }
+
+    fn make_ca(dir: &Path, days: Days) {
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.distinguished_name.push(DnType::CommonName, "Grayfin CA");
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        last(&mut params, days);
+        let key = KeyPair::generate().unwrap();
+        fs::write(dir.join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(dir.join("ca.key"), key.serialize_pem()).unwrap();
+    }
+
+    /// Makes a coordinator's certificate with more names, and as if its time were another one.
+    fn issue(dir: &Path, more: &[&str], days: Days) -> Files {
+        let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
+        let ca_key = KeyPair::from_pem(&read("ca.key")).unwrap();
+        let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), ca_key).unwrap();
+        let names = std::iter::once(&crate::COORDINATOR_NAME).chain(more);
+        let names: Vec<String> = names.map(|name| (*name).to_owned()).collect();
+        let mut params = CertificateParams::new(names).unwrap();
+        let uri = Ia5String::try_from(Identity::Coordinator(1).to_string()).unwrap();
+        params.subject_alt_names.push(SanType::URI(uri));
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+        last(&mut params, days);
+        let key = KeyPair::generate().unwrap();
+        let (cert, key_file) = (dir.join("own.pem"), dir.join("own.key"));
+        fs::write(&cert, params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+        fs::write(&key_file, key.serialize_pem()).unwrap();
+        Files { ca: dir.join("ca.pem"), cert, key: key_file }
+    }
+
+    #[test]
+    fn whoever_has_the_ca_renews_its_own_certificate_in_its_place() {
+        install_provider();
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        make_ca(dir, (-600, 6_000));
+        let files = issue(dir, &[], (-300, 60));
+        assert!(files.lifetime().unwrap().is_late(system_ms()));
+        fs::set_permissions(&files.cert, fs::Permissions::from_mode(0o640)).unwrap();
+        // Only root can give a file away.
+        drop(chown(&files.cert, Some(7), Some(7)));
+        let owner = |file: &Path| {
+            let found = fs::metadata(file).unwrap();
+            (found.uid(), found.gid(), found.mode())
+        };
+        let (before, link) = (owner(&files.cert), dir.join("link.pem"));
+        symlink(&files.cert, &link).unwrap();
+        // A run that was cut off has left it.
+        fs::write(dir.join("own.pem.new"), "half").unwrap();
+        let linked = Files { cert: link.clone(), ..files.clone() };
+        let life = linked.renew_with(dir).unwrap();
+        assert!(!life.is_late(system_ms()) && life.from_ms < system_ms());
+        assert_eq!((files.lifetime().unwrap(), owner(&files.cert)), (life, before));
+        assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+        assert!(!dir.join("own.pem.new").exists());
+        files.check().unwrap();
+        assert_eq!(files.own_identity().unwrap(), Identity::Coordinator(1));
+    }
+
+    #[test]
+    fn a_certificate_with_names_of_its_own_stays() {
+        install_provider();
+        let dir = tempfile::tempdir().unwrap();
+        make_ca(dir.path(), (-600, 6_000));
+        let files = issue(dir.path(), &["db1.example"], (-300, 60));
+        let (before, refused) = (files.serial().unwrap(), files.renew_with(dir.path()));
+        let refused = refused.unwrap_err().to_string();
+        assert!(refused.contains("db1.example") && !refused.contains("urn:"), "{refused}");
+        assert_eq!(files.serial().unwrap(), before);
+    }
+
+    /// The clock may be wrong when it is renewed, or have been wrong when it was made.
+    #[test]
+    fn a_renewed_certificate_is_valid_now_and_whenever_the_old_one_was() {
+        install_provider();
+        let dir = tempfile::tempdir().unwrap();
+        make_ca(dir.path(), (-600, 6_000));
+        for days in [(-300, 60), (1_000, 1_366)] {
+            let files = issue(dir.path(), &[], days);
+            let (old, new) = (files.lifetime().unwrap(), files.renew_with(dir.path()).unwrap());
+            assert!(new.from_ms <= old.from_ms && new.until_ms >= old.until_ms, "{old:?} {new:?}");
+            assert!(new.from_ms < system_ms() && !new.is_late(system_ms()), "{new:?}");
+        }
+    }
+
+    #[test]
+    fn one_for_many_years_is_renewed_when_the_new_one_lasts_longer() {
+        let now_ms = 4_000 * DAY_MS;
+        let life = |left: u64| Lifetime { from_ms: 0, until_ms: now_ms + left * DAY_MS };
+        assert!(!life(300).is_late(now_ms) && life(121).is_late(now_ms));
+    }
+
+    /// So nobody has to be told when a CA ends.
+    #[test]
+    fn certificates_are_accepted_beyond_the_end_of_their_ca() {
+        install_provider();
+        let dir = tempfile::tempdir().unwrap();
+        make_ca(dir.path(), (-600, -10));
+        let files = issue(dir.path(), &[], (-300, 60));
+        files.renew_with(dir.path()).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let roots = Arc::new(files.roots().unwrap());
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
+        let (chain, now) = (files.chain().unwrap(), Duration::from_millis(system_ms()));
+        let now = UnixTime::since_unix_epoch(now);
+        let verified = verifier.unwrap().verify_client_cert(&chain[0], &[], now);
+        assert!(verified.is_ok(), "{verified:?}");
+    }
+
+    #[test]
+    fn what_was_revoked_stays_so() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("revoked");
+        let load = || Revoked::new(file.clone());
+        assert!(load().names().unwrap().is_empty());
+        for told in [&["3f2a".to_owned()][..], &["77".to_owned()], &[]] {
+            load().learn(told).unwrap();
+        }
+        assert_eq!(load().names().unwrap().iter().collect::<Vec<_>>(), ["3f2a", "77"]);
+        // Damaged: that is not the same as none, and it is not written over.
+        fs::write(&file, [0xff]).unwrap();
+        assert!(load().names().is_err() && load().learn(&["5".to_owned()]).is_err());
+        assert_eq!(fs::read(&file).unwrap(), [0xff]);
+    }
+}

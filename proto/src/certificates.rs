@@ -1,0 +1,405 @@
+//! The private CA, the certificates of all parties, and who a certificate says its owner is.
+
+use std::{
+    fmt, fs,
+    io::Write,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use data_encoding::HEXLOWER;
+use grayfin_types::{Generation, HostId};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    SubjectPublicKeyInfo, string::Ia5String,
+};
+use sha2::{Digest, Sha256};
+
+// ----
+// A private CA and the certificates of all parties; `grayfin pki` is its command line.
+
+/// Why a certificate could not be made.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A file is there already; nothing is overwritten.
+    #[error("`{0}` exists already: choose another folder, or move it away first")]
+    Exists(PathBuf),
+    /// A file could not be read or written.
+    #[error("{what} `{file}`")]
+    File {
+        /// `read`, `write`.
+        what: &'static str,
+        /// The certificate or key that was read or written.
+        file: PathBuf,
+        /// What the operating system says.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The CA's files are no CA.
+    #[error("`{file}` cannot be used as a CA: {why}")]
+    NotACa {
+        /// The file that cannot be used.
+        file: PathBuf,
+        /// Why; never the key itself.
+        why: String,
+    },
+    /// A certificate that is to be renewed is none of ours.
+    #[error("the certificate cannot be renewed: {0}")]
+    NotOurs(String),
+    /// The generator refused.
+    #[error("make a certificate: {0}")]
+    Generate(#[from] rcgen::Error),
+}
+
+/// How long a certificate is good unless somebody chooses.
+pub const YEAR: Duration = Duration::from_secs(365 * DAY_S);
+
+/// How long a CA is.
+pub const CA_LIFE: Duration = Duration::from_secs(20 * 365 * DAY_S);
+
+const DAY_S: u64 = 24 * 60 * 60;
+
+/// Clocks of hosts differ: a certificate is good since the day before it was made.
+const CLOCKS_DIFFER: Duration = Duration::from_secs(DAY_S);
+
+/// Whom a certificate is for, and for how long.
+#[derive(Debug, Clone)]
+pub struct Terms<'a> {
+    /// What the certificate proves: a role, and a name or a host.
+    pub identity: &'a Identity,
+    /// The clusters that a host agent may speak for; any if there are none.
+    pub clusters: &'a [String],
+    /// How long.
+    pub life: Duration,
+}
+
+impl Terms<'_> {
+    fn params(&self) -> Result<CertificateParams, Error> {
+        let names = match self.identity {
+            Identity::Coordinator(_) => vec![crate::COORDINATOR_NAME.to_owned()],
+            Identity::HostAgent { .. } | Identity::Operator(_) | Identity::Viewer(_) => Vec::new(),
+        };
+        let mut params = CertificateParams::new(names)?;
+        let clusters = self.clusters.iter().map(|name| format!("{}{name}", CLUSTER));
+        for uri in std::iter::once(self.identity.to_string()).chain(clusters) {
+            params.subject_alt_names.push(SanType::URI(Ia5String::try_from(uri)?));
+        }
+        params.distinguished_name.push(DnType::CommonName, self.identity.to_string());
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        last(&mut params, self.life);
+        Ok(params)
+    }
+}
+
+/// Sets from when to when a certificate is good.
+fn last(params: &mut CertificateParams, life: Duration) {
+    let since_1970 = Duration::from_millis(crate::running::system_ms());
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_before = epoch + since_1970.saturating_sub(CLOCKS_DIFFER);
+    params.not_after = epoch + since_1970 + life;
+}
+
+/// Makes a CA in `dir`: `ca.pem` and `ca.key`. A key without a certificate is from a run that was cut off, and gets one.
+pub fn make_ca(dir: &Path) -> Result<(), Error> {
+    let (ca_file, key_file) = (dir.join("ca.pem"), dir.join("ca.key"));
+    if ca_file.exists() {
+        return Err(Error::Exists(ca_file));
+    }
+    fs::create_dir_all(dir).map_err(|source| Error::File {
+        what: "write",
+        file: dir.to_owned(),
+        source,
+    })?;
+    let mut params = CertificateParams::new(Vec::new())?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.distinguished_name.push(DnType::CommonName, "Grayfin CA");
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    last(&mut params, CA_LIFE);
+    let key = if key_file.exists() {
+        read_key(key_file)?
+    } else {
+        let key = KeyPair::generate()?;
+        write_new(&key_file, key.serialize_pem().as_bytes(), 0o600)?;
+        key
+    };
+    write_new(&ca_file, params.self_signed(&key)?.pem().as_bytes(), 0o644)
+}
+
+/// Issues a certificate for `identity`, good for a year, from the CA in `ca_dir`: `<out>.pem` and
+/// `<out>.key`.
+pub fn issue(ca_dir: &Path, identity: &Identity, out: &Path) -> Result<(), Error> {
+    issue_as(ca_dir, &Terms { identity, clusters: &[], life: YEAR }, out)
+}
+
+/// The same on other terms.
+pub fn issue_as(ca_dir: &Path, terms: &Terms<'_>, out: &Path) -> Result<(), Error> {
+    let key = KeyPair::generate()?;
+    let certificate = terms.params()?.signed_by(&key, &issuer(ca_dir)?)?;
+    write_new(&with_suffix(out, ".key"), key.serialize_pem().as_bytes(), 0o600)?;
+    write_new(&with_suffix(out, ".pem"), certificate.pem().as_bytes(), 0o644)
+}
+
+/// Issues the certificate of a peer again, for the same key: it has just proven that it has it. The new one is
+/// valid whenever the old one was: with a wrong clock here, others would refuse it otherwise.
+pub fn renew(ca_dir: &Path, certificate: &[u8], life: Duration) -> Result<String, Error> {
+    let not_ours = |e: &dyn fmt::Display| Error::NotOurs(e.to_string());
+    let identity = of_certificate(certificate).map_err(|e| not_ours(&e))?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| not_ours(&e))?;
+    let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
+    let clusters = clusters(certificate);
+    let terms = Terms { identity: &identity, clusters: &clusters, life };
+    let (mut params, old) = (terms.params()?, parsed.validity());
+    params.not_before = params.not_before.min(old.not_before.to_datetime());
+    params.not_after = params.not_after.max(old.not_after.to_datetime());
+    Ok(params.signed_by(&key, &issuer(ca_dir)?)?.pem())
+}
+
+/// A new private key, and the request for a certificate for it; both PEM.
+#[derive(Clone)]
+pub struct Asking {
+    /// The key. It stays where it was made.
+    pub key: String,
+    /// The request.
+    pub request: String,
+}
+
+impl fmt::Debug for Asking {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Asking").field("request", &self.request).finish_non_exhaustive()
+    }
+}
+
+/// Makes a key, and asks for a certificate. Who it is for is the issuer's to say.
+pub fn ask() -> Result<Asking, Error> {
+    let key = KeyPair::generate()?;
+    let request = CertificateParams::new(Vec::new())?.serialize_request(&key)?;
+    Ok(Asking { key: key.serialize_pem(), request: request.pem()? })
+}
+
+/// Returns a hash of the key that a request is for, which was signed with it.
+pub fn key_of(request: &str) -> Result<String, Error> {
+    let asked = CertificateSigningRequestParams::from_pem(request)?;
+    Ok(HEXLOWER.encode(&Sha256::digest(asked.public_key.der_bytes())))
+}
+
+/// Issues a certificate for the key of a request. Whatever else the request says does not count.
+pub fn grant(ca_dir: &Path, terms: &Terms<'_>, request: &str) -> Result<String, Error> {
+    let asked = CertificateSigningRequestParams::from_pem(request)?;
+    Ok(terms.params()?.signed_by(&asked.public_key, &issuer(ca_dir)?)?.pem())
+}
+
+fn issuer(ca_dir: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
+    let (ca_file, key_file) = (ca_dir.join("ca.pem"), ca_dir.join("ca.key"));
+    let ca = read_text(&ca_file)?;
+    Issuer::from_ca_cert_pem(&ca, read_key(key_file)?)
+        .map_err(|e| Error::NotACa { file: ca_file, why: e.to_string() })
+}
+
+fn read_key(file: PathBuf) -> Result<KeyPair, Error> {
+    KeyPair::from_pem(&read_text(&file)?)
+        .map_err(|_| Error::NotACa { file, why: "not a PEM private key".to_owned() })
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    PathBuf::from(name)
+}
+
+fn read_text(file: &Path) -> Result<String, Error> {
+    fs::read_to_string(file).map_err(|source| Error::File {
+        what: "read",
+        file: file.to_owned(),
+        source,
+    })
+}
+
+fn write_new(file: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
+    let failed = |source| Error::File { what: "write", file: file.to_owned(), source };
+    let mut handle = match fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(file)
+    {
+        Ok(handle) => handle,
+        Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
+            return Err(Error::Exists(file.to_owned()));
+        }
+        Err(e) => return Err(failed(e)),
+    };
+    handle.write_all(content).and_then(|()| handle.sync_all()).map_err(failed)
+}
+
+// ----
+// Who a certificate says its owner is: `urn:grayfin:<role>:<id>[:<generation>]`.
+
+/// What a URI name begins with that names a cluster for which a host agent may speak.
+const CLUSTER: &str = "urn:grayfin:cluster:";
+
+/// An identity read from, or to be written into, a certificate's URI name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Identity {
+    /// A coordinator with its id.
+    Coordinator(u64),
+    /// A host agent, bound to one host and one enrolment generation.
+    HostAgent {
+        /// The host.
+        host: HostId,
+        /// The generation; an older one is refused.
+        generation: Generation,
+    },
+    /// A person or program that may change things.
+    Operator(String),
+    /// A person or program that may only look.
+    Viewer(String),
+}
+
+/// Why a certificate is not accepted as an identity.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum IdentityError {
+    /// The peer showed none.
+    #[error(
+        "the peer showed no client certificate: point GRAYFIN_CERT and GRAYFIN_KEY at one made by `grayfin pki`"
+    )]
+    NoCertificate,
+    /// It is not one of ours.
+    #[error("the certificate carries no Grayfin identity (URI name `urn:grayfin:…`): {0}")]
+    NotOurs(String),
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Coordinator(id) => write!(f, "urn:grayfin:coordinator:{id}"),
+            Self::HostAgent { host, generation } => {
+                write!(f, "urn:grayfin:agent:{host}:{generation}")
+            }
+            Self::Operator(name) => write!(f, "urn:grayfin:operator:{name}"),
+            Self::Viewer(name) => write!(f, "urn:grayfin:viewer:{name}"),
+        }
+    }
+}
+
+impl std::str::FromStr for Identity {
+    type Err = IdentityError;
+
+    fn from_str(uri: &str) -> Result<Self, IdentityError> {
+        let bad = || IdentityError::NotOurs(uri.chars().take(200).collect());
+        let parts: Vec<&str> = uri.split(':').collect();
+        match parts.as_slice() {
+            ["urn", "grayfin", "coordinator", id] => {
+                id.parse().map(Self::Coordinator).map_err(|_| bad())
+            }
+            ["urn", "grayfin", "agent", host, generation] => Ok(Self::HostAgent {
+                host: host.parse().map_err(|_| bad())?,
+                generation: Generation(generation.parse().map_err(|_| bad())?),
+            }),
+            ["urn", "grayfin", "operator", name] if !name.is_empty() => {
+                Ok(Self::Operator((*name).to_owned()))
+            }
+            ["urn", "grayfin", "viewer", name] if !name.is_empty() => {
+                Ok(Self::Viewer((*name).to_owned()))
+            }
+            _ => Err(bad()),
+        }
+    }
+}
+
+/// Reads the identity of a request's peer from its certificate.
+pub fn of_peer<T>(request: &tonic::Request<T>) -> Result<Identity, IdentityError> {
+    let certificates = request.peer_certs().ok_or(IdentityError::NoCertificate)?;
+    of_certificate(certificates.first().ok_or(IdentityError::NoCertificate)?)
+}
+
+/// Reads the serial number of a request's peer's certificate, as tools print it; empty without one.
+pub fn serial_of_peer<T>(request: &tonic::Request<T>) -> String {
+    let certificates = request.peer_certs();
+    let first = certificates.as_ref().and_then(|all| all.first());
+    first.map(|der| serial(der)).unwrap_or_default()
+}
+
+/// Reads the serial number of a DER certificate; empty if it is none.
+pub fn serial(der: &[u8]) -> String {
+    let parsed = x509_parser::parse_x509_certificate(der);
+    let text = parsed.map(|(_, certificate)| certificate.raw_serial_as_string());
+    text.ok().and_then(|text| normal_serial(&text)).unwrap_or_default()
+}
+
+/// Writes a serial number as we compare them, however a tool has printed it: `3F:2A`, `0x3f2a`, `003f2a`.
+pub fn normal_serial(text: &str) -> Option<String> {
+    let text = text.trim().to_ascii_lowercase();
+    let digits: String = text.trim_start_matches("0x").chars().filter(|c| *c != ':').collect();
+    let digits = digits.trim_start_matches('0');
+    let fine =
+        !digits.is_empty() && digits.len() <= 40 && digits.chars().all(|c| c.is_ascii_hexdigit());
+    fine.then(|| digits.to_owned())
+}
+
+/// Reads for which clusters a host agent's certificate was issued. None if it names none, as older
+/// certificates do.
+pub fn clusters_of_peer<T>(request: &tonic::Request<T>) -> Vec<String> {
+    let certificates = request.peer_certs();
+    let first = certificates.as_ref().and_then(|all| all.first());
+    first.map(|der| clusters(der)).unwrap_or_default()
+}
+
+/// The same of a DER certificate.
+pub fn clusters(der: &[u8]) -> Vec<String> {
+    let named = |uri: &str| uri.strip_prefix(CLUSTER).map(str::to_owned);
+    uris(der).unwrap_or_default().iter().filter_map(|uri| named(uri)).collect()
+}
+
+/// Reads the identity from a DER certificate.
+pub fn of_certificate(der: &[u8]) -> Result<Identity, IdentityError> {
+    let uris = uris(der)?;
+    let first = uris.iter().find(|uri| !uri.starts_with(CLUSTER));
+    first.ok_or_else(|| IdentityError::NotOurs("no URI name".to_owned()))?.parse()
+}
+
+fn uris(der: &[u8]) -> Result<Vec<String>, IdentityError> {
+    let not_ours = |e: &dyn fmt::Display| IdentityError::NotOurs(e.to_string());
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).map_err(|e| not_ours(&e))?;
+    let names = certificate.subject_alternative_name().map_err(|e| not_ours(&e))?;
+    let names = names.iter().flat_map(|names| &names.value.general_names);
+    let uri = |name: &x509_parser::extensions::GeneralName<'_>| {
+        if let x509_parser::extensions::GeneralName::URI(uri) = name {
+            Some((*uri).to_owned())
+        } else {
+            None
+        }
+    };
+    Ok(names.filter_map(uri).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_serial_number_is_the_same_however_it_is_printed() {
+        for text in ["3F:2A:01", "0x3f2a01", "003f2a01", " 3f2a01\n"] {
+            assert_eq!(normal_serial(text).as_deref(), Some("3f2a01"), "{text}");
+        }
+        for text in ["", "0", "ann", "3f-2a", &"a".repeat(41)] {
+            assert_eq!(normal_serial(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn identities_survive_the_round_trip_and_others_are_refused() {
+        for text in [
+            "urn:grayfin:coordinator:3",
+            "urn:grayfin:agent:db43:2",
+            "urn:grayfin:operator:ann",
+            "urn:grayfin:viewer:wall",
+        ] {
+            assert_eq!(text.parse::<Identity>().unwrap().to_string(), text);
+        }
+        for text in
+            ["", "urn:grayfin:agent:db43", "urn:other:operator:x", "urn:grayfin:coordinator:x"]
+        {
+            assert!(text.parse::<Identity>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Typed JSON inside gRPC messages, and how large they may be; texts in any encoding.
+
+use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::v1::Document;
+
+// ----
+// Documents: typed JSON inside the gRPC envelope.
+
+/// Why a document could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The writer is newer than we are.
+    #[error(
+        "a `{what}` document has schema {found}, this build reads up to {known}: upgrade this side"
+    )]
+    Newer {
+        /// Which document.
+        what: &'static str,
+        /// Its schema.
+        found: u32,
+        /// The newest schema that this build reads.
+        known: u32,
+    },
+    /// It is not there.
+    #[error("a `{0}` document is missing")]
+    Missing(&'static str),
+    /// It is not what it should be.
+    #[error("a `{what}` document is malformed")]
+    Malformed {
+        /// Which document.
+        what: &'static str,
+        /// Where and why.
+        #[source]
+        source: serde_json::Error,
+    },
+}
+
+/// Wraps a value. Panics never: our types have no map with keys other than text.
+pub fn wrap<T: Serialize>(value: &T) -> Document {
+    Document {
+        schema: grayfin_types::SCHEMA,
+        json: serde_json::to_vec(value).expect("plain data types always serialise"),
+    }
+}
+
+/// Reads a document that must be there.
+pub fn read<T: DeserializeOwned>(
+    what: &'static str,
+    document: Option<&Document>,
+) -> Result<T, Error> {
+    let document = document.ok_or(Error::Missing(what))?;
+    if document.schema > grayfin_types::SCHEMA {
+        return Err(Error::Newer { what, found: document.schema, known: grayfin_types::SCHEMA });
+    }
+    serde_json::from_slice(&document.json).map_err(|source| Error::Malformed { what, source })
+}
+
+// ----
+// How large an operator's request may be: whoever sends one finds out before a coordinator refuses it.
+
+/// The largest one, in bytes. Settings of thousands of clusters fit, and so does any plan's request.
+pub const REQUEST_MAX: usize = 1 << 20;
+
+/// One piece of a package that an operator sends, in bytes. On a slow line a larger one would hold up the pings behind
+/// it, and the connection would end.
+pub const PIECE_SENT: usize = 256 << 10;
+
+/// Returns how many bytes a request takes on its way.
+pub fn size(request: &impl prost::Message) -> usize {
+    request.encoded_len()
+}
+
+// ----
+// Texts that people write, decoded in this one place.
+//
+// Configuration files, scripts and plugin descriptions come from editors on Linux and Windows. A
+// byte-order mark says what they were saved in. Without one they are UTF-8 or, where bytes do not fit
+// that, GBK, which most of the database's users write their comments in.
+
+/// What a file says.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Text {
+    /// Its text, without a byte-order mark.
+    pub text: String,
+    /// Letters beyond ASCII may be others: nothing in the file says which encoding it has.
+    pub guessed: bool,
+}
+
+/// Decodes the bytes of a file.
+pub fn decode(bytes: &[u8]) -> Text {
+    let mut decoded = decoded(bytes);
+    // Lines that end as on an old Mac would all be one.
+    if !decoded.text.contains('\n') {
+        decoded.text = decoded.text.replace('\r', "\n");
+    }
+    decoded
+}
+
+fn decoded(bytes: &[u8]) -> Text {
+    let marked = Encoding::for_bom(bytes);
+    let unmarked = || unmarked_utf16(bytes).map(|encoding| (encoding, 0));
+    if let Some((encoding, mark)) = marked.or_else(unmarked) {
+        let bytes = bytes.get(mark..).unwrap_or_default();
+        let (text, damaged) = encoding.decode_without_bom_handling(bytes);
+        return Text { text: text.into_owned(), guessed: damaged };
+    }
+    match std::str::from_utf8(bytes) {
+        Ok(text) => Text { text: text.to_owned(), guessed: false },
+        // A superset of GBK.
+        Err(_) => {
+            let (text, _) = GB18030.decode_without_bom_handling(bytes);
+            Text { text: text.into_owned(), guessed: true }
+        }
+    }
+}
+
+/// UTF-16 without a mark: keys and addresses are ASCII, so that every other byte is mostly zero.
+fn unmarked_utf16(bytes: &[u8]) -> Option<&'static Encoding> {
+    let zeros = |first: usize| bytes.iter().skip(first).step_by(2).filter(|b| **b == 0).count();
+    let (even, odd) = (zeros(0), zeros(1));
+    let mostly = |these: usize, others: usize| these > bytes.len() / 8 + 1 && others <= these / 8;
+    if mostly(odd, even) { Some(UTF_16LE) } else { mostly(even, odd).then_some(UTF_16BE) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `# 控制节点` and a setting.
+    const SAID: &str = "# 控制节点\r\nmode=controller\r\n";
+
+    fn utf16(to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        SAID.encode_utf16().flat_map(to_bytes).collect()
+    }
+
+    #[test]
+    fn a_text_is_the_same_whatever_it_was_saved_in() {
+        let gbk = [&b"# \xbf\xd8\xd6\xc6\xbd\xda\xb5\xe3"[..], b"\r\nmode=controller\r\n"].concat();
+        let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
+        for (name, bytes, guessed) in [
+            ("UTF-8", SAID.as_bytes().to_vec(), false),
+            ("UTF-8 with a mark", [b"\xef\xbb\xbf", SAID.as_bytes()].concat(), false),
+            ("UTF-16 LE", [b"\xff\xfe", &little[..]].concat(), false),
+            ("UTF-16 BE", [b"\xfe\xff", &big[..]].concat(), false),
+            ("UTF-16 LE without a mark", little, false),
+            ("UTF-16 BE without a mark", big, false),
+            ("GBK", gbk, true),
+        ] {
+            assert_eq!(decode(&bytes), Text { text: SAID.to_owned(), guessed }, "{name}");
+        }
+        assert_eq!(decode(b""), Text::default());
+        assert_eq!(decode(b"a=1\rb=2\r").text, "a=1\nb=2\n");
+        assert_eq!(decode(b"\0").text, "\0", "one zero is no encoding");
+    }
+}

@@ -1,0 +1,194 @@
+//! What both programs need while they run: the clock, logs, and fail points.
+
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{
+        Mutex, OnceLock, PoisonError,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use grayfin_types::text::millis;
+use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt};
+
+// ----
+// The wall clock of both ends, for display and for windows that people set by it. Ages and deadlines
+// go by monotonic clocks.
+
+/// Milliseconds by which a test lets this clock be wrong, or the path of a file that holds them and may
+/// change at any time. Debug builds only.
+const OFFSET: &str = "GRAYFIN_CLOCK_OFFSET_MS";
+
+/// How wrong a test lets the clock be.
+#[derive(Debug)]
+enum Offset {
+    Fixed(i64),
+    File(PathBuf),
+}
+
+/// Returns milliseconds since 1970; 0 if the clock stands before that. It may jump.
+pub fn wall_ms() -> u64 {
+    system_ms().saturating_add_signed(offset_ms())
+}
+
+/// The same by the clock that certificates are checked by, which no test changes.
+pub fn system_ms() -> u64 {
+    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn offset_ms() -> i64 {
+    static WRONG: OnceLock<Offset> = OnceLock::new();
+    let wrong = WRONG.get_or_init(|| {
+        let text = std::env::var(OFFSET).ok().filter(|_| cfg!(debug_assertions));
+        let text = text.unwrap_or_default();
+        if text.starts_with('/') {
+            Offset::File(PathBuf::from(text))
+        } else {
+            Offset::Fixed(text.parse().unwrap_or(0))
+        }
+    });
+    match wrong {
+        Offset::Fixed(offset) => *offset,
+        Offset::File(file) => {
+            let text = fs::read_to_string(file).unwrap_or_default();
+            text.trim().parse().unwrap_or(0)
+        }
+    }
+}
+
+// ----
+// Logs go to stderr: text, or JSON with `GRAYFIN_LOG_FORMAT=json`; `GRAYFIN_LOG` filters them.
+
+/// Ours are the state changes; what libraries tell at `info` is about single connections, votes and entries.
+const DEFAULT_FILTER: &str = "info,openraft=warn,h2=warn,hyper=warn,tower=warn,rustls=warn";
+
+/// Starts logging for this process. A second call changes nothing.
+pub fn init() {
+    let filter =
+        EnvFilter::try_from_env("GRAYFIN_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
+    let json = std::env::var("GRAYFIN_LOG_FORMAT").is_ok_and(|format| format == "json");
+    let registry = tracing_subscriber::registry().with(filter);
+    let outcome = if json {
+        registry.with(fmt::layer().json().with_writer(std::io::stderr)).try_init()
+    } else {
+        let ansi = std::env::var_os("NO_COLOR").is_none()
+            && std::io::IsTerminal::is_terminal(&std::io::stderr());
+        registry.with(fmt::layer().with_ansi(ansi).with_writer(std::io::stderr)).try_init()
+    };
+    // It fails only when logging was set up already, which tests do.
+    drop(outcome);
+}
+
+// ----
+// Fail points: named places where a test can end the process at once, or let it stand still.
+//
+// Debug builds only; release builds contain none. `GRAYFIN_FAILPOINT=NAME[:N],…` ends the process
+// with code `EXIT_CODE` when it reaches one of the places NAME for the N-th time (1 by default).
+// `GRAYFIN_STOPPOINTS=NAME,NAME,…` makes the process stand still (SIGSTOP) when it first reaches
+// each of these places, so that a test can do something meanwhile and let it go on (SIGCONT).
+// Coordinator and host agent each list their places: `fail-points` prints them.
+
+/// The exit code of a process that reached its fail point.
+pub const EXIT_CODE: i32 = 77;
+
+/// The environment variable that names the fail point.
+pub const VARIABLE: &str = "GRAYFIN_FAILPOINT";
+
+/// The environment variable that names the places at which the process stands still.
+pub const STOPS: &str = "GRAYFIN_STOPPOINTS";
+
+/// The target of what is logged here; in debug builds each passed place is traced.
+pub const TARGET: &str = "grayfin_failpoint";
+
+/// In this time a process that was sent SIGSTOP has stopped.
+const STOPS_WITHIN: Duration = Duration::from_millis(500);
+
+struct Armed {
+    name: String,
+    left: AtomicU32,
+}
+
+fn armed() -> &'static [Armed] {
+    static ARMED: OnceLock<Vec<Armed>> = OnceLock::new();
+    ARMED.get_or_init(|| {
+        let text = std::env::var(VARIABLE).ok().filter(|_| cfg!(debug_assertions));
+        let places = text.as_deref().unwrap_or_default().split(',').filter(|it| !it.is_empty());
+        let arm = |place: &str| {
+            let (name, times) = place.rsplit_once(':').unwrap_or((place, "1"));
+            let left = AtomicU32::new(times.parse().unwrap_or(1));
+            Armed { name: name.to_owned(), left }
+        };
+        places.map(arm).collect()
+    })
+}
+
+/// Tells whether the process should end now, at the place made of these parts.
+pub fn hit(parts: &[&str]) -> bool {
+    if cfg!(debug_assertions) {
+        // For tests that ask which places a run passes.
+        tracing::trace!(target: TARGET, place = parts.join("."), "passed");
+    }
+    armed().iter().any(|armed| {
+        armed.name.split('.').eq(parts.iter().flat_map(|part| part.split('.')))
+            && armed.left.fetch_sub(1, Ordering::SeqCst) == 1
+    })
+}
+
+/// Takes a place off the list of those at which the process stands still, if it is on it.
+fn is_stop(parts: &[&str]) -> bool {
+    static LEFT: OnceLock<Mutex<Vec<String>>> = OnceLock::new();
+    let left = LEFT.get_or_init(|| {
+        let text = std::env::var(STOPS).ok().filter(|_| cfg!(debug_assertions));
+        let names = text.as_deref().unwrap_or_default().split(',').filter(|name| !name.is_empty());
+        Mutex::new(names.map(str::to_owned).collect())
+    });
+    let mut left = left.lock().unwrap_or_else(PoisonError::into_inner);
+    let place = left.iter().position(|name| *name == parts.join("."));
+    place.map(|place| left.remove(place)).is_some()
+}
+
+#[expect(clippy::disallowed_methods, reason = "nothing may run while it is stopped")]
+fn wait_for_stop() {
+    std::thread::sleep(STOPS_WITHIN);
+}
+
+/// Stands still until somebody sends SIGCONT. Another thread than this one may be the one that
+/// takes the signal, and this one must not run on until the whole process has stopped.
+fn stand_still(place: &str) {
+    tracing::warn!(target: TARGET, place, "stop point reached");
+    let own = rustix::process::getpid();
+    if let Err(error) = rustix::process::kill_process(own, rustix::process::Signal::STOP) {
+        tracing::error!(target: TARGET, place, %error, "the process cannot stand still");
+    }
+    wait_for_stop();
+}
+
+/// Ends the process if this is the place, or lets it stand still. Steps may have places of their
+/// own, named `step.NAME.WHAT`.
+pub fn reach(parts: &[&str]) {
+    if is_stop(parts) {
+        stand_still(&parts.join("."));
+    }
+    if hit(parts) {
+        end(&parts.join("."));
+    }
+}
+
+/// Ends the process at once, without unwinding, flushing or saying goodbye.
+#[expect(clippy::exit, reason = "a fail point stands in for kill -9")]
+pub fn end(place: &str) -> ! {
+    tracing::error!(target: TARGET, place, "fail point reached");
+    std::process::exit(EXIT_CODE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_happens_unless_it_is_asked_for() {
+        reach(&["ledger.made", "before"]);
+    }
+}

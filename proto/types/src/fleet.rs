@@ -1,0 +1,632 @@
+//! Fleets: many clusters, upgraded in waves, each within its maintenance windows.
+//!
+//! [`Settings`] are what a site declares, in one file. The other types are the documents that coordinators
+//! answer with. All texts in them are complete: a view adds nothing to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    CampaignId, ClusterId, Code, DdbVersion, RolloutId,
+    plan::{CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, UpgradeMode},
+    why::Who,
+    windows::{Freeze, MaintenanceWindow, Selector, Span},
+};
+
+/// What `fleet show`, `freeze list` and `window next` print.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FleetShown {
+    /// When this was so, by the coordinator's clock, milliseconds since 1970.
+    pub at_ms: u64,
+    /// What was applied last.
+    pub settings: Settings,
+    /// Who applied it; empty if nobody ever did.
+    pub applied_by: String,
+    /// When it was applied, milliseconds since 1970.
+    #[serde(default)]
+    pub applied_ms: Option<u64>,
+    /// Freezes that have not ended, the next one first.
+    pub freezes: Vec<Freeze>,
+    /// Every cluster that is declared or has host agents.
+    pub clusters: Vec<ClusterLine>,
+}
+
+/// A cluster of the fleet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterLine {
+    /// The cluster's name.
+    pub cluster: ClusterId,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// How many hosts have joined; 0 for one that is only declared.
+    pub hosts: usize,
+    /// How many of their host agents are connected.
+    pub connected: usize,
+    /// When its hosts may be taken down.
+    pub window: WindowNow,
+    /// What is known of its market's calendar, where its own DolphinDB tells that; else empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub calendar: String,
+}
+
+/// When a cluster's hosts may be taken down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowNow {
+    /// They may now.
+    pub open: bool,
+    /// In words: `open until …`, `closed by freeze 3: …`.
+    pub text: String,
+    /// This and the next times, in order; at most ten. None that ends never: always.
+    pub next: Vec<Span>,
+}
+
+// ----
+// What a site declares of its clusters, and in which order it upgrades them.
+
+/// Everything that a site declares. It is applied as a whole.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// Clusters by name. One that is not named here has no labels and no windows.
+    #[serde(default)]
+    pub clusters: BTreeMap<ClusterId, ClusterSettings>,
+    /// Strategies by name.
+    #[serde(default)]
+    pub strategies: BTreeMap<String, Strategy>,
+    /// Trading calendars by name.
+    #[serde(default)]
+    pub calendars: BTreeMap<String, Calendar>,
+}
+
+/// What is wrong with settings, and where.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{}`: {why}", key.join("."))]
+pub struct Wrong {
+    /// The way to the key in the file, such as `cluster`, `trade`, `calendar`.
+    pub key: Vec<String>,
+    /// What is wrong.
+    pub why: String,
+}
+
+impl Settings {
+    /// Makes partners of both where one names the other.
+    #[must_use]
+    pub fn with_mutual_partners(mut self) -> Self {
+        let pairs: Vec<(ClusterId, ClusterId)> = self
+            .clusters
+            .iter()
+            .flat_map(|(one, it)| it.never_with.iter().map(|other| (other.clone(), one.clone())))
+            .collect();
+        for (other, one) in pairs {
+            self.clusters.entry(other).or_default().never_with.insert(one);
+        }
+        self
+    }
+
+    /// Checks what one part says about another.
+    pub fn check(&self) -> Result<(), Wrong> {
+        for (cluster, declared) in &self.clusters {
+            let wrong = |key: &str, why: String| {
+                let key = ["cluster", cluster.as_str(), key].map(str::to_owned).to_vec();
+                Err(Wrong { key, why })
+            };
+            if let Some(calendar) = &declared.calendar
+                && !self.calendars.contains_key(calendar)
+            {
+                return wrong("calendar", format!("there is no `[calendar.{calendar}]`"));
+            }
+            if let Some(market) = &declared.market
+                && !is_market(market)
+            {
+                let market = crate::text::cut(market);
+                let why = format!("`{market}` is no market: use DolphinDB's name, such as `XSHG`");
+                return wrong("calendar", why);
+            }
+            if declared.calendar.is_some() && declared.market.is_some() {
+                return wrong("calendar", "a cluster has one calendar, not two".to_owned());
+            }
+            if declared.never_with.contains(cluster) {
+                return wrong("never_with", "a cluster is not its own partner".to_owned());
+            }
+            let days = declared.windows.iter().flat_map(|window| &window.days);
+            if declared.calendar.is_none()
+                && declared.market.is_none()
+                && let Some(day) = days.into_iter().find(|day| day.needs_calendar())
+            {
+                let why = format!("`{}` needs a `calendar` for this cluster", day.word());
+                return wrong("window", why);
+            }
+            if declared.windows.iter().any(|window| window.duration_ms == 0) {
+                return wrong("window", "its `duration` must be more than 0".to_owned());
+            }
+        }
+        for (name, strategy) in &self.strategies {
+            let wrong = |why: String| {
+                let key = ["strategy", name.as_str(), "waves"].map(str::to_owned).to_vec();
+                Err(Wrong { key, why })
+            };
+            if strategy.waves.is_empty() {
+                return wrong("a strategy needs a wave".to_owned());
+            }
+            if let Some(wave) = strategy.waves.iter().find(|wave| wave.at_once == 0) {
+                return wrong(format!("`at_once` of wave `{}` must be at least 1", wave.name));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// DolphinDB names calendars by four letters, older versions by any word.
+fn is_market(text: &str) -> bool {
+    let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    (1..=32).contains(&text.len()) && text.chars().all(word)
+}
+
+/// What is declared of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterSettings {
+    /// Such as `env=prod`.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// When its hosts may be taken down; empty for always.
+    #[serde(default)]
+    pub windows: Vec<MaintenanceWindow>,
+    /// The calendar that its windows mean with `trading` and `closed`.
+    #[serde(default)]
+    pub calendar: Option<String>,
+    /// The market whose calendar they mean instead, as the cluster's own DolphinDB knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub market: Option<String>,
+    /// Partners, such as its copy for disaster recovery: never upgraded at the same time. It counts both
+    /// ways.
+    #[serde(default)]
+    pub never_with: BTreeSet<ClusterId>,
+}
+
+/// Days on which a market trades.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Calendar {
+    /// `YYYY-MM-DD`. Nothing is known of days before the first and after the last one.
+    pub trading_days: BTreeSet<String>,
+}
+
+/// In which order clusters are upgraded.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Strategy {
+    /// One after the other. A cluster belongs to the first wave that selects it.
+    pub waves: Vec<Wave>,
+}
+
+/// Clusters that are upgraded before the next wave begins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wave {
+    /// For people.
+    pub name: String,
+    /// Clusters with these labels; all if it is empty and none is named.
+    #[serde(default)]
+    pub select: Selector,
+    /// Clusters by name, beside those with the labels.
+    #[serde(default)]
+    pub clusters: BTreeSet<ClusterId>,
+    /// Not more than these of them, the smallest first; the others are left to later waves.
+    #[serde(default)]
+    pub take: Option<u32>,
+    /// So many clusters are upgraded at the same time.
+    pub at_once: u32,
+    /// For how long all must be well after the wave, in milliseconds.
+    #[serde(default)]
+    pub soak_ms: u64,
+    /// It begins only after a person has approved it.
+    #[serde(default)]
+    pub approval: bool,
+    /// So many clusters may fail before no other one begins.
+    #[serde(default)]
+    pub tolerate: u32,
+}
+
+impl Wave {
+    /// Makes a wave of every cluster that is left, one at a time.
+    pub fn of_all(name: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            select: Selector::default(),
+            clusters: BTreeSet::new(),
+            take: None,
+            at_once: 1,
+            soak_ms: 0,
+            approval: false,
+            tolerate: 0,
+        }
+    }
+
+    /// Tells whether the wave selects a cluster with these labels.
+    pub fn selects(&self, cluster: &ClusterId, labels: &BTreeMap<String, String>) -> bool {
+        let by_label = !self.select.is_empty() || self.clusters.is_empty();
+        self.clusters.contains(cluster) || by_label && self.select.matches(labels)
+    }
+}
+
+impl Strategy {
+    /// What is done where no strategy is named: one cluster first, then one at a time.
+    pub fn usual() -> Self {
+        let first = Wave { take: Some(1), ..Wave::of_all("first") };
+        Self { waves: vec![first, Wave::of_all("others")] }
+    }
+}
+
+impl From<Selector> for String {
+    fn from(selector: Selector) -> Self {
+        selector.to_string()
+    }
+}
+
+// ----
+// Where a campaign stands.
+
+/// How a campaign stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CampaignState {
+    /// Every cluster is checked, and packages are on their way; nothing is disturbed.
+    Checking,
+    /// Clusters are upgraded, or wait for their turn.
+    Running,
+    /// An operator paused it: no host begins.
+    Paused,
+    /// Something speaks against the new version, or too many clusters failed: a person decides.
+    Halted,
+    /// Final: every cluster runs the target.
+    Succeeded,
+    /// Final: an operator skipped clusters, and every other one runs the target.
+    Incomplete,
+    /// Final: an operator stopped it.
+    Stopped,
+    /// Not known to this reader.
+    #[serde(other)]
+    Other,
+}
+
+impl CampaignState {
+    /// Tells whether nothing follows.
+    pub const fn is_final(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Incomplete | Self::Stopped)
+    }
+}
+
+/// How a cluster of a campaign stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClusterState {
+    /// Its turn is to come, or something stands in its way.
+    Waiting,
+    /// Its rollout is under way.
+    Running,
+    /// It runs the target, and is watched until its wave is over.
+    Soaking,
+    /// It runs the target.
+    Succeeded,
+    /// An operator left it out.
+    Skipped,
+    /// Its rollout has halted: a person decides.
+    Halted,
+    /// Its rollout has ended without having reached the target.
+    Failed,
+    /// Not known to this reader.
+    #[serde(other)]
+    Other,
+}
+
+/// How a wave stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WaveState {
+    /// Its turn is to come.
+    ToCome,
+    /// It waits for a person's approval.
+    Approval,
+    /// Its clusters are upgraded.
+    Running,
+    /// They are done, and watched before the next wave begins.
+    Soaking,
+    /// It is over.
+    Over,
+    /// Not known to this reader.
+    #[serde(other)]
+    Other,
+}
+
+/// What `fleet status` and `fleet report` print.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CampaignStatus {
+    /// Its id.
+    pub id: CampaignId,
+    /// The target.
+    pub target: DdbVersion,
+    /// The strategy's name; empty for the usual one.
+    pub strategy: String,
+    /// Who started it.
+    pub by: String,
+    /// When, milliseconds since 1970.
+    pub started_ms: u64,
+    /// When it ended.
+    #[serde(default)]
+    pub ended_ms: Option<u64>,
+    /// When this was so, by the coordinator's clock.
+    pub at_ms: u64,
+    /// How it stands.
+    pub state: CampaignState,
+    /// What happens now, or why nothing does, in one line.
+    pub text: String,
+    /// The code of what stands in the way.
+    #[serde(default)]
+    pub code: Option<Code>,
+    /// Who can clear that.
+    #[serde(default)]
+    pub who: Option<Who>,
+    /// What leads on, with the exact command where there is one.
+    #[serde(default)]
+    pub remedy: String,
+    /// When the last cluster will be done, as far as that can be told.
+    #[serde(default)]
+    pub ends_ms: Option<u64>,
+    /// The waves in their order.
+    pub waves: Vec<WaveStatus>,
+    /// What operators did, oldest first.
+    #[serde(default)]
+    pub acts: Vec<Act>,
+}
+
+/// A wave.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaveStatus {
+    /// Its name.
+    pub name: String,
+    /// How it stands.
+    pub state: WaveState,
+    /// The same in words.
+    pub text: String,
+    /// Its clusters.
+    pub clusters: Vec<ClusterStatus>,
+}
+
+/// A cluster of a campaign.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// The cluster's name.
+    pub cluster: ClusterId,
+    /// How it stands.
+    pub state: ClusterState,
+    /// What it waits for, where its rollout is, or why it was left out.
+    pub text: String,
+    /// The code of what stands in the way.
+    #[serde(default)]
+    pub code: Option<Code>,
+    /// Who can clear that.
+    #[serde(default)]
+    pub who: Option<Who>,
+    /// What clears it.
+    #[serde(default)]
+    pub remedy: String,
+    /// Until when it waits, where that is known; milliseconds since 1970.
+    #[serde(default)]
+    pub until_ms: Option<u64>,
+    /// Its newest rollout.
+    #[serde(default)]
+    pub rollout: Option<RolloutId>,
+    /// Hosts that run the target.
+    pub hosts_done: usize,
+    /// All of its hosts; 0 before they are known.
+    pub hosts: usize,
+    /// When its rollout began.
+    #[serde(default)]
+    pub started_ms: Option<u64>,
+    /// When it ended.
+    #[serde(default)]
+    pub ended_ms: Option<u64>,
+    /// How long its hosts were to take together, as predicted before the first one; milliseconds.
+    #[serde(default)]
+    pub predicted_ms: Option<u64>,
+    /// How long they took.
+    #[serde(default)]
+    pub took_ms: Option<u64>,
+}
+
+/// What an operator did.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Act {
+    /// When, milliseconds since 1970.
+    pub at_ms: u64,
+    /// The operator's name.
+    pub by: String,
+    /// Serial number of the certificate that was used.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub signed_with: String,
+    /// What: `start`, `pause`, `skip trade`, …
+    pub what: String,
+    /// The reason that the operator gave.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+}
+
+// ----
+// What a campaign would do, before it starts.
+
+/// What somebody asks for who plans or starts a campaign.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FleetRequest {
+    /// The target version as typed.
+    pub target: String,
+    /// The strategy's name; empty for the usual one: one cluster first, then one at a time.
+    #[serde(default)]
+    pub strategy: String,
+    /// How each cluster is upgraded.
+    #[serde(default)]
+    pub terms: Terms,
+}
+
+/// How each cluster of a campaign is upgraded: what `rollout start` takes as options.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// `--accept-compat-risk REASON`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accept_compat_risk: Option<String>,
+    /// `--accept-proof`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_proof: bool,
+    /// `--override GATE=REASON`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overrides: Vec<(String, String)>,
+    /// The canary of each rollout.
+    pub canary: CanarySpec,
+    /// `--soak`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub soak_ms: Option<u64>,
+    /// `--recovery`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryPolicy>,
+    /// `--allow-kill`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_kill: bool,
+}
+
+impl Default for Terms {
+    /// As a rollout that is started without options.
+    fn default() -> Self {
+        Self {
+            accept_compat_risk: None,
+            accept_proof: false,
+            overrides: Vec::new(),
+            canary: CanarySpec::New { rows_per_second: 100 },
+            soak_ms: None,
+            recovery: None,
+            allow_kill: false,
+        }
+    }
+}
+
+impl Terms {
+    /// Makes the request for one cluster.
+    pub fn request(&self, cluster: &ClusterId, target: &DdbVersion, by: &str) -> PlanRequest {
+        PlanRequest {
+            cluster: cluster.clone(),
+            target: target.to_string(),
+            mode: UpgradeMode::Native,
+            mode_of_hosts: true,
+            accept_compat_risk: self.accept_compat_risk.clone(),
+            accept_proof: self.accept_proof,
+            overrides: self.overrides.clone(),
+            accept_losses: Vec::new(),
+            canary: self.canary.clone(),
+            soak_ms: self.soak_ms,
+            recovery: self.recovery,
+            allow_kill: self.allow_kill,
+            pause_after: PauseAfter::Never,
+            by: by.to_owned(),
+        }
+    }
+}
+
+/// What `fleet plan` prints.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FleetPlan {
+    /// When this was so, by the coordinator's clock, milliseconds since 1970.
+    pub at_ms: u64,
+    /// The target.
+    pub target: DdbVersion,
+    /// The strategy's name; empty for the usual one.
+    pub strategy: String,
+    /// What it comes to; if no campaign could start, why.
+    pub text: String,
+    /// A campaign could start now.
+    pub ready: bool,
+    /// When the last cluster would be done, with windows and freezes taken into account; none where that
+    /// cannot be told.
+    #[serde(default)]
+    pub ends_ms: Option<u64>,
+    /// The waves in their order.
+    pub waves: Vec<WavePlan>,
+    /// Another cluster has proven the versions, and nobody has relied on that yet: whoever starts the campaign is asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proven_on: Option<ClusterId>,
+    /// Clusters that no wave selects: they stay as they are.
+    #[serde(default)]
+    pub left_out: Vec<ClusterId>,
+}
+
+/// A wave before it begins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WavePlan {
+    /// Its name.
+    pub name: String,
+    /// So many clusters at the same time.
+    pub at_once: u32,
+    /// How long all must be well after it, in milliseconds.
+    pub soak_ms: u64,
+    /// It waits for a person's approval first. That time is not part of any prediction.
+    pub approval: bool,
+    /// So many clusters may fail.
+    pub tolerate: u32,
+    /// When its first cluster would begin.
+    #[serde(default)]
+    pub begins_ms: Option<u64>,
+    /// When its last one would be done.
+    #[serde(default)]
+    pub ends_ms: Option<u64>,
+    /// Its clusters.
+    pub clusters: Vec<ClusterPlan>,
+}
+
+/// What a cluster's preflight came to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Readiness {
+    /// Nothing stands in the way.
+    Ready,
+    /// Every node runs the target already.
+    Done,
+    /// Something stands in the way that may clear by itself.
+    Waits,
+    /// Something stands in the way that a person has to mend.
+    Blocked,
+    /// Some of its host agents are not connected: it waits and blocks nobody.
+    Away,
+    /// It was not looked at yet.
+    Unknown,
+    /// Not known to this reader.
+    #[serde(other)]
+    Other,
+}
+
+/// A cluster before its turn.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterPlan {
+    /// The cluster's name.
+    pub cluster: ClusterId,
+    /// How many hosts are to be upgraded.
+    pub hosts: usize,
+    /// What its preflight came to.
+    pub readiness: Readiness,
+    /// The same in words, with what stands in the way.
+    pub text: String,
+    /// The code of that.
+    #[serde(default)]
+    pub code: Option<Code>,
+    /// Who can clear that.
+    #[serde(default)]
+    pub who: Option<Who>,
+    /// What clears it.
+    #[serde(default)]
+    pub remedy: String,
+    /// How long its hosts take together, in milliseconds.
+    #[serde(default)]
+    pub takes_ms: Option<u64>,
+    /// When its first host would go down.
+    #[serde(default)]
+    pub begins_ms: Option<u64>,
+    /// When it would be done; none where no window of the next two months is long enough.
+    #[serde(default)]
+    pub ends_ms: Option<u64>,
+    /// The number of the freeze that begins before it is done.
+    #[serde(default)]
+    pub not_before_freeze: Option<u64>,
+}

@@ -1,0 +1,100 @@
+//! Whether two versions are known to work side by side, and what of DolphinDB a cluster uses.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::why::Probe;
+
+// ----
+// What is known about two versions of DolphinDB in one cluster, and whose word it is.
+
+/// What is known about a rolling upgrade between two versions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compatibility {
+    /// The published level 1 to 5 (the minimum over the path), none where unknown.
+    pub level: Option<u8>,
+    /// Only the fourth number differs: `patch`, allowed, and not published for this pair.
+    pub patch: bool,
+    /// Where the level comes from, step by step.
+    pub why: String,
+    /// Why hosts may differ while they are upgraded. Without it an operator has to accept the risk. Documents of
+    /// older coordinators have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<Evidence>,
+}
+
+/// Why two versions may run side by side in a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evidence {
+    /// Whose word it is.
+    pub kind: EvidenceKind,
+    /// Where it stands: a page of the vendor, a cluster of this site, or who accepted the risk and why.
+    pub source: String,
+    /// It is a cluster of this site, and nobody has relied on its proof before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub first: bool,
+}
+
+impl std::fmt::Display for Evidence {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { kind, source, first: _ } = self;
+        match kind {
+            EvidenceKind::Patch => write!(f, "only the fourth number changes"),
+            EvidenceKind::Level => write!(f, "the vendor supports them side by side, {source}"),
+            EvidenceKind::Tutorial => write!(f, "as in the vendor's own tutorial, {source}"),
+            EvidenceKind::Site => write!(f, "proven on {source}"),
+            EvidenceKind::Operator => write!(f, "the risk was accepted by {source}"),
+        }
+    }
+}
+
+/// Whose word it is that two versions may run side by side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EvidenceKind {
+    /// The vendor's, for all releases that differ in the fourth number alone.
+    Patch,
+    /// The vendor's, by the published level.
+    Level,
+    /// The vendor's, whose own tutorial upgrades these releases host by host.
+    Tutorial,
+    /// This site's: another cluster was upgraded so, and everything went well for a day.
+    Site,
+    /// An operator's, who accepted the risk.
+    Operator,
+}
+
+// ----
+// What a cluster uses of DolphinDB: whether an upgrade is proven depends on it.
+
+/// What a cluster keeps its data in, and what it runs of all that two versions side by side must understand.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uses {
+    /// The storage engines of its databases, as DolphinDB names them: `OLAP`, `TSDB`, `PKEY`. Databases of the
+    /// canary do not count. Empty where it has no other.
+    pub engines: BTreeSet<String>,
+    /// Names of [`features`].
+    pub features: BTreeSet<String>,
+    /// Its nodes are the stand-in for tests, so nothing that happens there is proof for a real cluster.
+    pub stand_in: bool,
+}
+
+/// What [`Uses::features`] can name.
+pub mod features {
+    /// Stream tables with subscriptions.
+    pub const STREAMS: &str = "streams";
+    /// Stream tables of Raft groups of data nodes.
+    pub const STREAMS_HA: &str = "streams-ha";
+    /// MVCC tables of Raft groups of data nodes.
+    pub const MVCC_HA: &str = "mvcc-ha";
+    /// Replication to or from another cluster.
+    pub const REPLICATION: &str = "replication";
+}
+
+/// What host agents say that did not look for it yet.
+pub(crate) fn unasked() -> Probe<Uses> {
+    Probe::Unknown(
+        "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
+    )
+}

@@ -1,0 +1,177 @@
+//! Amounts, times and letters as people read and type them.
+
+use std::time::Duration;
+
+use crate::FOREIGN_MAX;
+
+/// Cuts foreign text to [`FOREIGN_MAX`] bytes for an error.
+pub fn cut(text: &str) -> std::borrow::Cow<'_, str> {
+    if text.len() <= FOREIGN_MAX {
+        return text.into();
+    }
+    let head = text.get(..text.floor_char_boundary(FOREIGN_MAX)).unwrap_or_default();
+    format!("{head}…").into()
+}
+
+// ----
+// Amounts as people read them.
+
+/// Up to this length a time and its limit are both written in seconds: `6 of 16 s`.
+const SECONDS_MAX_MS: u64 = 120_000;
+
+/// Writes a number of bytes.
+pub fn bytes(count: u64) -> String {
+    let (number, unit) = scaled(count);
+    format!("{number} {unit}")
+}
+
+/// Writes a large number in groups of three digits.
+pub fn count(number: u64) -> String {
+    let digits = number.to_string();
+    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            out.push(',');
+        }
+        out.push(digit);
+    }
+    out
+}
+
+/// Writes a noun with its number: `1 host`, `3 hosts`.
+pub fn some(number: usize, noun: &str) -> String {
+    let ending = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{ending}")
+}
+
+/// Writes how far something is. `unit` is `bytes`, `ms` or a plural noun; a total of 0 is not known.
+pub fn part(done: u64, total: u64, unit: &str) -> String {
+    // A step reads and writes in several passes: past its total there is none to be named.
+    let total = if done > total { 0 } else { total };
+    match (unit, total) {
+        ("ms", 0) => duration(done),
+        ("ms", _) => time(done, total),
+        ("bytes", 0) => bytes(done),
+        ("bytes", _) => {
+            let ((number, unit), (of, of_unit)) = (scaled(done), scaled(total));
+            let unit = if unit == of_unit { String::new() } else { format!(" {unit}") };
+            format!("{number}{unit} of {of} {of_unit}")
+        }
+        (_, 0) => format!("{} {unit}", count(done)),
+        (_, _) => format!("{} of {} {unit}", count(done), count(total)),
+    }
+}
+
+/// Writes how much of a time has passed.
+pub fn time(done_ms: u64, total_ms: u64) -> String {
+    let done_ms = done_ms.min(total_ms);
+    if total_ms > SECONDS_MAX_MS {
+        return format!("{} of {}", duration(done_ms), duration(total_ms));
+    }
+    // Tenths where a second is much.
+    let seconds = |ms: u64| {
+        if total_ms < 10_000 {
+            format!("{}.{}", ms / 1_000, ms % 1_000 / 100)
+        } else {
+            (ms / 1_000).to_string()
+        }
+    };
+    format!("{} of {} s", seconds(done_ms), seconds(total_ms))
+}
+
+/// Writes a length of time that was estimated: nobody should take it for a promise.
+pub fn about(ms: u64) -> String {
+    let minutes = ms.div_ceil(60_000);
+    match minutes {
+        0 | 1 => "1 min".to_owned(),
+        2..60 => format!("{minutes} min"),
+        _ => format!("{} h {} min", minutes / 60, minutes % 60),
+    }
+}
+
+fn scaled(count: u64) -> (String, &'static str) {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let mut unit = 0;
+    let mut scale: u64 = 1;
+    while unit + 1 < UNITS.len() && count / scale >= 1024 {
+        scale *= 1024;
+        unit += 1;
+    }
+    let name = UNITS.get(unit).copied().unwrap_or("TiB");
+    if scale == 1 {
+        return (count.to_string(), name);
+    }
+    let tenths = count / (scale / 10).max(1);
+    (format!("{}.{}", tenths / 10, tenths % 10), name)
+}
+
+// ----
+// Lengths of time: as the milliseconds of plans and documents, and as people read them.
+
+/// Returns whole milliseconds; what does not fit is the largest number.
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Writes a length of time given in milliseconds.
+pub fn duration(ms: u64) -> String {
+    let seconds = ms / 1_000;
+    match seconds {
+        0 if ms < 100 => format!("{ms} ms"),
+        0..=9 => format!("{}.{} s", seconds, ms % 1_000 / 100),
+        10..=59 => format!("{seconds} s"),
+        60..=3_599 => format!("{}m {:02}s", seconds / 60, seconds % 60),
+        _ => format!("{}h {:02}m", seconds / 3_600, seconds % 3_600 / 60),
+    }
+}
+
+// ----
+// Letters that only look like those of a command: a Chinese keyboard makes them, and chat programs and word processors
+// put them in the place of what somebody wrote.
+
+/// Returns the letter that is meant, if it is another one.
+fn meant(letter: char) -> Option<char> {
+    Some(match letter {
+        '“' | '”' | '„' => '"',
+        '‘' | '’' => '\'',
+        '–' | '—' | '−' => '-',
+        '。' => '.',
+        '【' => '[',
+        '】' => ']',
+        '\u{a0}' | '\u{3000}' => ' ',
+        '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(letter) - 0xfee0)?,
+        _ => return None,
+    })
+}
+
+/// Writes a text with the letters that are meant.
+pub fn plain(text: &str) -> String {
+    text.chars().map(|letter| meant(letter).unwrap_or(letter)).collect()
+}
+
+/// Says which letter of a text only looks like the right one, if one does.
+pub fn misleading(text: &str) -> Option<String> {
+    let (letter, meant) = text.chars().find_map(|letter| Some((letter, meant(letter)?)))?;
+    Some(if meant == ' ' {
+        "one of the spaces is another letter that looks like one: type it anew".to_owned()
+    } else {
+        format!("`{letter}` is not `{meant}`: type it anew")
+    })
+}
+
+/// Says the same of a line of a configuration, to be added to what is wrong with it; empty if that is not why. Lines
+/// count from 1, and a comment may have any letters.
+pub fn misleading_in(text: &str, line: usize) -> String {
+    let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+    let why = misleading(line.split('#').next().unwrap_or_default());
+    why.map_or_else(String::new, |why| format!("; {why}"))
+}
+
+/// Writes a word as somebody has to type it in a shell. Names that others chose may have letters that mean something there.
+pub fn typed(word: &str) -> String {
+    let plain = |letter: char| letter.is_alphanumeric() || "/._-+:,@%=".contains(letter);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
