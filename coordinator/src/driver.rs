@@ -286,7 +286,7 @@ fn waited(view: &View, rollout: &Rollout, now_ms: u64) -> Duration {
 /// Tells whether the next thing to happen depends on what is seen.
 fn waits_for_looks(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
     match rollout.state {
-        RolloutState::Running | RolloutState::Paused => match turn.map(|run| &run.phase) {
+        RolloutState::Running | RolloutState::Paused => match turn.map(|run| run.phase()) {
             None => rollout.state == RolloutState::Running,
             Some(HostPhase::Granting | HostPhase::Recovering) => true,
             Some(

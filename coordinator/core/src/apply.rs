@@ -267,8 +267,8 @@ impl Applier<'_> {
             entry.canary.phase = CanaryPhase::Ended;
         }
         for run in &mut entry.hosts {
-            if run.phase == HostPhase::Granting {
-                run.phase = HostPhase::Staged;
+            if run.phase() == HostPhase::Granting {
+                run.lock_given_up();
             }
         }
         let waiting = self.state.hosts.with_orders().map(|e| e.host.clone());
@@ -544,11 +544,11 @@ fn check_rollouts(state: &State, checker: &mut Checker) {
             let hosts: Vec<_> = in_turn.iter().map(|h| h.host.as_str()).collect();
             format!("rollout `{}` has {hosts:?} in turn with lock {held:?}", rollout.id)
         });
-        let working = rollout.hosts.iter().any(|h| matches!(h.phase, HostPhase::Working { .. }));
+        let working = rollout.hosts.iter().any(|h| matches!(h.phase(), HostPhase::Working { .. }));
         checker.expect("I11", !working || rollout.baseline.is_some(), || {
             format!("rollout `{}` works without a baseline", rollout.id)
         });
-        for run in rollout.hosts.iter().filter(|h| h.disturbed) {
+        for run in rollout.hosts.iter().filter(|h| h.disturbed()) {
             let in_force =
                 held.is_some_and(|held| held.host == run.host && held.stage != LockStage::Asking);
             checker.expect("I12", in_force, || {

@@ -141,12 +141,9 @@ impl Applier<'_> {
         }
         if let Some((host, token)) = held
             && let Some(run) = entry.host_mut(&host)
-            && run.phase == HostPhase::Failed
+            && run.phase() == HostPhase::Failed
         {
-            // Its temporary settings may have been given up meanwhile: they are confirmed again before more stops.
-            run.last_go = None;
-            run.disturbed &= !operator_actions::is_as_before(run);
-            run.phase = HostPhase::Working { step: failed_step(run.sequence.as_ref()) };
+            run.retried(failed_step(run.sequence()), operator_actions::is_as_before(run));
             if let Some(enrolment) = self.state.hosts.get_mut(&host) {
                 enrolment.push(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
             }
@@ -175,7 +172,7 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return Response::Done };
         let cluster = entry.cluster.clone();
         let Some(run) = entry.host_mut(&host) else { return Response::Done };
-        match &run.sequence {
+        match run.sequence() {
             Some(
                 SequenceState::Up
                 | SequenceState::Refused { .. }
@@ -186,7 +183,7 @@ impl Applier<'_> {
             // its answer says where it stands then.
             None | Some(_) => {
                 let (kind, body) = order_up(run, action);
-                run.phase = HostPhase::Working { step: failed_step(run.sequence.as_ref()) };
+                run.ordered(failed_step(run.sequence()));
                 if let Some(enrolment) = self.state.hosts.get_mut(&host) {
                     enrolment.push(&cluster, token, kind, id, body);
                 }
@@ -222,7 +219,7 @@ impl Applier<'_> {
                 format!("`{host}` is not part of rollout `{id}`"),
             );
         };
-        match (&run.phase, &run.sequence) {
+        match (run.phase(), run.sequence()) {
             (HostPhase::Waiting | HostPhase::Staged, _) => self.leave_out(id, &host, reason),
             (HostPhase::Granting, _) => {
                 self.drop_asking(id);
@@ -262,7 +259,7 @@ impl Applier<'_> {
         let failed = |run: &HostRun| matches!(run.staging, Staging::Failed { .. });
         let mut was_why = false;
         if let Some(run) = entry.host_mut(host) {
-            run.phase = HostPhase::Skipped;
+            run.left_out();
             was_why = failed(run);
         }
         let others_failed = entry.hosts.iter().any(|run| !run.ended() && failed(run));
@@ -300,7 +297,7 @@ impl Applier<'_> {
         if operator_actions::is_busy(run) {
             return still_busy(&host);
         }
-        let step = match &run.sequence {
+        let step = match run.sequence() {
             Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
             Some(SequenceState::Failed { .. } | SequenceState::Up) => {
                 return Response::refused(
@@ -317,7 +314,7 @@ impl Applier<'_> {
                 return still_busy(&host);
             }
         };
-        run.phase = HostPhase::Working { step };
+        run.ordered(step);
         if let Some(enrolment) = self.state.hosts.get_mut(&host) {
             enrolment.push(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
         }
@@ -332,7 +329,7 @@ impl Applier<'_> {
     fn held_sequence(&self, id: &RolloutId) -> Option<Option<SequenceState>> {
         let held = self.state.lock_of(id).filter(|h| h.stage != LockStage::Asking)?;
         let run = self.state.rollouts.get(id)?.host(&held.host)?;
-        Some(run.sequence.clone())
+        Some(run.sequence().cloned())
     }
 }
 

@@ -116,7 +116,7 @@ pub(crate) fn down_ms(backup: &[BackupPart]) -> u64 {
 
 /// Returns how long a host took that was upgraded. One that was tried again waited for a person meanwhile.
 fn took_ms(run: &HostRun) -> Option<u64> {
-    let smoothly = run.phase == HostPhase::Done && run.attempt == 0;
+    let smoothly = run.phase() == HostPhase::Done && run.attempt == 0;
     smoothly.then(|| Some(run.ended_ms?.saturating_sub(run.started_ms?))).flatten()
 }
 

@@ -17,8 +17,7 @@ use crate::{
     locks::{self, is_untrusted},
     operator_actions::{self, reason},
     state::{
-        CanaryPhase, CloseAs, Enrolment, Lease, LockStage, OrderEntry, OrderKind, Readmission,
-        Witness,
+        CanaryPhase, Enrolment, Lease, LockStage, OrderEntry, OrderKind, Readmission, Witness,
         commands::{Enrol, OrderAnswered, Response},
     },
 };
@@ -350,7 +349,8 @@ impl Applier<'_> {
         let message = format!("the host agent did not take the order up: {}", answer.why);
         if order.kind == OrderKind::Run {
             let entry = self.state.rollouts.get(&order.rollout);
-            if entry.and_then(|r| r.host(&answer.host)).is_some_and(|run| run.sequence.is_some()) {
+            if entry.and_then(|r| r.host(&answer.host)).is_some_and(|run| run.sequence().is_some())
+            {
                 // It took it up before this state was restored; its reports say where it stands.
                 return;
             }
@@ -364,22 +364,10 @@ impl Applier<'_> {
             self.order_close(&order.rollout, &answer.host, None);
             return;
         }
-        if let Some(run) = self.run_mut(&order.rollout, &answer.host) {
-            let working = matches!(run.phase, HostPhase::Working { .. });
-            // The host agent itself had said that the sequence was over, so the machine was restarted since
-            // and it is at work again, or done. Whether its reports of that are here already does not matter.
-            // That it refused the sequence may be our own conclusion, and then no report need follow.
-            let said = !matches!(
-                run.sequence,
-                None | Some(SequenceState::Refused { .. } | SequenceState::Closed)
-            );
-            if order.kind == OrderKind::Retry && code == Code::WrongState && said {
-                run.retry_when_up = working;
-                return;
-            }
-            if working {
-                run.phase = HostPhase::Failed;
-            }
+        let early_retry = order.kind == OrderKind::Retry && code == Code::WrongState;
+        let run = self.run_mut(&order.rollout, &answer.host);
+        if run.is_some_and(|run| !run.order_refused(early_retry)) {
+            return;
         }
         let halted = self.held_reason(&order.rollout, &answer.host, code, &message);
         self.halt(&order.rollout, halted);
@@ -389,8 +377,8 @@ impl Applier<'_> {
     fn never_began(&self, rollout: &RolloutId, host: &HostId) -> bool {
         let run = self.state.rollouts.get(rollout).and_then(|entry| entry.host(host));
         let refused = run.is_some_and(|run| {
-            matches!(run.phase, HostPhase::Working { .. })
-                && matches!(run.sequence, Some(SequenceState::Refused { .. }))
+            matches!(run.phase(), HostPhase::Working { .. })
+                && matches!(run.sequence(), Some(SequenceState::Refused { .. }))
         });
         refused && !is_untrusted(self.state, host)
     }
@@ -412,35 +400,9 @@ impl Applier<'_> {
         if let Some(held) = self.state.locks.get_mut(&entry.cluster) {
             held.stage = LockStage::Held;
         }
-        if let Some(run) = entry.host_mut(&answer.host) {
-            if let Some(SequenceState::Running { step }) = run.sequence {
-                // The machine was restarted, and its agent brings the host up once more. Its next end
-                // decides: a host that is done has to soak again, any other wish is carried out then.
-                run.phase = HostPhase::Working { step };
-                run.close_as.take_if(|wish| *wish == CloseAs::Done);
-                return;
-            }
-            let done = run.close_as.take() == Some(CloseAs::Done);
-            if done
-                && run.sequence == Some(SequenceState::Up)
-                && answer.code == Some(Code::WrongState)
-            {
-                // The same, and nothing was heard of it yet: all that counts after a host begins anew.
-                run.phase = HostPhase::Recovering;
-                run.attempt = run.attempt.saturating_add(1);
-                return;
-            }
-            run.phase = match run.sequence {
-                Some(SequenceState::Up) => HostPhase::Recovering,
-                Some(
-                    SequenceState::Running { .. }
-                    | SequenceState::Refused { .. }
-                    | SequenceState::Undone { .. }
-                    | SequenceState::Failed { .. }
-                    | SequenceState::Closed,
-                )
-                | None => HostPhase::Failed,
-            };
+        let at_work = answer.code == Some(Code::WrongState);
+        if entry.host_mut(&answer.host).is_some_and(|run| !run.close_refused(at_work)) {
+            return;
         }
         let code = answer.code.unwrap_or(Code::LockOpen);
         let message = format!("the host agent did not close the lock: {}", answer.why);
@@ -508,7 +470,7 @@ impl Applier<'_> {
             .rollouts
             .get(rollout)
             .and_then(|r| r.host(host))
-            .and_then(|run| run.sequence.as_ref());
+            .and_then(|run| run.sequence());
         let cluster = self.state.rollouts.get(rollout).map(|r| &r.cluster);
         let read_only =
             cluster.and_then(|c| operator_actions::why_read_only(self.state, c, host, true));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId, Token,
     events::Body,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::PauseAfter,
     rollout::{HostPhase, RolloutState},
     rule::{broken, rule},
@@ -129,7 +129,7 @@ impl Applier<'_> {
             return Response::ignored("no such rollout");
         };
         let ready = entry.host(host).is_some_and(|run| {
-            matches!(run.phase, HostPhase::Waiting | HostPhase::Staged)
+            matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged)
                 && rule("prepared-before-lock", matches!(run.staging, Staging::Done))
         });
         let paused = entry.state == RolloutState::Paused && broken("pause-between-hosts");
@@ -165,13 +165,7 @@ impl Applier<'_> {
             enrolment.allotted = token;
         }
         if let Some(run) = self.run_mut(rollout, host) {
-            run.phase = HostPhase::Granting;
-            run.token = Some(token);
-            run.sequence = None;
-            run.close_as = None;
-            run.retry_when_up = false;
-            run.last_go = None;
-            run.ended_ms = None;
+            run.lock_asked(token);
         }
         self.emit(rollout, "coordinator", Body::TokenAllotted { host: host.clone(), token });
         Response::Allotted { token }
@@ -197,8 +191,7 @@ impl Applier<'_> {
         let host = held.host.clone();
         self.state.locks.remove(&entry.cluster);
         if let Some(run) = entry.host_mut(&host) {
-            run.phase = HostPhase::Staged;
-            run.token = None;
+            run.lock_given_up();
         }
     }
 
@@ -287,8 +280,7 @@ impl Applier<'_> {
             held.granted_ms = Some(self.at_ms);
         }
         if let Some(run) = self.state.rollouts.get_mut(rollout).and_then(|r| r.host_mut(host)) {
-            run.phase = HostPhase::Working { step: Step::Guard };
-            run.started_ms = Some(self.at_ms);
+            run.granted(self.at_ms);
         }
         let findings = findings.to_vec();
         self.emit(rollout, "coordinator", Body::Gates { host: Some(host.clone()), findings });
@@ -330,17 +322,8 @@ impl Applier<'_> {
             return denied("the host is not part of the rollout");
         };
         let repeat = run.last_go.as_ref() == Some(&record);
-        let denied_before = run.last_go.as_ref().is_some_and(|last| !last.allowed);
-        run.last_go = Some(record);
-        // The guard asks before the host's files are copied, which may take long. Nothing goes down with that permit.
-        let looks = matches!(run.phase, HostPhase::Working { step } if step <= Step::Guard);
-        run.disturbed |= decided.allowed && !looks;
-        // A host that came too late for its window, or whose partner is upgraded by now, has its turn again later:
-        // nothing that serves clients is down yet.
         let too_late = decided.reasons.iter().any(|why| windows::is_for_later(why.code));
-        if too_late || (decided.allowed && denied_before) {
-            run.retry_when_up = too_late;
-        }
+        run.permit_answered(record, too_late);
         if !repeat {
             let body = Body::Go {
                 host: decided.host.clone(),
@@ -366,7 +349,7 @@ impl Applier<'_> {
             held.is_some_and(|h| h.token == token && &h.host == host && h.stage == LockStage::Held);
         let up = self.state.rollouts.get(rollout).is_some_and(|r| {
             matches!(r.state, RolloutState::Running | RolloutState::Paused)
-                && r.host(host).is_some_and(|run| run.sequence == Some(SequenceState::Up))
+                && r.host(host).is_some_and(|run| run.sequence() == Some(&SequenceState::Up))
         });
         if !fits || !up {
             return Response::ignored("the host is not up under this lock");
@@ -394,8 +377,7 @@ impl Applier<'_> {
         held.stage = LockStage::Closing;
         let token = held.token;
         if let Some(run) = entry.host_mut(host) {
-            run.phase = HostPhase::Closing;
-            run.close_as = close_as.into();
+            run.close_ordered(close_as.into());
         }
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.push(&cluster, token, OrderKind::Close, rollout, OrderBody::Nothing);
@@ -448,28 +430,7 @@ impl Applier<'_> {
             // Whatever was still to be sent under this token would be refused.
             enrolment.drop_orders(&cluster, |order| order.token == token);
         }
-        let mut skipped = None;
-        if let Some(run) = entry.host_mut(host) {
-            let up = run.sequence == Some(SequenceState::Up);
-            run.disturbed = false;
-            run.ended_ms = Some(self.at_ms);
-            match run.close_as.take() {
-                Some(CloseAs::Done) => run.phase = HostPhase::Done,
-                Some(CloseAs::Aborted) if up => run.phase = HostPhase::Done,
-                Some(CloseAs::Aborted) => run.phase = HostPhase::Skipped,
-                Some(CloseAs::Skipped { reason }) => {
-                    run.phase = HostPhase::Skipped;
-                    skipped = Some(reason);
-                }
-                // What was refused or undone was closed, and nothing else decided: its turn comes again.
-                None => {
-                    run.phase = HostPhase::Staged;
-                    run.token = None;
-                    run.ended_ms = None;
-                }
-            }
-            run.sequence = Some(SequenceState::Closed);
-        }
+        let skipped = entry.host_mut(host).and_then(|run| run.released(self.at_ms));
         self.emit(rollout, "coordinator", Body::Released { host: host.clone(), token });
         if let Some(reason) = skipped {
             self.emit(rollout, "coordinator", Body::Skipped { host: host.clone(), reason });
@@ -489,10 +450,10 @@ impl Applier<'_> {
     /// Pauses as planned, after a host that is done. One that was left out, or has its turn again, does not count.
     fn pause_after(&mut self, rollout: &RolloutId, host: &HostId) {
         let Some(entry) = self.state.rollouts.get(rollout) else { return };
-        if entry.host(host).is_none_or(|run| run.phase != HostPhase::Done) {
+        if entry.host(host).is_none_or(|run| run.phase() != HostPhase::Done) {
             return;
         }
-        let done = entry.hosts.iter().filter(|h| h.phase == HostPhase::Done).count();
+        let done = entry.hosts.iter().filter(|h| h.phase() == HostPhase::Done).count();
         let pause = match entry.plan.pause_after {
             PauseAfter::Never => false,
             PauseAfter::First => done == 1,

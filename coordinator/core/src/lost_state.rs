@@ -9,7 +9,7 @@ use grayfin_types::{
     host_sequence::SequenceState,
     lost_state::Readmit,
     plan::Policy,
-    rollout::{HostPhase, RolloutState},
+    rollout::RolloutState,
     rule::{broken, rule},
     text::duration,
     why::{Probe, Reason},
@@ -325,11 +325,11 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
         let cluster = entry.cluster.clone();
         let settled = matches!(
-            entry.host(host).and_then(|run| run.sequence.as_ref()),
+            entry.host(host).and_then(|run| run.sequence()),
             Some(SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. })
         );
         if let Some(run) = entry.host_mut(host) {
-            run.phase = HostPhase::Failed;
+            run.lock_broken();
         }
         self.state.locks.remove(&cluster);
         if let Some(enrolment) = self.state.hosts.get_mut(host) {

@@ -127,7 +127,7 @@ fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
         rollout.hosts.iter().any(|h| !h.ended() && matches!(h.staging, Staging::Failed { .. }));
     match rollout.host_in_turn() {
         Some(run) if is_busy(run) => vec![RolloutAction::Watch, RolloutAction::Abort],
-        Some(run) => match &run.sequence {
+        Some(run) => match run.sequence() {
             Some(SequenceState::Up) => vec![RolloutAction::Resume, RolloutAction::Abort],
             // Nothing else brings this host up; an abort then ends the rollout.
             _ if cannot_go_back(run) => vec![RolloutAction::Retry],
@@ -159,19 +159,19 @@ fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
 
 /// Tells whether the host's agent works on an order: its outcome decides what is possible next.
 pub fn is_busy(run: &HostRun) -> bool {
-    matches!(run.phase, HostPhase::Working { .. } | HostPhase::Closing)
+    matches!(run.phase(), HostPhase::Working { .. } | HostPhase::Closing)
 }
 
 /// Tells whether a host runs the old version, or what it did is undone.
 pub(crate) const fn is_as_before(run: &HostRun) -> bool {
-    matches!(run.sequence, Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }))
+    matches!(run.sequence(), Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }))
 }
 
 /// Tells whether a host is down and cannot be brought back, because its metadata differs from its backup: an operator's
 /// retry finishes the upgrade there.
 pub(crate) const fn cannot_go_back(run: &HostRun) -> bool {
     matches!(
-        run.sequence,
+        run.sequence(),
         Some(SequenceState::Failed { code: Code::UndoImpossible, first_start: false, .. })
     )
 }
@@ -179,7 +179,7 @@ pub(crate) const fn cannot_go_back(run: &HostRun) -> bool {
 /// Tells whether a host failed before its first start and could not be brought back: an operator may have that tried
 /// again, or have the upgrade finished.
 pub(crate) const fn is_left_down(run: &HostRun) -> bool {
-    matches!(run.sequence, Some(SequenceState::Failed { first_start: false, .. }))
+    matches!(run.sequence(), Some(SequenceState::Failed { first_start: false, .. }))
 }
 
 /// Writes what is possible as commands.
@@ -257,7 +257,7 @@ pub(crate) fn why_read_only(
 /// was restored may not know of the start; rewritten metadata does.
 pub fn started_new(run: &HostRun) -> bool {
     matches!(
-        run.sequence,
+        run.sequence(),
         Some(
             SequenceState::Failed { first_start: true, .. }
                 | SequenceState::Failed { code: Code::UndoImpossible, .. }
@@ -280,7 +280,7 @@ pub fn repair(
     is_down: &dyn Fn(&HostId, &NodeAlias) -> bool,
 ) -> Vec<String> {
     let planned = rollout.plan.host(&run.host);
-    let goes_on = !matches!(run.sequence, Some(SequenceState::Failed { .. }))
+    let goes_on = !matches!(run.sequence(), Some(SequenceState::Failed { .. }))
         && rollout.state != RolloutState::Halted;
     let mut lines: Vec<String> = planned
         .iter()

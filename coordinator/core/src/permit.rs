@@ -147,7 +147,7 @@ fn evaluate(
         input.alive().is_ok_and(|alive| own.iter().filter(serves).all(|n| alive.contains(n)));
     let run = rollout.host(&ask.host);
     // Some of its nodes may be down though Grayfin has stopped none yet: they died, or somebody stopped them.
-    let disturbed = run.is_none_or(|run| run.disturbed);
+    let disturbed = run.is_none_or(|run| run.disturbed());
     let begins = !disturbed || untouched && !follows_data_nodes(nodes, &own, &ask.nodes);
     if begins {
         input.moment = Moment::FirstGo;

@@ -17,7 +17,7 @@ use crate::{
     apply::Applier,
     operator_actions::reason,
     state::{
-        CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, Rollout, Staging,
+        CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, Rollout, Staging, Wish,
         commands::Response, rollout::Start,
     },
     windows::partner_busy,
@@ -78,22 +78,10 @@ impl Applier<'_> {
             .plan
             .hosts
             .iter()
-            .map(|planned| HostRun {
-                host: planned.host.clone(),
-                phase: HostPhase::Waiting,
-                staging: if planned.already_done { Staging::NotNeeded } else { Staging::Waiting },
-                sequence: None,
-                token: None,
-                disturbed: false,
-                attempt: 0,
-                close_as: None,
-                retry_when_up: false,
-                last_go: None,
-                started_ms: None,
-                ended_ms: None,
-                backup: None,
-                progress_ms: 0,
-                reported_bytes: 0,
+            .map(|planned| {
+                let staging =
+                    if planned.already_done { Staging::NotNeeded } else { Staging::Waiting };
+                HostRun::new(planned.host.clone(), staging)
             })
             .collect();
         let rollout = Rollout {
@@ -146,11 +134,11 @@ impl Applier<'_> {
         let running = entry.state == RolloutState::Running;
         let fits = entry
             .host_mut(host)
-            .filter(|run| running && matches!(run.phase, HostPhase::Waiting | HostPhase::Staged));
+            .filter(|run| running && matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged));
         let Some(run) = fits else {
             return Response::ignored("the host's turn is not now");
         };
-        run.phase = HostPhase::Skipped;
+        run.left_out();
         let body = Body::Skipped { host: host.clone(), reason: why.to_owned() };
         self.emit(id, "coordinator", body);
         Response::Done
@@ -347,13 +335,8 @@ impl Applier<'_> {
         match &report.happened {
             Happened::State { state } => self.sequence(rollout, host, token, state),
             Happened::Started if self.works_under(rollout, host, token) => {
-                if let Some(run) = self.run_mut(rollout, host)
-                    && matches!(run.phase, HostPhase::Working { .. })
-                {
-                    run.phase = HostPhase::Working { step: report.step };
-                    if !report.undo {
-                        run.sequence = Some(SequenceState::Running { step: report.step });
-                    }
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.step_began(report.step, report.undo);
                 }
             }
             Happened::Progress { done, total, .. } => {
@@ -401,51 +384,33 @@ impl Applier<'_> {
             .get(&entry.cluster)
             .is_some_and(|held| held.stage == LockStage::Closing);
         let Some(run) = entry.host_mut(host) else { return };
-        run.sequence = Some(state.clone());
         if closing {
             // The close was ordered on what was known; its answer decides.
+            run.noted(state);
             return;
         }
+        let wish = run.reported(state);
         match state {
-            SequenceState::Running { step } => run.phase = HostPhase::Working { step: *step },
-            SequenceState::Up => {
-                run.phase = HostPhase::Recovering;
-                run.retry_when_up = false;
-                if broken("close-before-release") {
-                    run.close_as = Some(CloseAs::Done);
-                    self.released(rollout, host, token);
-                    return;
-                }
-                if aborting {
-                    self.order_close(rollout, host, CloseAs::Aborted);
-                }
+            SequenceState::Up if broken("close-before-release") => {
+                run.close_ordered(Some(CloseAs::Done));
+                self.released(rollout, host, token);
+            }
+            SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. }
+                if aborting =>
+            {
+                self.order_close(rollout, host, CloseAs::Aborted);
             }
             SequenceState::Refused { code, message, .. }
-            | SequenceState::Undone { code, message, .. } => {
-                run.phase = HostPhase::Failed;
-                let wish = run.close_as.take();
-                let again = std::mem::take(&mut run.retry_when_up);
-                if aborting {
-                    self.order_close(rollout, host, CloseAs::Aborted);
-                } else if wish.is_some() {
-                    // It was to be closed before, and the machine was restarted just then.
-                    self.order_close(rollout, host, wish);
-                } else if again {
-                    // Its turn comes again when the cluster is whole.
-                    self.order_close(rollout, host, None);
-                } else {
+            | SequenceState::Undone { code, message, .. }
+            | SequenceState::Failed { code, message, .. } => match wish {
+                Some(Wish::Close(close_as)) => self.order_close(rollout, host, close_as),
+                Some(Wish::Again) => self.order_close(rollout, host, None),
+                None => {
                     let halted = self.held_reason(rollout, host, *code, message);
                     self.halt(rollout, halted);
                 }
-            }
-            SequenceState::Failed { code, message, .. } => {
-                run.phase = HostPhase::Failed;
-                run.close_as = None;
-                run.retry_when_up = false;
-                let halted = self.held_reason(rollout, host, *code, message);
-                self.halt(rollout, halted);
-            }
-            SequenceState::Closed => {}
+            },
+            SequenceState::Running { .. } | SequenceState::Up | SequenceState::Closed => {}
         }
     }
 
@@ -467,7 +432,7 @@ impl Applier<'_> {
         // What an operator can do about the host depends on it, also after the rollout has ended.
         let (rollout, host) = (broken.rollout.clone(), broken.host.clone());
         if let Some(run) = self.run_mut(&rollout, &host).filter(|run| run.token == Some(token)) {
-            run.sequence = Some(state.clone());
+            run.noted(state);
         }
     }
 

@@ -6,7 +6,7 @@ use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
     host::{HostFacts, ProcessState},
     host_sequence::{Happened, Report, SequenceState, Step},
-    rollout::{HostPhase, RolloutState},
+    rollout::RolloutState,
     rule::broken,
     text::time,
     why::Reason,
@@ -124,10 +124,7 @@ impl Applier<'_> {
         if run.staging != Staging::Ordered {
             return;
         }
-        run.staging = Staging::Done;
-        if run.phase == HostPhase::Waiting {
-            run.phase = HostPhase::Staged;
-        }
+        run.prepared();
         self.staging_over(rollout);
     }
 

@@ -68,7 +68,7 @@ async fn until_state(running: &Running, cluster: &str, wanted: RolloutState) {
     let now = || {
         let state = running.shared().store.state();
         let rollout = state.rollouts.values().find(|it| it.cluster.as_str() == cluster)?;
-        Some((rollout.state, rollout.hosts.iter().map(|it| it.phase.clone()).collect::<Vec<_>>()))
+        Some((rollout.state, rollout.hosts.iter().map(|it| it.phase()).collect::<Vec<_>>()))
     };
     let mut seen = now();
     while seen.as_ref().is_none_or(|(state, _)| *state != wanted) {

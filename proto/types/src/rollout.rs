@@ -61,7 +61,7 @@ impl std::fmt::Display for RolloutState {
 }
 
 /// Where one host of a rollout stands.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "phase")]
 pub enum HostPhase {
     /// Its turn has not come.

@@ -32,10 +32,10 @@ const CHECK_AGAIN_MS: u64 = 5_000;
 impl Work<'_> {
     pub(super) fn follow(&mut self, run: &HostRun) {
         let Some(token) = run.token else { return };
-        if run.phase != HostPhase::Granting && self.wait_for_readmission(&run.host) {
+        if run.phase() != HostPhase::Granting && self.wait_for_readmission(&run.host) {
             return;
         }
-        match &run.phase {
+        match run.phase() {
             HostPhase::Granting => self.granting(&run.host, token),
             HostPhase::Working { .. } => {
                 self.canary(Some(&run.host));
@@ -337,7 +337,7 @@ impl View {
     fn sample(&mut self, state: &State, cluster: &ClusterId, now_ms: u64, look: bool) {
         let Some(rollout) = state.active(cluster) else { return };
         let waiting =
-            rollout.hosts.iter().find(|h| h.in_turn() && h.phase == HostPhase::Recovering);
+            rollout.hosts.iter().find(|h| h.in_turn() && h.phase() == HostPhase::Recovering);
         let Some((run, token)) = waiting.and_then(|run| Some((run, run.token?))) else {
             self.soaks.remove(&rollout.id);
             return;

@@ -99,7 +99,7 @@ fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<C
 /// others have room for them.
 fn needs(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
     let Some(rollout) = state.rollouts.get(&held.rollout) else { return false };
-    let sequence = rollout.host(&held.host).and_then(|run| run.sequence.as_ref());
+    let sequence = rollout.host(&held.host).and_then(|run| run.sequence());
     let over = matches!(
         sequence,
         Some(

@@ -256,7 +256,7 @@ impl View {
         }
         let rollout = member.rollout.as_ref().and_then(|id| state.rollouts.get(id));
         let Some(rollout) = rollout.filter(|_| member.is_under_way()) else { return Vec::new() };
-        let done = rollout.hosts.iter().filter(|run| run.phase == HostPhase::Done);
+        let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
         let mut down: Vec<NodeAlias> =
             done.flat_map(|run| self.ended(&run.host, cluster)).collect();
         if !rollout.waiting.iter().any(|why| why.code == Code::NodeDown) {
@@ -264,7 +264,7 @@ impl View {
         }
         let input = Input::of_rollout(state, self, rollout, Moment::Grant, None, now_ms);
         let upgraded =
-            |run: &&HostRun| matches!(run.phase, HostPhase::Recovering | HostPhase::Done);
+            |run: &&HostRun| matches!(run.phase(), HostPhase::Recovering | HostPhase::Done);
         let hosts = rollout.hosts.iter().filter(upgraded);
         let nodes = hosts.filter_map(|run| rollout.plan.host(&run.host)).flat_map(|it| &it.nodes);
         let nodes: BTreeSet<&NodeAlias> = nodes.map(|node| &node.alias).collect();

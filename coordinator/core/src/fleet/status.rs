@@ -203,9 +203,9 @@ impl Look<'_> {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         match rollout {
             Some(rollout) => {
-                let done = |phase: &HostPhase| *phase == HostPhase::Done;
-                let done = rollout.hosts.iter().filter(|run| done(&run.phase)).count();
-                (done, rollout.hosts.iter().filter(|run| run.phase != HostPhase::Skipped).count())
+                let done =
+                    rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done).count();
+                (done, rollout.hosts.iter().filter(|run| run.phase() != HostPhase::Skipped).count())
             }
             // It has none, or it is forgotten by now.
             None => {

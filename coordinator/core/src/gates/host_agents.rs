@@ -254,7 +254,7 @@ fn upgrade_next(input: &Input<'_>, host: &HostId) -> Option<String> {
         Gate::NodesUp.name()
     );
     let to_come = |run: &HostRun| {
-        matches!(run.phase, HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)
+        matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)
     };
     let way = match input.rollout {
         None if input.hosts.contains(host) => start,

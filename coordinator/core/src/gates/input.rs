@@ -247,7 +247,7 @@ impl<'a> Input<'a> {
         let Some(rollout) = self.rollout else { return BTreeSet::new() };
         let mut down: BTreeSet<NodeAlias> = rollout.plan.down.iter().flatten().cloned().collect();
         if !down.is_empty() {
-            let done = rollout.hosts.iter().filter(|run| run.phase == HostPhase::Done);
+            let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
             let done: BTreeSet<&HostId> = done.map(|run| &run.host).collect();
             let hosts = rollout.plan.hosts.iter().filter(|host| done.contains(&host.host));
             for node in hosts.flat_map(|host| &host.nodes) {

@@ -188,7 +188,7 @@ pub(crate) fn lacking(trial: &Trial, rollout: &Rollout) -> Option<String> {
     if uses.stand_in {
         return Some("its nodes are a stand-in for tests".to_owned());
     }
-    if let Some(run) = rollout.hosts.iter().find(|run| run.phase != HostPhase::Done) {
+    if let Some(run) = rollout.hosts.iter().find(|run| run.phase() != HostPhase::Done) {
         return Some(format!("{} was left out", run.host));
     }
     if trial.side_by_side_ms < SIDE_BY_SIDE_MS {

@@ -315,7 +315,7 @@ pub(super) fn partners(input: &Input<'_>) -> Answer {
     let first = |other: &Rollout| input.rollout.is_none_or(|own| place(other) < place(own));
     let (state, cluster) = (input.state, input.cluster);
     let own = input.host().and_then(|host| input.rollout?.host(host));
-    let is_begun = own.is_some_and(|run| run.disturbed);
+    let is_begun = own.is_some_and(|run| run.disturbed());
     for partner in state.fleet.partners(cluster) {
         let active = state.active(partner);
         let lock = active.and_then(|rollout| state.lock_of(&rollout.id));

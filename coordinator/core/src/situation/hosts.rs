@@ -54,13 +54,13 @@ pub(super) const fn group(run: &HostStatus) -> HostGroup {
 /// Tells whether a host agent undoes its steps, the last one first. Its sequence still names the step that it had
 /// reached.
 pub(crate) fn goes_back(
-    phase: &HostPhase,
+    phase: HostPhase,
     sequence: Option<&SequenceState>,
     state: RolloutState,
 ) -> bool {
     let HostPhase::Working { step } = phase else { return false };
     match sequence {
-        Some(SequenceState::Running { step: reached }) => step < reached,
+        Some(SequenceState::Running { step: reached }) => step < *reached,
         Some(SequenceState::Failed { first_start: false, .. }) => {
             // A retry ends the halt.
             matches!(state, RolloutState::Halted | RolloutState::Aborting)
@@ -81,7 +81,7 @@ fn step(run: &HostStatus, state: RolloutState) -> String {
         HostPhase::Waiting => "waits for its turn".to_owned(),
         HostPhase::Staged => "prepared, waits for its turn".to_owned(),
         HostPhase::Granting => "getting the lock".to_owned(),
-        HostPhase::Working { step } if goes_back(&run.phase, run.sequence.as_ref(), state) => {
+        HostPhase::Working { step } if goes_back(run.phase, run.sequence.as_ref(), state) => {
             undoing(*step)
         }
         HostPhase::Working { step } => doing(*step).to_owned(),
@@ -116,7 +116,7 @@ pub(super) fn halted(run: &HostStatus) -> String {
     let host = &run.host;
     match run.phase {
         HostPhase::Working { .. }
-            if goes_back(&run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
+            if goes_back(run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
         {
             format!("undoing the upgrade of {host}")
         }
@@ -178,14 +178,14 @@ pub(super) fn enrich(seen: &Seen<'_>, lines: &mut [HostNow]) {
     for line in lines {
         line.leads = leads.as_ref() == Some(&line.host);
         let Some(run) = seen.rollout.host(&line.host) else { continue };
-        match &run.phase {
-            HostPhase::Working { step } => at_work(seen, run, *step, line),
+        match run.phase() {
+            HostPhase::Working { step } => at_work(seen, run, step, line),
             HostPhase::Waiting if run.staging == Staging::Ordered => {
                 doing(Step::Stage).clone_into(&mut line.step);
                 at_work(seen, run, Step::Stage, line);
             }
             HostPhase::Recovering => checks(seen, line),
-            HostPhase::Failed if matches!(run.sequence, Some(SequenceState::Failed { .. })) => {
+            HostPhase::Failed if matches!(run.sequence(), Some(SequenceState::Failed { .. })) => {
                 count_nodes(seen, line);
             }
             HostPhase::Waiting
@@ -208,7 +208,7 @@ fn at_work(seen: &Seen<'_>, run: &HostRun, step: Step, line: &mut HostNow) {
     if said.step != step || said.token.0 != token || !here {
         return;
     }
-    let back = goes_back(&run.phase, run.sequence.as_ref(), seen.rollout.state);
+    let back = goes_back(run.phase(), run.sequence(), seen.rollout.state);
     if back && !said.undo {
         // That was on the way there.
         return;
@@ -331,11 +331,11 @@ pub(crate) fn add_obstacles(
 }
 
 fn in_turn_now(rollout: &Rollout, run: &HostRun) -> String {
-    match &run.phase {
+    match run.phase() {
         HostPhase::Working { step } => {
-            let back = goes_back(&run.phase, run.sequence.as_ref(), rollout.state);
+            let back = goes_back(run.phase(), run.sequence(), rollout.state);
             let deed = if back { "its upgrade is being undone" } else { "it is being upgraded" };
-            format!("{deed} now, at step `{step}` ({})", doing(*step))
+            format!("{deed} now, at step `{step}` ({})", doing(step))
         }
         HostPhase::Waiting
         | HostPhase::Staged
@@ -358,7 +358,7 @@ fn missed_at_work(
     run: &HostRun,
     now_ms: u64,
 ) -> Vec<Reason> {
-    let HostPhase::Working { step } = &run.phase else { return Vec::new() };
+    let HostPhase::Working { step } = run.phase() else { return Vec::new() };
     let needed: &[Gate] = match step {
         Step::Guard | Step::Quiesce | Step::Start => &[Gate::LeaderClear],
         Step::Join => &[Gate::LeaderClear, Gate::NodesUp],
@@ -378,9 +378,9 @@ fn gates_now(
 ) -> Vec<Finding> {
     let Some(host) = host else { return Vec::new() };
     let run = rollout.host(host);
-    let moment = if run.is_some_and(|run| run.sequence == Some(SequenceState::Up)) {
+    let moment = if run.is_some_and(|run| run.sequence() == Some(&SequenceState::Up)) {
         Moment::After
-    } else if run.is_some_and(|run| matches!(run.phase, HostPhase::Working { .. })) {
+    } else if run.is_some_and(|run| matches!(run.phase(), HostPhase::Working { .. })) {
         Moment::Go
     } else {
         Moment::Grant
@@ -392,7 +392,7 @@ fn way_back(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
     let done: Vec<String> = rollout
         .hosts
         .iter()
-        .filter(|h| h.phase == HostPhase::Done)
+        .filter(|h| h.phase() == HostPhase::Done)
         .map(|h| h.host.to_string())
         .collect();
     let target = &rollout.plan.target;
@@ -443,7 +443,7 @@ fn of_broken(state: &State, rollout: &Rollout) -> Vec<Reason> {
 
 fn way_back_of(rollout: &Rollout, run: &HostRun) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
-    match &run.sequence {
+    match run.sequence() {
         Some(SequenceState::Failed { first_start: true, .. } | SequenceState::Up) => format!(
             "no: {target} may have started on `{host}`, and it rewrites the metadata; finish the upgrade"
         ),

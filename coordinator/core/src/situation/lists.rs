@@ -110,8 +110,8 @@ fn one(
             .iter()
             .map(|run| HostStatus {
                 host: run.host.clone(),
-                phase: run.phase.clone(),
-                sequence: run.sequence.clone(),
+                phase: run.phase(),
+                sequence: run.sequence().cloned(),
                 started_ms: run.started_ms,
                 ended_ms: run.ended_ms,
                 backup: run.backup.clone(),

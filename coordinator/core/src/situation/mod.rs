@@ -223,7 +223,7 @@ fn preparing(ready: usize, all: usize) -> String {
 }
 
 fn deed(run: &HostStatus, state: RolloutState) -> &'static str {
-    if goes_back(&run.phase, run.sequence.as_ref(), state) {
+    if goes_back(run.phase, run.sequence.as_ref(), state) {
         return "undoing the upgrade of";
     }
     match run.phase {
@@ -389,17 +389,17 @@ impl Seen<'_> {
         if self.rollout.state == RolloutState::Halted && !operator_actions::is_busy(run) {
             return None;
         }
-        if run.phase == HostPhase::Recovering {
+        if run.phase() == HostPhase::Recovering {
             let soak = self.view.soaks.get(id)?;
             return Some((self.wall(soak.began_ms), Some(policy.recover_timeout_ms)));
         }
         let since_ms = self.view.turns.get(id)?.since_ms?;
         // Its agent says for how long it goes on trying.
         let is_stuck = self.view.trouble_of(run, self.now_ms).is_some();
-        let limit_ms = if let (HostPhase::Working { step }, false) = (&run.phase, is_stuck) {
+        let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
             let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
-            let undo = goes_back(&run.phase, run.sequence.as_ref(), self.rollout.state);
-            Some(plan::of(*step, undo, policy, nodes))
+            let undo = goes_back(run.phase(), run.sequence(), self.rollout.state);
+            Some(plan::of(step, undo, policy, nodes))
         } else {
             None
         };
@@ -574,8 +574,8 @@ fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
 fn abort(run: &HostRun, rollout: &Rollout) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
     let forward = operator_actions::started_new(run)
-        || matches!(run.phase, HostPhase::Working { step: Step::Start | Step::Join });
-    match &run.sequence {
+        || matches!(run.phase(), HostPhase::Working { step: Step::Start | Step::Join });
+    match run.sequence() {
         Some(SequenceState::Up) => format!("end the rollout; {host} stays on {target}"),
         _ if operator_actions::cannot_go_back(run) => {
             format!("bring {host} back, if its metadata is as in the backup again")

@@ -1,8 +1,26 @@
-//! A host in a rollout.
+//! The one home of a host's states in a rollout.
+//!
+//! Where a host stands is private to [`HostRun`]: only the transitions of this file change it. They check nothing about
+//! the lock or the rollout; whoever applies a command has done that.
+//!
+//! ```text
+//!  waiting ──prepared──► staged ──lock_asked──► granting ──granted──► working ◄──reported──► recovering
+//!                          ▲                       │                   │   ▲                     │
+//!                          └─────lock_given_up─────┘        reported,  │   │ ordered,            │ close_ordered
+//!                                                      order_refused   ▼   │ retried             ▼
+//!                                                                     failed ──close_ordered──► closing
+//!
+//!  closing ──released──► done, skipped, or staged: its turn comes again
+//!  closing ──close_refused──► working, recovering or failed
+//!  waiting, staged ──left_out──► skipped              any with a lock ──lock_broken──► failed
+//! ```
+//!
+//! `step_began`, `permit_answered` and `noted` change what is known within a state. What the host does itself has its
+//! home in `grayfin_agent_core::host_sequence`.
 
 use grayfin_types::{
     Code, HostId, Token,
-    host_sequence::{Report, SequenceState},
+    host_sequence::{Report, SequenceState, Step},
     rollout::HostPhase,
 };
 use serde::{Deserialize, Serialize};
@@ -58,23 +76,23 @@ pub struct HostRun {
     /// The host.
     pub host: HostId,
     /// Where it stands.
-    pub phase: HostPhase,
+    phase: HostPhase,
     /// Its package.
     pub staging: Staging,
     /// What its agent said last.
-    pub sequence: Option<SequenceState>,
+    sequence: Option<SequenceState>,
     /// The token it works, or worked, under.
     pub token: Option<Token>,
     /// Its agent was permitted to stop nodes: it counts as disturbed until its lock is closed.
-    pub disturbed: bool,
+    disturbed: bool,
     /// Raised by each retry and resume, and by a host that has to come up once more: waits begin anew.
     pub attempt: u32,
     /// How it ends when the lock is closed.
-    pub close_as: Option<CloseAs>,
+    close_as: Option<CloseAs>,
     /// An operator's retry came while the machine was being restarted, or the host came too late for its window:
     /// its turn comes again when it is up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub retry_when_up: bool,
+    retry_when_up: bool,
     /// The last answer to a request for a permit.
     pub last_go: Option<GoRecord>,
     /// When its lock took effect, milliseconds since 1970.
@@ -101,7 +119,237 @@ const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
+/// What was wished for a host whose sequence has ended without an upgrade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Wish {
+    /// It was to be closed so, and the machine was restarted just then.
+    Close(CloseAs),
+    /// Its turn comes again when the cluster is whole.
+    Again,
+}
+
+// The transitions, in the order of a host's turn.
 impl HostRun {
+    /// A host whose turn has not come.
+    pub const fn new(host: HostId, staging: Staging) -> Self {
+        Self {
+            host,
+            phase: HostPhase::Waiting,
+            staging,
+            sequence: None,
+            token: None,
+            disturbed: false,
+            attempt: 0,
+            close_as: None,
+            retry_when_up: false,
+            last_go: None,
+            started_ms: None,
+            ended_ms: None,
+            backup: None,
+            progress_ms: 0,
+            reported_bytes: 0,
+        }
+    }
+
+    /// Its package is there and checked.
+    pub fn prepared(&mut self) {
+        self.staging = Staging::Done;
+        if self.phase == HostPhase::Waiting {
+            self.phase = HostPhase::Staged;
+        }
+    }
+
+    /// An operator or the plan leaves it out before its turn.
+    pub const fn left_out(&mut self) {
+        self.phase = HostPhase::Skipped;
+    }
+
+    /// A token is allotted to it: a new turn, in which nothing of an earlier one counts.
+    pub fn lock_asked(&mut self, token: Token) {
+        self.phase = HostPhase::Granting;
+        self.token = Some(token);
+        self.sequence = None;
+        self.close_as = None;
+        self.retry_when_up = false;
+        self.last_go = None;
+        self.ended_ms = None;
+    }
+
+    /// Its token is not used after all.
+    pub const fn lock_given_up(&mut self) {
+        self.phase = HostPhase::Staged;
+        self.token = None;
+    }
+
+    /// Its lock is in force.
+    pub const fn granted(&mut self, at_ms: u64) {
+        self.phase = HostPhase::Working { step: Step::Guard };
+        self.started_ms = Some(at_ms);
+    }
+
+    /// Its agent has begun a step, or to undo one.
+    pub fn step_began(&mut self, step: Step, undo: bool) {
+        if matches!(self.phase, HostPhase::Working { .. }) {
+            self.phase = HostPhase::Working { step };
+            if !undo {
+                self.sequence = Some(SequenceState::Running { step });
+            }
+        }
+    }
+
+    /// Its agent has asked for a permit, and this is the answer. A host that came `too_late` for its window, or whose
+    /// partner is upgraded by now, has its turn again later: nothing that serves clients is down yet.
+    pub fn permit_answered(&mut self, answer: GoRecord, too_late: bool) {
+        let denied_before = self.last_go.as_ref().is_some_and(|last| !last.allowed);
+        // The guard asks before the host's files are copied, which may take long. Nothing goes down with that permit.
+        let looks = matches!(self.phase, HostPhase::Working { step } if step <= Step::Guard);
+        self.disturbed |= answer.allowed && !looks;
+        if too_late || (answer.allowed && denied_before) {
+            self.retry_when_up = too_late;
+        }
+        self.last_go = Some(answer);
+    }
+
+    /// Its agent says how its sequence stands. If that was refused or undone, returns what was wished for this case.
+    pub fn reported(&mut self, state: &SequenceState) -> Option<Wish> {
+        self.noted(state);
+        match state {
+            SequenceState::Running { step } => self.phase = HostPhase::Working { step: *step },
+            SequenceState::Up => {
+                self.phase = HostPhase::Recovering;
+                self.retry_when_up = false;
+            }
+            SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
+                self.phase = HostPhase::Failed;
+                let again = std::mem::take(&mut self.retry_when_up).then_some(Wish::Again);
+                return self.close_as.take().map(Wish::Close).or(again);
+            }
+            SequenceState::Failed { .. } => {
+                self.phase = HostPhase::Failed;
+                self.close_as = None;
+                self.retry_when_up = false;
+            }
+            SequenceState::Closed => {}
+        }
+        None
+    }
+
+    /// The same while nothing follows from it: its lock is being closed, or was broken.
+    pub fn noted(&mut self, state: &SequenceState) {
+        self.sequence = Some(state.clone());
+    }
+
+    /// An operator has its agent go on, or back, from this step.
+    pub const fn ordered(&mut self, step: Step) {
+        self.phase = HostPhase::Working { step };
+    }
+
+    /// An operator tries again from this step. A host that is `as_before` is disturbed only by its next permit.
+    pub const fn retried(&mut self, step: Step, as_before: bool) {
+        // Its temporary settings may have been given up meanwhile: they are confirmed again before more stops.
+        self.last_go = None;
+        self.disturbed &= !as_before;
+        self.ordered(step);
+    }
+
+    /// Its agent does not take an order; `early_retry` if that was a retry, and its sequence is not over. Tells whether
+    /// a person is needed.
+    pub const fn order_refused(&mut self, early_retry: bool) -> bool {
+        let working = matches!(self.phase, HostPhase::Working { .. });
+        // The host agent itself had said that the sequence was over, so the machine was restarted since
+        // and it is at work again, or done. Whether its reports of that are here already does not matter.
+        // That it refused the sequence may be our own conclusion, and then no report need follow.
+        let said = !matches!(
+            self.sequence,
+            None | Some(SequenceState::Refused { .. } | SequenceState::Closed)
+        );
+        if early_retry && said {
+            self.retry_when_up = working;
+            return false;
+        }
+        if working {
+            self.phase = HostPhase::Failed;
+        }
+        true
+    }
+
+    /// Its lock is to be closed. Without `close_as` its turn comes again.
+    pub fn close_ordered(&mut self, close_as: Option<CloseAs>) {
+        self.phase = HostPhase::Closing;
+        self.close_as = close_as;
+    }
+
+    /// Its agent does not close the lock; `at_work` if it says that its sequence is not over. Tells whether a person
+    /// is needed.
+    pub fn close_refused(&mut self, at_work: bool) -> bool {
+        if let Some(SequenceState::Running { step }) = self.sequence {
+            // The machine was restarted, and its agent brings the host up once more. Its next end
+            // decides: a host that is done has to soak again, any other wish is carried out then.
+            self.phase = HostPhase::Working { step };
+            self.close_as.take_if(|wish| *wish == CloseAs::Done);
+            return false;
+        }
+        let done = self.close_as.take() == Some(CloseAs::Done);
+        let up = self.sequence == Some(SequenceState::Up);
+        self.phase = if up { HostPhase::Recovering } else { HostPhase::Failed };
+        if done && up && at_work {
+            // The same, and nothing was heard of it yet: all that counts after a host begins anew.
+            self.attempt = self.attempt.saturating_add(1);
+            return false;
+        }
+        true
+    }
+
+    /// Its lock is closed. Returns the operator's reason if it is left out by that.
+    pub fn released(&mut self, at_ms: u64) -> Option<String> {
+        let up = self.sequence.replace(SequenceState::Closed) == Some(SequenceState::Up);
+        self.disturbed = false;
+        self.ended_ms = Some(at_ms);
+        match self.close_as.take() {
+            Some(CloseAs::Done) => self.phase = HostPhase::Done,
+            Some(CloseAs::Aborted) if up => self.phase = HostPhase::Done,
+            Some(CloseAs::Aborted) => self.phase = HostPhase::Skipped,
+            Some(CloseAs::Skipped { reason }) => {
+                self.phase = HostPhase::Skipped;
+                return Some(reason);
+            }
+            // What was refused or undone was closed, and nothing else decided: its turn comes again.
+            None => {
+                self.phase = HostPhase::Staged;
+                self.token = None;
+                self.ended_ms = None;
+            }
+        }
+        None
+    }
+
+    /// An operator has broken its lock.
+    pub const fn lock_broken(&mut self) {
+        self.phase = HostPhase::Failed;
+    }
+}
+
+impl HostRun {
+    /// Where it stands.
+    pub const fn phase(&self) -> HostPhase {
+        self.phase
+    }
+
+    /// What its agent said last.
+    pub const fn sequence(&self) -> Option<&SequenceState> {
+        self.sequence.as_ref()
+    }
+
+    /// Tells whether its agent was permitted to stop nodes under a lock that is not closed yet.
+    pub const fn disturbed(&self) -> bool {
+        self.disturbed
+    }
+
+    /// Tells whether its turn comes again when it is up.
+    pub const fn retry_when_up(&self) -> bool {
+        self.retry_when_up
+    }
+
     /// Counts a report, and tells whether the events have room for it. One that they do not keep counts all
     /// the same: whoever has stolen a host agent's key fills no coordinator's disk.
     pub(crate) fn keeps(&mut self, report: &mut Report) -> bool {

@@ -32,7 +32,7 @@ pub use fleet::{
 pub use host_agents::{
     Enrolment, Gone, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission, Witness,
 };
-pub use host_run::{CloseAs, GoRecord, HostRun, Staging};
+pub use host_run::{CloseAs, GoRecord, HostRun, Staging, Wish};
 pub use joining::{
     Act, Admits, Coordinators, GroupAct, JoinToken, Joined, Joining, TOKEN_SHOWN_MS, TOKENS_KEPT,
     Used,

@@ -101,7 +101,7 @@ impl Rollout {
     /// Returns the hosts that an operator left out; those that were on the target already do not count.
     pub fn left_out(&self) -> Vec<HostId> {
         let out = |h: &&HostRun| {
-            h.phase == HostPhase::Skipped && !matches!(h.staging, Staging::NotNeeded)
+            h.phase() == HostPhase::Skipped && !matches!(h.staging, Staging::NotNeeded)
         };
         self.hosts.iter().filter(out).map(|h| h.host.clone()).collect()
     }

@@ -259,7 +259,7 @@ impl View {
     /// Returns what keeps the nodes of a host from starting: its code and words. The host agent says it again and again
     /// while that lasts.
     pub(crate) fn trouble_of(&self, run: &HostRun, now_ms: u64) -> Option<(Code, &str)> {
-        let HostPhase::Working { step } = run.phase else { return None };
+        let HostPhase::Working { step } = run.phase() else { return None };
         let seen = self.troubles.get(&run.host)?;
         let said = &seen.value;
         let lasts = now_ms.saturating_sub(seen.at_ms) <= TROUBLE_MS;
@@ -378,7 +378,7 @@ impl View {
         for rollout in state.unfinished() {
             let id = &rollout.id;
             note(&mut self.stages, id, rollout.state, now_ms);
-            let phase = rollout.host_in_turn().map(|run| (run.host.clone(), run.phase.clone()));
+            let phase = rollout.host_in_turn().map(|run| (run.host.clone(), run.phase()));
             let before = self.turns.get(id);
             if before.is_none_or(|turn| turn.phase != phase) {
                 let since_ms = before.map(|_| now_ms);

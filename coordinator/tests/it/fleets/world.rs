@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
     fleet::{FleetDecision, Wanted, decide, status},
     gates::{Gate, Input, Moment, against, ask},
     state::{
-        Rollout, Staging,
+        CloseAs, Rollout, Staging,
         commands::Enrol,
         fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
         rollout::Start,
@@ -20,7 +20,7 @@ use grayfin_types::{
     fleet::{CampaignStatus, ClusterState, Settings, Terms},
     host::{BackupClass, BackupPart},
     plan::{HostPlan, Plan},
-    rollout::{HostPhase, RolloutState},
+    rollout::RolloutState,
     why::{Probe, Reason},
 };
 use jiff::Timestamp;
@@ -318,12 +318,12 @@ impl World {
         self.state.locks.remove(cluster);
         let rollout = self.state.rollouts.get_mut(id).unwrap();
         let run = rollout.hosts.iter_mut().find(|run| run.in_turn()).unwrap();
-        run.token = None;
         if let Some(code) = halts {
-            run.phase = HostPhase::Waiting;
+            run.lock_given_up();
             self.apply(Cmd::Halt { rollout: id.clone(), reason: reason(code) });
         } else {
-            (run.phase, run.ended_ms) = (HostPhase::Done, Some(done_ms));
+            run.close_ordered(Some(CloseAs::Done));
+            run.released(done_ms);
         }
     }
 

@@ -41,7 +41,7 @@ fn last_one_dies(hosts: usize) -> World {
     for done in 1..hosts {
         world.until("the next host is done", |w| {
             let runs = &w.state.rollouts[&w.id].hosts;
-            runs.iter().filter(|run| run.phase == HostPhase::Done).count() == done
+            runs.iter().filter(|run| run.phase() == HostPhase::Done).count() == done
         });
         if done + 1 < hosts {
             world.until_state(RolloutState::Paused);

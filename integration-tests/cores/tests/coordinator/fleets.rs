@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
     gates::Gate,
     situation::lists,
     state::{
-        HostLock, LockStage, Rollout, Stage,
+        CloseAs, HostLock, LockStage, Rollout, Stage,
         commands::{Action, Enrol},
         fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
         rollout::Start,
@@ -261,7 +261,7 @@ fn a_cluster_goes_on_when_the_host_of_a_partner_that_began_later_is_done() {
     };
     let (id, run) = (later.id.clone(), &mut later.hosts[0]);
     (run.host, run.token) = (host(9), Some(Token(1)));
-    run.phase = HostPhase::Working { step: Step::Start };
+    run.ordered(Step::Start);
     let lock = HostLock {
         token: Token(1),
         host: host(9),
@@ -284,7 +284,9 @@ fn a_cluster_goes_on_when_the_host_of_a_partner_that_began_later_is_done() {
     assert!(waiting.iter().any(names), "{waiting:?}");
 
     world.state.locks.remove(&dr);
-    world.state.rollouts.get_mut(&id).unwrap().hosts[0].phase = HostPhase::Done;
+    let run = &mut world.state.rollouts.get_mut(&id).unwrap().hosts[0];
+    run.close_ordered(Some(CloseAs::Done));
+    run.released(world.now_ms);
     world.finish(RolloutState::Succeeded);
 }
 

@@ -205,13 +205,13 @@ fn check(trouble: Trouble, verb: RolloutAction, does: Does) {
             let last = version(if state == RolloutState::Aborted { OLD } else { NEW });
             assert!(world.model.of_host(&host(1)).all(|n| n.version == last), "{what}");
             if state == RolloutState::Incomplete {
-                assert_eq!(*world.phase(2), HostPhase::Skipped, "{what}");
+                assert_eq!(world.phase(2), HostPhase::Skipped, "{what}");
             }
         }
         UndoesAndHalts => {
             world.until("it is undone", |w| {
                 let run = w.state.rollouts[&w.id].host(&host(2)).unwrap();
-                matches!(run.sequence, Some(SequenceState::Undone { .. }))
+                matches!(run.sequence(), Some(SequenceState::Undone { .. }))
             });
             world.steps(10);
             assert_eq!(world.rollout_state(), Some(RolloutState::Halted), "{what}");
@@ -432,7 +432,7 @@ fn explain_names_what_a_host_agent_at_work_cannot_do_without() {
     let mut world = World::started(3, CanarySpec::Off);
     let works_at = |w: &World, wanted: Step| {
         let hosts = &w.state.rollouts[&w.id].hosts;
-        hosts.iter().any(|run| run.phase == HostPhase::Working { step: wanted })
+        hosts.iter().any(|run| run.phase() == HostPhase::Working { step: wanted })
     };
     for (step, needs_a_leader) in
         [(Step::Quiesce, true), (Step::Backup, false), (Step::Start, true), (Step::Join, true)]
@@ -472,9 +472,8 @@ fn a_rollout_that_left_a_host_out_says_so_and_can_be_started_again() {
     world.start_another();
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.granted(), [host(3)]);
-    let phases = |w: &World| {
-        w.state.rollouts[&w.id].hosts.iter().map(|h| h.phase.clone()).collect::<Vec<_>>()
-    };
+    let phases =
+        |w: &World| w.state.rollouts[&w.id].hosts.iter().map(|h| h.phase()).collect::<Vec<_>>();
     assert_eq!(phases(&world).iter().filter(|p| **p == HostPhase::Done).count(), 1);
 }
 

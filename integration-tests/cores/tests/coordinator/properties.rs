@@ -168,16 +168,16 @@ fn run(seed: u64, canary: bool, seen: &mut Sometimes) {
     assert!(world.model.nodes.iter().all(|n| n.up), "{seed}: a node is left down");
     let rollout = &world.state.rollouts[&world.id];
     for run in &rollout.hosts {
-        let wanted = if run.phase == HostPhase::Done { NEW } else { OLD };
+        let wanted = if run.phase() == HostPhase::Done { NEW } else { OLD };
         let nodes: Vec<_> = world.model.of_host(&run.host).collect();
         // After a break the host agent finished by itself, one way or the other.
         let broken = rollout.halted.as_ref().is_some_and(|r| r.code == Code::LockBroken);
         assert!(
-            broken && run.phase == HostPhase::Failed
+            broken && run.phase() == HostPhase::Failed
                 || nodes.iter().all(|n| n.version == version(wanted)),
             "{seed}: {} is {:?} with {nodes:?}",
             run.host,
-            run.phase
+            run.phase()
         );
     }
     match rollout.state {

@@ -183,7 +183,7 @@ fn of_a_held_host_that_is_enrolled_anew_the_break_is_named_and_leads_on() {
             let when = format!("{phase:?}, aborted: {aborted}");
             let mut world = World::started(3, CanarySpec::Off);
             world.agents.get_mut(&host(2)).unwrap().fault = fault;
-            world.until(&when, |w| *w.phase(2) == phase);
+            world.until(&when, |w| w.phase(2) == phase);
             world.disconnect(&host(2));
             let mut anew = PlayedHostAgent::new(host(2));
             "anew".clone_into(&mut anew.ledger);

@@ -128,7 +128,7 @@ fn a_host_that_cannot_go_back_is_finished_by_a_retry() {
 #[test]
 fn what_a_host_agent_reports_counts_more_than_that_it_refuses_to_begin_again() {
     let mut world = failing(Fault::Fail(Step::Backup));
-    let sequence = |w: &World| w.state.rollouts[&w.id].host(&host(2)).unwrap().sequence.clone();
+    let sequence = |w: &World| w.state.rollouts[&w.id].host(&host(2)).unwrap().sequence().cloned();
     let failed = sequence(&world);
     assert!(matches!(failed, Some(SequenceState::Failed { .. })), "{failed:?}");
     let (token, rollout) = (world.token(), world.id.clone());

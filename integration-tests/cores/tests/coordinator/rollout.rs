@@ -33,7 +33,7 @@ fn three_hosts_are_upgraded_one_by_one_with_the_leaders_host_last() {
     assert_eq!(world.leaders_host_at, [host(1)]);
     let rollout = &world.state.rollouts[&world.id];
     assert_eq!((rollout.leader_changes, world.model.elections), (1, 1));
-    assert!(rollout.hosts.iter().all(|h| h.phase == HostPhase::Done && !h.disturbed));
+    assert!(rollout.hosts.iter().all(|h| h.phase() == HostPhase::Done && !h.disturbed()));
     assert!(world.agents.values().all(|a| a.lock.is_none() && a.runs == 1));
 }
 

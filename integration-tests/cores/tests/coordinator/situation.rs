@@ -9,7 +9,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Happened, Report, Step},
     plan::{CanarySpec, PlanAnswer},
     rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
     situation::{CheckResult, HostGroup, Outcome, Situation, Standing},
@@ -101,7 +101,7 @@ fn a_node_that_does_not_start_needs_a_person_while_it_is_still_tried() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_at_work(2);
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap().clone();
-    let HostPhase::Working { step } = run.phase else { unreachable!("{run:?}") };
+    let HostPhase::Working { step } = run.phase() else { unreachable!("{run:?}") };
     let why =
         "`ctl2` does not start, and is tried again for 2m 00s: controller.nohup: Permission denied";
     let report = |position| Report {
@@ -199,8 +199,8 @@ fn a_host_that_gets_its_old_version_back_is_not_said_to_be_upgraded() {
     world.until_at_work(2);
     let rollout = world.state.rollouts.get_mut(&world.id).unwrap();
     let run = rollout.hosts.iter_mut().find(|run| run.host == host(2)).unwrap();
-    run.sequence = Some(SequenceState::Running { step: Step::Backup });
-    run.phase = HostPhase::Working { step: Step::Stop };
+    run.step_began(Step::Backup, false);
+    run.step_began(Step::Stop, true);
     let back = now(&world);
     assert_eq!(back.now, "undoing the upgrade of db2, host 1 of 3");
     assert_eq!(back.hosts[0].step, "undoing: stopping");

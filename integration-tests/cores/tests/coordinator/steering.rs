@@ -3,6 +3,7 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     situation::{hosts::explain, lists},
+    state::GoRecord,
     state::commands::{Action, Control, OrderAnswered},
 };
 use grayfin_types::{
@@ -81,7 +82,8 @@ fn a_kept_retry_counts_in_its_own_turn_only() {
     let mut world = World::started(3, CANARY);
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Refuse);
     for run in &mut world.state.rollouts.get_mut(&world.id).unwrap().hosts {
-        run.retry_when_up = true;
+        run.permit_answered(GoRecord { request: 1, allowed: false }, true);
+        assert!(run.retry_when_up());
     }
     world.until_state(RolloutState::Halted);
     assert_eq!(world.token(), first_token, "it halts in its first turn");
@@ -216,10 +218,12 @@ fn a_retry_finishes_the_host_of_a_broken_lock_that_cannot_go_back() {
         mend(&mut world);
         let rollout = world.state.rollouts.get_mut(&world.id).unwrap();
         let run = rollout.hosts.iter_mut().find(|run| run.host == host(2)).unwrap();
-        let Some(SequenceState::Failed { code: why, .. }) = &mut run.sequence else {
+        let mut failed = run.sequence().cloned().unwrap();
+        let SequenceState::Failed { code: why, .. } = &mut failed else {
             panic!("it has not failed")
         };
         *why = Code::UndoImpossible;
+        run.noted(&failed);
         let token = world.token();
         assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
         let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();

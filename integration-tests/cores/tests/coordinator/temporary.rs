@@ -129,7 +129,7 @@ fn nothing_goes_down_before_a_controller_that_forgot_them_has_them_again() {
     }
     world.until_state(RolloutState::Halted);
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap();
-    assert!(!run.disturbed && run.last_go.is_none(), "it went down unprotected");
+    assert!(!run.disturbed() && run.last_go.is_none(), "it went down unprotected");
     all(&mut world, false);
     assert_eq!(world.control(Action::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);

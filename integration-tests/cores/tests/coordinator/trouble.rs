@@ -341,7 +341,7 @@ fn a_host_whose_start_fails_stays_held_until_a_person_decides() {
     let held = &world.state.locks[&cluster()];
     assert_eq!(held.stage, LockStage::Held);
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap();
-    assert!(run.disturbed && run.phase == HostPhase::Failed);
+    assert!(run.disturbed() && run.phase() == HostPhase::Failed);
 }
 
 #[test]

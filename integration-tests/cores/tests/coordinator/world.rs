@@ -448,12 +448,12 @@ impl World {
     }
 
     /// Where a host is in the rollout.
-    pub(crate) fn phase(&self, number: usize) -> &HostPhase {
-        &self.state.rollouts[&self.id].host(&host(number)).unwrap().phase
+    pub(crate) fn phase(&self, number: usize) -> HostPhase {
+        self.state.rollouts[&self.id].host(&host(number)).unwrap().phase()
     }
 
     pub(crate) fn until_phase(&mut self, number: usize, phase: HostPhase) {
-        self.until(&format!("db{number} is {phase:?}"), |w| *w.phase(number) == phase);
+        self.until(&format!("db{number} is {phase:?}"), |w| w.phase(number) == phase);
     }
 
     /// Runs until a host's agent has begun with its steps.

@@ -3,7 +3,7 @@
 //! agent must be able to read that lock's ledger.
 //!
 //! Could run on a real cluster. Parts of two builds meet in `builds.rs`, and are played in
-//! `agent/tests/versions.rs` and `coordinator/tests/it/versions.rs`.
+//! `agent/tests/it/versions.rs` and `coordinator/tests/it/versions.rs`.
 
 use std::fs;
 use std::path::Path;

@@ -31,7 +31,7 @@ fn options() -> Options {
 fn phase_of(status: &RolloutStatus, lab: &Lab, host: u8) -> anyhow::Result<HostPhase> {
     let name = &lab.host(host)?.name;
     let found = status.hosts.iter().find(|it| it.host.as_str() == name);
-    Ok(found.with_context(|| format!("`{name}` is not in the rollout"))?.phase.clone())
+    Ok(found.with_context(|| format!("`{name}` is not in the rollout"))?.phase)
 }
 
 /// A process that watches a rollout, each event one line.

@@ -267,7 +267,9 @@ fn strip(state: &mut State, exact: bool) {
             run.attempt = 0;
             run.started_ms = None;
             run.last_go = None;
-            run.sequence = run.sequence.take().map(|state| Told::of(&state).state());
+            if let Some(state) = run.sequence().map(|state| Told::of(state).state()) {
+                run.noted(&state);
+            }
         }
     }
 }

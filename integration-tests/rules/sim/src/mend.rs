@@ -44,7 +44,7 @@ impl World {
             {
                 let run = self.groups[0].state.rollouts.get(&rollout).and_then(|it| it.host(&id));
                 let rewritten = matches!(
-                    run.and_then(|run| run.sequence.as_ref()),
+                    run.and_then(|run| run.sequence()),
                     Some(SequenceState::Failed {
                         code: Code::UndoImpossible,
                         first_start: false,

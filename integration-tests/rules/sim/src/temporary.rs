@@ -487,7 +487,7 @@ impl World {
         };
         let rollout = state.rollouts.get(&held.rollout);
         let works = rollout.filter(|r| r.state == RolloutState::Running).is_some_and(|r| {
-            let sequence = r.host(&held.host).and_then(|run| run.sequence.as_ref());
+            let sequence = r.host(&held.host).and_then(|run| run.sequence());
             matches!(sequence, None | Some(SequenceState::Running { .. }))
         });
         works && self.truth.hosts[h].disturbed.is_some() && !self.cluster.all_up(h)

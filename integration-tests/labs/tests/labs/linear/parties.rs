@@ -241,7 +241,7 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
         RolloutState::Running => match state.locks.get(&cluster()) {
             None => {
                 let ready = rollout.hosts.iter().find(|run| {
-                    matches!(run.phase, HostPhase::Waiting | HostPhase::Staged)
+                    matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged)
                         && run.staging == Staging::Done
                 });
                 let Some(host) = ready.map(|run| run.host.clone()) else { return };
@@ -271,7 +271,7 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
 async fn drive_lock(shared: &Shared, rollout: &Rollout, lock: &HostLock) {
     let (id, host, token) = (rollout.id.clone(), lock.host.clone(), lock.token);
     let (tag, of) = (shared.number(), number(&host));
-    let up = rollout.host(&host).is_some_and(|run| run.sequence == Some(SequenceState::Up));
+    let up = rollout.host(&host).is_some_and(|run| run.sequence() == Some(&SequenceState::Up));
     match lock.stage {
         LockStage::Asking if lock.promises.iter().all(|promise| promise.promised) => {
             let reason = format!("grant {tag}");
