@@ -161,7 +161,7 @@ impl fmt::Debug for Context {
 
 /// How long a permit is waited for. A coordinators' failover takes about 5 s (3 s until the dead link is
 /// noticed, 1 to 2 s for the election); three of those, and their facts must be fresh again (15 s).
-const GO_LIMIT: Duration = Duration::from_secs(30);
+const PERMIT_LIMIT: Duration = Duration::from_secs(30);
 
 impl Context {
     /// Makes the context of one sequence; the runner derives one per call with [`Self::for_step`].
@@ -338,7 +338,7 @@ impl Context {
     /// coordinator is reached, at most 30 s and at most to the step's limit.
     pub async fn ask_permit(&self, nodes: &[NodeAlias]) -> Result<StopPermit, StepError> {
         self.check()?;
-        let limit = GO_LIMIT.min(self.remaining());
+        let limit = PERMIT_LIMIT.min(self.remaining());
         let asking = self.coordination.ask_permit(&self.work, nodes, limit);
         let answered = self.until(asking).await?;
         if !broken("go-given") {
@@ -350,11 +350,11 @@ impl Context {
     /// Makes durable that the nodes of `go` go down now. Act at once after `Ok`.
     pub fn going_down(&self, permit: StopPermit) -> Result<(), StepError> {
         self.check()?;
-        if !rule("go-fresh", permit.age() <= GO_FRESH_MAX) {
+        if !rule("go-fresh", permit.age() <= PERMIT_FRESH_MAX) {
             let message = format!(
                 "the permit is {} old, more than {}: looking at the cluster took too long",
                 duration(millis(permit.age())),
-                duration(millis(GO_FRESH_MAX))
+                duration(millis(PERMIT_FRESH_MAX))
             );
             return Err(StepError::new(Code::NoGo, message));
         }
@@ -562,7 +562,7 @@ impl Pauses {
 /// A permit older than this is not used: the cluster may have changed. The S4 probes between the
 /// answer and the act take well under a second on a healthy cluster. With slow controllers, or a host that is down,
 /// they take longer: then another permit is asked for behind them.
-pub const GO_FRESH_MAX: Duration = Duration::from_secs(5);
+pub const PERMIT_FRESH_MAX: Duration = Duration::from_secs(5);
 
 /// A fresh permission to take nodes down; used up by [`Context::going_down`].
 #[derive(Debug)]

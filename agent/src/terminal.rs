@@ -46,7 +46,7 @@ impl Person for Terminal {
     }
 
     fn ask(&mut self, question: &str, offered: &str) -> Result<String, Failure> {
-        command_line::open(question, offered).map_err(|e| gone(&e))
+        command_line::ask_openly(question, offered).map_err(|e| gone(&e))
     }
 
     fn secret(&mut self, question: &str) -> Result<String, Failure> {
@@ -91,7 +91,7 @@ pub(crate) const SERVICE: Service = Service {
 
 /// Where everything goes.
 #[derive(Debug, Clone)]
-pub(crate) struct Places {
+pub(crate) struct OwnFolders {
     /// `agent.toml`.
     pub(crate) config: PathBuf,
     /// Certificates and accounts.
@@ -102,7 +102,7 @@ pub(crate) struct Places {
     pub(crate) service: Option<Service>,
 }
 
-impl Places {
+impl OwnFolders {
     /// The machine's own folders for root; for others, and where a folder is named, all in one.
     pub(crate) fn of(dir: Option<&Path>) -> Result<Self, Failure> {
         let root = rustix::process::geteuid().is_root();
@@ -155,7 +155,7 @@ impl Places {
 
 /// The configuration that this account's host agent has, if `join` made one.
 fn own_config() -> Option<PathBuf> {
-    Places::of(None).ok().map(|places| places.config)
+    OwnFolders::of(None).ok().map(|places| places.config)
 }
 
 /// Where the configuration is, unless somebody chooses.

@@ -616,7 +616,7 @@ pub fn work() -> Work {
 
 /// A ledger, coordinator and listener in one.
 #[derive(Debug, Default)]
-pub struct Double {
+pub struct PlayedSurroundings {
     inner: Mutex<Inner>,
 }
 
@@ -634,7 +634,7 @@ struct Inner {
     package: Option<Vec<u8>>,
 }
 
-impl Double {
+impl PlayedSurroundings {
     /// Makes a context for one step of `work`, with a limit of one minute.
     pub fn context(self: &Arc<Self>, work: Work, step: Step) -> Context {
         let whole = Context::new(
@@ -708,7 +708,7 @@ impl Double {
     }
 }
 
-impl Records for Double {
+impl Records for PlayedSurroundings {
     fn append(&self, event: Event) -> Result<(), StepError> {
         self.with(|inner| match &inner.broken {
             Some(error) => Err(error.clone()),
@@ -755,7 +755,7 @@ impl Records for Double {
     }
 }
 
-impl Coordination for Double {
+impl Coordination for PlayedSurroundings {
     fn ask_permit<'a>(
         &'a self,
         _: &'a Work,
@@ -785,7 +785,7 @@ impl Coordination for Double {
     }
 }
 
-impl Reporting for Double {
+impl Reporting for PlayedSurroundings {
     fn passing(&self, step: Step, undo: bool, happened: Happened) {
         self.with(|inner| inner.passing.push((step, undo, happened)));
     }

@@ -9,7 +9,7 @@ use grayfin_proto::{
     calling::Trouble,
     certificates::{self, Identity},
     documents,
-    incoming::{Place, Places},
+    incoming::{CallLimits, Place},
     v1::{ControlAnswer, Document},
 };
 use grayfin_types::{Code, Generation, HostId, RolloutId};
@@ -34,7 +34,7 @@ pub(crate) async fn bounded<T>(
 ) -> Result<Response<T>, Status> {
     match tokio::time::timeout(limit, work).await {
         Ok(outcome) => outcome.map(Response::new),
-        Err(_) => Err(of(
+        Err(_) => Err(status_with(
             Code::NoQuorum,
             tonic::Code::DeadlineExceeded,
             "no answer in time: the outcome is unknown; the same request may be sent again",
@@ -113,12 +113,12 @@ pub(crate) fn new_id(state: &State) -> RolloutId {
 /// Returns who calls.
 pub fn identity<T>(request: &Request<T>) -> Result<Identity, Status> {
     certificates::of_peer(request)
-        .map_err(|e| of(Code::BadIdentity, tonic::Code::Unauthenticated, &e.to_string()))
+        .map_err(|e| status_with(Code::BadIdentity, tonic::Code::Unauthenticated, &e.to_string()))
 }
 
 fn not_allowed(who: &Identity, what: &str) -> Status {
     let why = format!("`{who}` may not {what}: use a certificate of another role");
-    of(Code::NotAllowed, tonic::Code::PermissionDenied, &why)
+    status_with(Code::NotAllowed, tonic::Code::PermissionDenied, &why)
 }
 
 /// Somebody who may change things.
@@ -172,7 +172,7 @@ pub fn coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
         other @ (Identity::Operator(_) | Identity::Viewer(_) | Identity::HostAgent { .. }) => {
             let why =
                 format!("`{other}` is not a coordinator, and only coordinators may call this");
-            Err(of(Code::NotAllowed, tonic::Code::PermissionDenied, &why))
+            Err(status_with(Code::NotAllowed, tonic::Code::PermissionDenied, &why))
         }
     }
 }
@@ -184,7 +184,7 @@ pub fn enrolled<T>(request: &Request<T>, state: &State) -> Result<(HostId, Gener
     if state.is_spent(&host, generation) {
         let why =
             format!("`{host}` has left, or has a newer certificate: this one is no longer valid");
-        return Err(of(Code::BadIdentity, tonic::Code::PermissionDenied, &why));
+        return Err(status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why));
     }
     Ok((host, generation))
 }
@@ -217,9 +217,9 @@ pub(crate) struct Calls<S> {
     service: S,
     may: fn(&Request<()>) -> Result<(), Status>,
     max: usize,
-    under_way: Arc<Places>,
+    under_way: Arc<CallLimits>,
     /// The large messages that arrive now, where they are counted.
-    large: Option<Arc<Places>>,
+    large: Option<Arc<CallLimits>>,
 }
 
 impl<S> Calls<S> {
@@ -381,7 +381,7 @@ const HEAD: usize = 5;
 pub(crate) struct Counted {
     body: Body,
     who: String,
-    large: Arc<Places>,
+    large: Arc<CallLimits>,
     /// What has come of the next message's head.
     head: Vec<u8>,
     /// What is still to come of this message.
@@ -391,7 +391,7 @@ pub(crate) struct Counted {
 
 impl Counted {
     /// Counts the large messages in a body together with all others of the same sender.
-    pub(crate) fn new(body: Body, who: &str, large: &Arc<Places>) -> Self {
+    pub(crate) fn new(body: Body, who: &str, large: &Arc<CallLimits>) -> Self {
         let (who, large) = (who.to_owned(), Arc::clone(large));
         Self { body, who, large, head: Vec::new(), left: 0, place: None }
     }
@@ -468,7 +468,7 @@ pub const LEADER: &str = "grayfin-leader";
 pub const STALE: &str = "grayfin-stale";
 
 /// Makes a status with an error code.
-pub fn of(code: Code, kind: tonic::Code, message: &str) -> Status {
+pub fn status_with(code: Code, kind: tonic::Code, message: &str) -> Status {
     let mut status = Status::new(kind, format!("{code}: {message}"));
     status.metadata_mut().insert(CODE, MetadataValue::from_static(code.as_str()));
     status
@@ -476,23 +476,23 @@ pub fn of(code: Code, kind: tonic::Code, message: &str) -> Status {
 
 /// Refuses a request that makes no sense.
 pub(crate) fn bad_request(why: &str) -> Status {
-    of(Code::BadRequest, tonic::Code::InvalidArgument, why)
+    status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
 }
 
 /// Says why a coordinator gave no answer, or what it answered.
-pub(crate) fn words(status: &Status) -> String {
+pub(crate) fn status_words(status: &Status) -> String {
     Trouble::find(status).map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 /// Tells whether a status carries this error code.
-pub(crate) fn has(status: &Status, code: Code) -> bool {
+pub(crate) fn has_code(status: &Status, code: Code) -> bool {
     status.metadata().get(CODE).is_some_and(|found| found.as_bytes() == code.as_str().as_bytes())
 }
 
 /// Tells whether a caller was refused for who it is, or because there are too many: that is logged.
 pub(crate) fn is_refusal(status: &Status) -> bool {
     matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unauthenticated)
-        || [Code::CoordinatorRefused, Code::TooManyHosts].iter().any(|code| has(status, *code))
+        || [Code::CoordinatorRefused, Code::TooManyHosts].iter().any(|code| has_code(status, *code))
 }
 
 /// Makes the status for a command or read that the store did not answer.
@@ -524,7 +524,7 @@ mod tests {
             status.message(),
             "GF0703: the request is too large: found 7 bytes, the limit is: 5 bytes; name less in one request, and give shorter reasons"
         );
-        assert!(has(&status, Code::BadRequest));
+        assert!(has_code(&status, Code::BadRequest));
     }
 
     fn head(length: usize) -> Vec<u8> {

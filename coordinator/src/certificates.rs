@@ -139,7 +139,7 @@ fn help(config: &Config, ca: &Path, error: &NotRenewed) -> String {
         NotRenewed::Files(certificate_files::Error::Write { source, .. })
             if source.kind() == io::ErrorKind::ReadOnlyFilesystem =>
         {
-            config::opened(config.tls.cert.parent().unwrap_or_else(|| Path::new("/")))
+            config::how_to_open_folder(config.tls.cert.parent().unwrap_or_else(|| Path::new("/")))
         }
         NotRenewed::Misfit(Misfit::Files(certificate_files::Error::Read { file, .. }))
             if file.starts_with(ca) =>

@@ -439,7 +439,7 @@ fn shown(line: &str) -> String {
 // folder is opened.
 
 /// Says how the service may write into a folder.
-pub(crate) fn opened(folder: &Path) -> String {
+pub(crate) fn how_to_open_folder(folder: &Path) -> String {
     format!(
         "Let the service write there: type `sudo systemctl edit grayfin-coordinator`, write the two lines `[Service]` and `ReadWriteDirectories={}`, then type `sudo systemctl restart grayfin-coordinator`",
         folder.display()
@@ -447,10 +447,10 @@ pub(crate) fn opened(folder: &Path) -> String {
 }
 
 /// The same if that is why a file or folder could not be written.
-pub(crate) fn remedy(path: &Path, error: &io::Error) -> Option<String> {
+pub(crate) fn read_only_remedy(path: &Path, error: &io::Error) -> Option<String> {
     // One that is not there would keep the service from starting.
     let folder = path.ancestors().find(|it| it.is_dir())?;
-    (error.kind() == io::ErrorKind::ReadOnlyFilesystem).then(|| opened(folder))
+    (error.kind() == io::ErrorKind::ReadOnlyFilesystem).then(|| how_to_open_folder(folder))
 }
 
 #[cfg(test)]
@@ -561,11 +561,11 @@ key = "1.key"
     fn the_folder_that_is_there_is_named() {
         let disk = tempfile::tempdir().unwrap();
         let path = disk.path().join("added/package.zip");
-        let said = remedy(&path, &io::ErrorKind::ReadOnlyFilesystem.into()).unwrap();
+        let said = read_only_remedy(&path, &io::ErrorKind::ReadOnlyFilesystem.into()).unwrap();
         assert!(
             said.contains(&format!("`ReadWriteDirectories={}`", disk.path().display())),
             "{said}"
         );
-        assert_eq!(remedy(&path, &io::ErrorKind::PermissionDenied.into()), None);
+        assert_eq!(read_only_remedy(&path, &io::ErrorKind::PermissionDenied.into()), None);
     }
 }

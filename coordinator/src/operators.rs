@@ -12,7 +12,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_proto::{
     documents,
-    incoming::{Place, Places},
+    incoming::{CallLimits, Place},
     running::wall_ms,
     v1::{
         ControlAction, ControlAnswer, ControlRequest, CoordinatorsAnswer, CoordinatorsRequest,
@@ -46,7 +46,7 @@ const WATCHES_MAX: usize = 1_024;
 #[derive(Debug, Clone)]
 pub struct OperatorService {
     shared: Arc<Shared>,
-    watches: Arc<Places>,
+    watches: Arc<CallLimits>,
 }
 
 impl OperatorService {
@@ -250,13 +250,13 @@ impl Aged {
 
 fn no_such_rollout(name: &str) -> Status {
     let why = format!("there is no rollout `{name}`: `grayfin rollout list` shows all");
-    calls::of(Code::NoSuchObject, tonic::Code::NotFound, &why)
+    calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
 fn none_yet(cluster: Option<&ClusterId>) -> Status {
     let of = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
     let why = format!("there was no rollout{of} yet: `grayfin rollout start` begins one");
-    calls::of(Code::NoSuchObject, tonic::Code::NotFound, &why)
+    calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
 /// Finds a rollout by its id, or the beginning of one; without an id, the newest.
@@ -340,7 +340,7 @@ impl Operator for OperatorService {
             tracing::warn!(route, who, max = WATCHES_MAX, "call refused: it watches too often");
             Status::unavailable(format!("`{who}` watches {WATCHES_MAX} times already: end some"))
         })?;
-        bounded(calls::READ_MAX, start(&self.shared, rollout, wanted.from, place)).await
+        bounded(calls::READ_MAX, start_watch(&self.shared, rollout, wanted.from, place)).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
@@ -414,7 +414,7 @@ const SEND_MAX: Duration = Duration::from_mins(1);
 const APPEARS_MAX: Duration = Duration::from_secs(2);
 
 /// Starts a stream. It has its place until its end.
-async fn start(
+async fn start_watch(
     shared: &Arc<Shared>,
     rollout: RolloutId,
     from: u64,
@@ -424,7 +424,7 @@ async fn start(
     let appears = changes.wait_for(|_| shared.store.state().rollouts.contains_key(&rollout));
     if !matches!(tokio::time::timeout(APPEARS_MAX, appears).await, Ok(Ok(_))) {
         let why = format!("there is no rollout `{rollout}`: `grayfin rollout list` shows all");
-        return Err(calls::of(Code::NoSuchObject, tonic::Code::NotFound, &why));
+        return Err(calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
     }
     let (out, stream) = mpsc::channel(QUEUE);
     let shared = Arc::clone(shared);
@@ -523,5 +523,5 @@ async fn leaderless(shared: &Shared) {
 
 fn damaged(error: &Error) -> Status {
     tracing::error!(%error, "read events");
-    calls::of(Code::StoreDamaged, tonic::Code::DataLoss, &error.to_string())
+    calls::status_with(Code::StoreDamaged, tonic::Code::DataLoss, &error.to_string())
 }

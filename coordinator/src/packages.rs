@@ -76,7 +76,7 @@ fn refused(error: &Error) -> Status {
             tonic::Code::FailedPrecondition
         }
     };
-    calls::of(error.code(), kind, &error.words())
+    calls::status_with(error.code(), kind, &error.words())
 }
 
 fn named(package: Option<PackageFile>) -> Result<PackageFile, Status> {
@@ -101,7 +101,7 @@ impl PackageService {
             "another `{0}` was added before, with SHA-256 {1}: `grayfin package remove {0}` first",
             package.file, known.sha256
         );
-        Err(calls::of(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
+        Err(calls::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
     }
 
     async fn act(&self, with: &str, wish: Wish) -> Result<ControlAnswer, Status> {
@@ -189,7 +189,9 @@ async fn ask(shared: &Shared, member: &Member) -> Result<PackagesHeld, String> {
     let channel = channel_to(shared, &member.address)?;
     let call = async move { PackagesClient::new(channel).held(Empty {}).await };
     match tokio::time::timeout(READ_MAX / 2, call).await {
-        Ok(answer) => answer.map(Response::into_inner).map_err(|refused| calls::words(&refused)),
+        Ok(answer) => {
+            answer.map(Response::into_inner).map_err(|refused| calls::status_words(&refused))
+        }
         Err(_) => Err("it does not answer".to_owned()),
     }
 }
@@ -442,7 +444,7 @@ const AGAIN: Duration = Duration::from_secs(10);
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 
 /// Fetches and removes packages until the coordinator stops.
-pub async fn run(shared: Arc<Shared>) {
+pub async fn keep_packages(shared: Arc<Shared>) {
     tokio::select! {
         () = shared.stopped() => {}
         () = keep(&shared) => {}
@@ -535,7 +537,7 @@ impl From<Status> for Ended {
         if refused.code() == tonic::Code::NotFound {
             return Self::Missing;
         }
-        Self::There(calls::words(&refused))
+        Self::There(calls::status_words(&refused))
     }
 }
 
@@ -589,7 +591,7 @@ pub(crate) async fn send_to_host(
     request: &FetchPackageRequest,
     counted: Option<Arc<Place>>,
 ) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
-    let missing = |why: &str| calls::of(Code::PackageMissing, tonic::Code::NotFound, why);
+    let missing = |why: &str| calls::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
     // The folder is the site's: whatever else lies there is nobody's business.
     if parse_name(&request.file).is_none() {
         return Err(calls::bad_request(
@@ -657,7 +659,7 @@ async fn send_file(
         return Ok(());
     }
     let why = format!("the coordinator's package has SHA-256 {found}, the plan pins {wanted}");
-    Err(calls::of(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
+    Err(calls::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
 }
 
 /// Reads the next piece, and adds it to the digest; an empty one is the end.

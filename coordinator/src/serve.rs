@@ -152,7 +152,7 @@ impl Running {
         let shared = Shared::new(config, Arc::new(store.clone()));
         let driver = tokio::spawn(driver::run(Arc::clone(&shared)));
         // They end when the coordinator is told to stop.
-        tokio::spawn(packages::run(Arc::clone(&shared)));
+        tokio::spawn(packages::keep_packages(Arc::clone(&shared)));
         tokio::spawn(notices::run(Arc::clone(&shared)));
         let group = GroupService::new(&store, &shared.config.tls);
         let served = serve_calls(Arc::clone(&shared), group.clone(), tls.clone(), listener);

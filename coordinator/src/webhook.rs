@@ -80,7 +80,7 @@ impl Way {
     pub(crate) async fn tell(&self, notice: &Notice, limit: Duration) -> Result<(), Failure> {
         let document = serde_json::to_string(notice).map_err(|e| e.to_string())?;
         match self {
-            Self::Command(command) => run(command, &document, limit).await,
+            Self::Command(command) => run_command(command, &document, limit).await,
             Self::Webhook(webhook) => {
                 let posted = tokio::time::timeout(limit, webhook.post(document)).await;
                 let late = || format!("no answer within {}", duration(millis(limit)));
@@ -244,7 +244,7 @@ const SAID_MAX: usize = 300;
 const REST_MAX: Duration = Duration::from_millis(200);
 
 /// Runs it to its end, or ends it with all that it started.
-async fn run(command: &[String], document: &str, limit: Duration) -> Result<(), Failure> {
+async fn run_command(command: &[String], document: &str, limit: Duration) -> Result<(), Failure> {
     let (program, arguments) = command.split_first().ok_or_else(|| "no command".to_owned())?;
     let spawned = Command::new(program)
         .args(arguments)
@@ -450,7 +450,8 @@ mod tests {
     }
 
     async fn shell(script: &str, limit: Duration) -> Result<(), Failure> {
-        run(&["sh".to_owned(), "-c".to_owned(), script.to_owned()], "{\"id\":1}", limit).await
+        run_command(&["sh".to_owned(), "-c".to_owned(), script.to_owned()], "{\"id\":1}", limit)
+            .await
     }
 
     #[tokio::test]
@@ -461,7 +462,7 @@ mod tests {
         assert_eq!(shell("exit 0", long).await, Ok(()), "it need not read");
         let failed = shell("echo no route >&2; exit 3", long).await.unwrap_err();
         assert!(failed.why.contains('3') && failed.said == "no route", "{failed:?}");
-        let absent = run(&["/no/such".to_owned()], "{}", long).await.unwrap_err();
+        let absent = run_command(&["/no/such".to_owned()], "{}", long).await.unwrap_err();
         assert!(absent.why.contains("does not start"), "{absent:?}");
     }
 

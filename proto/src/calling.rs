@@ -139,7 +139,7 @@ pub(crate) async fn dial(
     told: &Told,
     revoked: &BTreeSet<String>,
 ) -> Result<Accepted, Trouble> {
-    let places = find(&told.address).await.map_err(|error| {
+    let places = find_name(&told.address).await.map_err(|error| {
         let may_pass = error.kind() == io::ErrorKind::TimedOut;
         if may_pass { told.silent(&error.to_string()) } else { told.nameless(&error) }
     })?;
@@ -408,7 +408,7 @@ fn known() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
 }
 
 /// Returns where `host:port` leads. If that cannot be found out now, it is what it was before.
-async fn find(address: &str) -> io::Result<Vec<SocketAddr>> {
+async fn find_name(address: &str) -> io::Result<Vec<SocketAddr>> {
     let before = known().get(address).cloned();
     let patience = if before.is_some() { AGAIN_MAX } else { FIRST_MAX };
     // It goes on when nobody waits any more: the next call has its answer.
@@ -442,7 +442,7 @@ pub const PORT: u16 = 7430;
 pub struct Bad(String);
 
 /// Reads an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. Without a port it is [`PORT`].
-pub fn read(text: &str) -> Result<String, Bad> {
+pub fn read_address(text: &str) -> Result<String, Bad> {
     let typed = text::plain(text);
     let text = typed.trim();
     if let Some((_, rest)) = text.split_once("://") {
@@ -535,9 +535,9 @@ mod tests {
     async fn a_name_that_cannot_be_found_any_more_leads_where_it_led() {
         // Without a port no resolver is asked.
         let (name, place) = ("a name of no use", SocketAddr::from(([127, 0, 0, 1], 7430)));
-        assert!(find(name).await.is_err());
+        assert!(find_name(name).await.is_err());
         known().insert(name.to_owned(), vec![place]);
-        assert_eq!(find(name).await.unwrap(), [place]);
+        assert_eq!(find_name(name).await.unwrap(), [place]);
     }
 
     #[test]
@@ -552,14 +552,14 @@ mod tests {
             ("[fd00::1]", "[fd00::1]:7430"),
             ("[fd00::1]:9", "[fd00::1]:9"),
         ] {
-            assert_eq!(read(text).as_deref(), Ok(address), "{text}");
+            assert_eq!(read_address(text).as_deref(), Ok(address), "{text}");
         }
         assert_eq!(host_of("[fd00::1]:9"), "fd00::1");
         assert_eq!(host_of("db1:7430"), "db1");
         for bad in ["", ":7430", "db1:", "db1:0", "db1:x", "db1:99999", "a b:1", "a/b:1", "a,b"] {
-            assert!(read(bad).unwrap_err().to_string().contains("`db1:7430`"), "{bad}");
+            assert!(read_address(bad).unwrap_err().to_string().contains("`db1:7430`"), "{bad}");
         }
-        let schemed = read("https://db7:7430/").unwrap_err();
+        let schemed = read_address("https://db7:7430/").unwrap_err();
         assert_eq!(schemed.to_string(), "write the address as `db7:7430`, without `https://`");
     }
 }

@@ -82,7 +82,7 @@ impl Terms<'_> {
             Identity::HostAgent { .. } | Identity::Operator(_) | Identity::Viewer(_) => Vec::new(),
         };
         let mut params = CertificateParams::new(names)?;
-        let clusters = self.clusters.iter().map(|name| format!("{}{name}", CLUSTER));
+        let clusters = self.clusters.iter().map(|name| format!("{CLUSTER}{name}"));
         for uri in std::iter::once(self.identity.to_string()).chain(clusters) {
             params.subject_alt_names.push(SanType::URI(Ia5String::try_from(uri)?));
         }

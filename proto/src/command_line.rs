@@ -51,7 +51,7 @@ pub fn is_somebody_there() -> bool {
 }
 
 /// Reads a token: from the file, or the environment, or else from whoever sits at the terminal.
-pub fn token(file: Option<&Path>) -> Result<JoinToken, NoToken> {
+pub fn read_token(file: Option<&Path>) -> Result<JoinToken, NoToken> {
     if let Some(file) = file {
         let failed = |source| NoToken::File { file: file.to_owned(), source };
         return Ok(fs::read_to_string(file).map_err(failed)?.parse()?);
@@ -84,7 +84,7 @@ pub fn hidden(question: &str) -> io::Result<String> {
 }
 
 /// Asks something; an empty answer means what is offered.
-pub fn open(question: &str, offered: &str) -> io::Result<String> {
+pub fn ask_openly(question: &str, offered: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
     let offer = if offered.is_empty() { String::new() } else { format!(" [{offered}]") };
     write!(stderr, "{}: ", harmless(&format!("{question}{offer}")))?;
@@ -261,7 +261,7 @@ const SHELLS: [(Shell, &str); 3] = [
 ];
 
 /// Writes both below a `share` folder, such as `/usr/local/share` or `~/.local/share`.
-pub fn write(command: &Command, share: &Path) -> io::Result<()> {
+pub fn write_manual(command: &Command, share: &Path) -> io::Result<()> {
     let pages = share.join("man/man1");
     fs::create_dir_all(&pages)?;
     clap_mangen::generate_to(command.clone(), pages)?;
@@ -346,7 +346,7 @@ mod tests {
         let command = Command::new("tool").version("1.2.3").subcommands([show, secret]);
         let folder = tempfile::tempdir().unwrap();
         let share = folder.path();
-        write(&command, share).unwrap();
+        write_manual(&command, share).unwrap();
         let read = |name: &str| fs::read_to_string(share.join(name)).unwrap();
         let page = read("man/man1/tool.1");
         assert!(page.contains("1.2.3") && page.contains("Show it"), "{page}");

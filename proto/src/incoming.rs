@@ -160,8 +160,8 @@ pub struct Arrivals {
 /// Who is there, and who may not be.
 #[derive(Debug)]
 pub(crate) struct Guests {
-    handshakes: Arc<Places>,
-    connections: Arc<Places>,
+    handshakes: Arc<CallLimits>,
+    connections: Arc<CallLimits>,
     /// So many of them may have the same holder.
     connections_max: usize,
     revoked: Arc<Revoked>,
@@ -657,11 +657,11 @@ impl ClientCertVerifier for Doorkeeper {
 
 /// Places, counted for each client by its name.
 #[derive(Debug, Default)]
-pub struct Places {
+pub struct CallLimits {
     taken: Mutex<BTreeMap<String, usize>>,
 }
 
-impl Places {
+impl CallLimits {
     /// Takes one, unless this client has so many already.
     pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<Place> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
@@ -677,7 +677,7 @@ impl Places {
 /// One of them, until it is dropped.
 #[derive(Debug)]
 pub struct Place {
-    places: Arc<Places>,
+    places: Arc<CallLimits>,
     who: String,
 }
 

@@ -65,7 +65,7 @@ fn offset_ms() -> i64 {
 const DEFAULT_FILTER: &str = "info,openraft=warn,h2=warn,hyper=warn,tower=warn,rustls=warn";
 
 /// Starts logging for this process. A second call changes nothing.
-pub fn init() {
+pub fn start_logging() {
     let filter =
         EnvFilter::try_from_env("GRAYFIN_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
     let json = std::env::var("GRAYFIN_LOG_FORMAT").is_ok_and(|format| format == "json");
@@ -125,7 +125,7 @@ fn armed() -> &'static [Armed] {
 }
 
 /// Tells whether the process should end now, at the place made of these parts.
-pub fn hit(parts: &[&str]) -> bool {
+pub fn is_fail_point(parts: &[&str]) -> bool {
     if cfg!(debug_assertions) {
         // For tests that ask which places a run passes.
         tracing::trace!(target: TARGET, place = parts.join("."), "passed");
@@ -167,18 +167,18 @@ fn stand_still(place: &str) {
 
 /// Ends the process if this is the place, or lets it stand still. Steps may have places of their
 /// own, named `step.NAME.WHAT`.
-pub fn reach(parts: &[&str]) {
+pub fn pass_fail_point(parts: &[&str]) {
     if is_stop(parts) {
         stand_still(&parts.join("."));
     }
-    if hit(parts) {
-        end(&parts.join("."));
+    if is_fail_point(parts) {
+        end_at_fail_point(&parts.join("."));
     }
 }
 
 /// Ends the process at once, without unwinding, flushing or saying goodbye.
 #[expect(clippy::exit, reason = "a fail point stands in for kill -9")]
-pub fn end(place: &str) -> ! {
+pub fn end_at_fail_point(place: &str) -> ! {
     tracing::error!(target: TARGET, place, "fail point reached");
     std::process::exit(EXIT_CODE)
 }
@@ -189,6 +189,6 @@ mod tests {
 
     #[test]
     fn nothing_happens_unless_it_is_asked_for() {
-        reach(&["ledger.made", "before"]);
+        pass_fail_point(&["ledger.made", "before"]);
     }
 }

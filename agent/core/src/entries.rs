@@ -415,7 +415,7 @@ type Told = (Token, Step, bool, Happened, String);
 
 /// Returns the report for the entry at `position`, if it makes one. `chain` is the ledger's running
 /// hash there.
-pub fn of(host: &HostId, position: u64, chain: &str, entry: &Entry) -> Option<Report> {
+pub fn report_of(host: &HostId, position: u64, chain: &str, entry: &Entry) -> Option<Report> {
     let (token, step, undo, happened, seen) = match &entry.body {
         Body::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
             let state = answer.state.clone()?;

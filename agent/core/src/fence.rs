@@ -24,7 +24,7 @@ pub struct Refusal {
 
 /// What to do about an authority.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum AuthorityRank {
     /// It is the highest known.
     Known,
     /// It is higher than all before: record it before it is obeyed.
@@ -108,11 +108,11 @@ pub fn welcome(
 }
 
 /// Checks who commands. A higher incarnation is never taken from here: [`welcome`] wants proof.
-pub fn authority(state: &State, asked: &Authority) -> Result<Standing, Refusal> {
+pub fn authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refusal> {
     if asked.group.is_empty() {
         return Err(stale("it names no coordinator group".to_owned()));
     }
-    let Some(known) = &state.authority else { return Ok(Standing::Higher) };
+    let Some(known) = &state.authority else { return Ok(AuthorityRank::Higher) };
     if known.group != asked.group {
         return Err(stale(format!(
             "it comes from coordinator group `{}`, this host agent belongs to `{}`",
@@ -127,13 +127,13 @@ pub fn authority(state: &State, asked: &Authority) -> Result<Standing, Refusal> 
     }
     let (asked_at, known_at) = ((asked.incarnation, asked.term), (known.incarnation, known.term));
     match asked_at.cmp(&known_at) {
-        std::cmp::Ordering::Less if broken("authority-not-older") => Ok(Standing::Known),
+        std::cmp::Ordering::Less if broken("authority-not-older") => Ok(AuthorityRank::Known),
         std::cmp::Ordering::Less => Err(stale(format!(
             "it comes from incarnation {} term {}, this host agent has seen incarnation {} term {}",
             asked.incarnation, asked.term, known.incarnation, known.term
         ))),
-        std::cmp::Ordering::Equal => Ok(Standing::Known),
-        std::cmp::Ordering::Greater => Ok(Standing::Higher),
+        std::cmp::Ordering::Equal => Ok(AuthorityRank::Known),
+        std::cmp::Ordering::Greater => Ok(AuthorityRank::Higher),
     }
 }
 
@@ -166,7 +166,7 @@ pub fn promise(
         return Promise::Refuse(Refusal { code: Code::LockOpen, why });
     }
     let told = held.is_none_or(|host| state.promised_for.get(host).is_some_and(|of| *of >= token));
-    if token <= state.floor && standing == Standing::Known && told {
+    if token <= state.floor && standing == AuthorityRank::Known && told {
         return Promise::Already;
     }
     let (cluster, authority, held) = (cluster.clone(), asked.clone(), held.cloned());
@@ -199,7 +199,9 @@ pub fn readmission(
             return Readmission::Refuse(Refusal { code: Code::LockOpen, why });
         }
         let lock = lock.in_boot(boot_id);
-        if !stale_ledger && (!matches!(lock.phase, Phase::Ended(_)) || lock.again().is_some()) {
+        if !stale_ledger
+            && (!matches!(lock.phase, Phase::Ended(_)) || lock.undo_once_more().is_some())
+        {
             let why = format!("lock {} is {}", lock.token, words(&lock.state()));
             return Readmission::Refuse(Refusal { code: Code::WrongState, why });
         }
@@ -356,7 +358,7 @@ fn close(state: &State, order: &Order, boot_id: &str) -> Answer {
         Some(lock) if lock.token == order.token => {
             // The sequence may not have noticed a restart yet, and nobody else brings the nodes up.
             let lock = lock.in_boot(boot_id);
-            if lock.may_close() && lock.again().is_none() {
+            if lock.may_close() && lock.undo_once_more().is_none() {
                 return closed();
             }
             let why = format!("the host is not whole: {}", words(&lock.state()));

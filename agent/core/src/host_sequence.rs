@@ -38,7 +38,7 @@ pub struct HostLock {
     /// What an undoing was for that failed itself.
     pub undone_for: Option<Failure>,
     /// What an operator asked for while it ran.
-    pub wanted: Wanted,
+    pub wanted: OperatorsWish,
     /// The first-start intent is recorded, and it is not proven that nothing came of it.
     pub first_start: bool,
     /// Failures of start and join since the first start or the last order.
@@ -86,7 +86,7 @@ pub enum Phase {
 
 /// What an operator asked for while the sequence ran.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wanted {
+pub enum OperatorsWish {
     /// No operator has asked for anything.
     Nothing,
     /// Abort: back before the upgrade, else forward.
@@ -125,7 +125,7 @@ impl HostLock {
     /// Returns the step whose undoing brings the host up once more. An earlier undo does not count after a
     /// retry, for a reboot or a person may have stopped nodes since. So a host that was disturbed is proven
     /// to be up before the sequence ends as undone, and again if the machine was restarted since.
-    pub fn again(&self) -> Option<Step> {
+    pub fn undo_once_more(&self) -> Option<Step> {
         let forgotten = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
             Phase::Ended(SequenceState::Undone { .. }) => {
@@ -165,18 +165,18 @@ impl HostLock {
     pub fn must_turn_round(&self) -> bool {
         self.phase == Phase::Forward
             && match self.wanted {
-                Wanted::Nothing => false,
-                Wanted::Abort if broken("abort-turns-round") => false,
-                Wanted::Abort if broken("abort-finishes-started-host") => true,
-                Wanted::Abort => !self.first_start && !self.begun(Step::Upgrade),
-                Wanted::Undo => !self.first_start,
+                OperatorsWish::Nothing => false,
+                OperatorsWish::Abort if broken("abort-turns-round") => false,
+                OperatorsWish::Abort if broken("abort-finishes-started-host") => true,
+                OperatorsWish::Abort => !self.first_start && !self.begun(Step::Upgrade),
+                OperatorsWish::Undo => !self.first_start,
             }
     }
 
     /// Returns the state as the coordinator is told.
     pub fn state(&self) -> SequenceState {
         match &self.phase {
-            Phase::Ended(state) if self.again().is_none() => state.clone(),
+            Phase::Ended(state) if self.undo_once_more().is_none() => state.clone(),
             Phase::Forward => SequenceState::Running { step: self.current().unwrap_or(Step::Join) },
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {
                 let failed = self.failure.as_ref().map(|failure| failure.step);
@@ -206,7 +206,7 @@ impl HostLock {
 impl HostLock {
     /// Tells whether the lock may be closed: the host is up with the new version, or was never disturbed,
     /// or is up again with the old one (S3). Whether the machine was restarted since is for
-    /// [`Self::in_boot`] and [`Self::again`].
+    /// [`Self::in_boot`] and [`Self::undo_once_more`].
     pub(crate) fn may_close(&self) -> bool {
         match &self.phase {
             Phase::Ended(
@@ -245,7 +245,7 @@ impl HostLock {
         }
         self.failure = None;
         self.undone_for = None;
-        self.wanted = Wanted::Nothing;
+        self.wanted = OperatorsWish::Nothing;
         self.restarted = false;
         self.phase = Phase::Forward;
     }
@@ -262,7 +262,7 @@ impl HostLock {
 
     pub(crate) fn undo(&mut self) {
         match &self.phase {
-            Phase::Forward => self.wanted = Wanted::Undo,
+            Phase::Forward => self.wanted = OperatorsWish::Undo,
             Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
         }
@@ -270,7 +270,7 @@ impl HostLock {
 
     pub(crate) fn abort(&mut self) {
         match &self.phase {
-            Phase::Forward => self.wanted = self.wanted.max(Wanted::Abort),
+            Phase::Forward => self.wanted = self.wanted.max(OperatorsWish::Abort),
             Phase::Ended(SequenceState::Failed { .. }) if self.first_start => self.retry(),
             Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
@@ -345,7 +345,7 @@ impl HostLock {
             Event::UndoStarted { step, attempt, again } => {
                 if !*again {
                     self.expect(*step, Phase::Undoing, |p| p != Progress::Undone)?;
-                } else if self.again() != Some(*step) {
+                } else if self.undo_once_more() != Some(*step) {
                     return Err(format!("step `{step}` is not one to be undone again"));
                 }
                 if !rule("no-undo-after-first-start", !self.first_start) {
@@ -519,7 +519,7 @@ impl HostLock {
         if !fits {
             return Err(format!("end {state:?} while the sequence is {:?}", self.phase));
         }
-        self.wanted = Wanted::Nothing;
+        self.wanted = OperatorsWish::Nothing;
         self.phase = Phase::Ended(state.clone());
         Ok(())
     }
@@ -541,7 +541,7 @@ pub const ATTEMPTS_MAX: u32 = 8;
 
 /// What is known besides the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen<'a> {
+pub struct Circumstances<'a> {
     /// The kernel's boot id, now.
     pub boot_id: &'a str,
     /// The outcome of the last action of this process; none after a write or a restart.
@@ -612,7 +612,7 @@ pub enum Action {
 }
 
 /// Says what comes next under an open lock.
-pub fn next(lock: &HostLock, seen: &Seen<'_>) -> Action {
+pub fn next(lock: &HostLock, seen: &Circumstances<'_>) -> Action {
     if lock.boot_id != seen.boot_id {
         return Action::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
     }
@@ -623,7 +623,7 @@ pub fn next(lock: &HostLock, seen: &Seen<'_>) -> Action {
             undo(lock, Step::Start, false, seen.outcome.as_ref())
         }
         Phase::Stuck => Action::Write(Event::Ended { state: failed(lock) }),
-        Phase::Ended(_) if lock.again().is_some() => undoing(lock, None),
+        Phase::Ended(_) if lock.undo_once_more().is_some() => undoing(lock, None),
         Phase::Ended(_) => Action::Rest,
     }
 }
@@ -697,7 +697,7 @@ fn fail(step: Step, code: Code, message: String) -> Action {
 
 fn undoing(lock: &HostLock, outcome: Option<&Outcome>) -> Action {
     let begun = UNDOABLE.into_iter().find(|step| lock.begun(*step));
-    let Some(step) = begun.or_else(|| lock.again()) else {
+    let Some(step) = begun.or_else(|| lock.undo_once_more()) else {
         return Action::Write(Event::Ended { state: undone(lock) });
     };
     undo(lock, step, begun.is_none(), outcome)

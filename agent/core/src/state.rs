@@ -12,7 +12,7 @@ use grayfin_types::{
 
 use crate::{
     entries::{Answer, Authority, Body, Entry, Event, Order, StagingEvent, Task},
-    host_sequence::{HostLock, Phase, Wanted},
+    host_sequence::{HostLock, OperatorsWish, Phase},
 };
 
 /// What the ledger says.
@@ -419,7 +419,7 @@ impl State {
                     phase: Phase::Forward,
                     failure: None,
                     undone_for: None,
-                    wanted: Wanted::Nothing,
+                    wanted: OperatorsWish::Nothing,
                     first_start: false,
                     start_failures: 0,
                     down: Vec::new(),

@@ -55,7 +55,7 @@ pub(crate) fn changes_no_account(
 ) -> Result<(), StepError> {
     let files = command.iter().map(|word| installation.work_dir.join(word));
     for file in files.filter(|file| owner.uid != 0 && file.is_plain_file()) {
-        let script = files::read(&file, SCRIPT_BYTES_MAX).ok().flatten();
+        let script = files::read_text(&file, SCRIPT_BYTES_MAX).ok().flatten();
         if script.is_some_and(|script| needs_root(&script.text)) {
             let text = format!(
                 "{} changes the account with `su` or `runuser`, which only root may. Grayfin runs it as {} already, so \
@@ -140,7 +140,7 @@ impl<'a> Start<'a> {
         files.sort();
         files.dedup();
         files.into_iter().filter_map(|file| {
-            let script = files::read(&file, SCRIPT_MAX).ok().flatten()?.text;
+            let script = files::read_text(&file, SCRIPT_MAX).ok().flatten()?.text;
             (!script.starts_with("\u{7f}ELF")).then_some((file, script))
         })
     }

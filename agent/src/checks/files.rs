@@ -222,7 +222,7 @@ const UNITS: [&str; 4] = [
     "/lib/systemd/system",
 ];
 
-pub(super) fn notes(node: &Running, parts: &[Part]) -> Vec<Problem> {
+pub(super) fn mount_notes(node: &Running, parts: &[Part]) -> Vec<Problem> {
     let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
     let table = mounted_at_boot(&read(Path::new("/etc/fstab")));
     // Without any entry somebody else mounts everything, as in a container.
@@ -342,7 +342,11 @@ struct Open {
     is_output: bool,
 }
 
-pub(super) fn look(installation: &Installation, node: &Running, parts: &[Part]) -> Found {
+pub(super) fn look_at_open_files(
+    installation: &Installation,
+    node: &Running,
+    parts: &[Part],
+) -> Found {
     let mut found = Found::default();
     let pid = node.process.pid;
     // It has ended meanwhile: then others say so.
@@ -419,7 +423,7 @@ fn open_files(pid: u32) -> BTreeMap<PathBuf, Open> {
         let Some(number) = number.to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        let Ok((file, _)) = process::link(pid, &format!("fd/{number}")) else { continue };
+        let Ok((file, _)) = process::read_link(pid, &format!("fd/{number}")) else { continue };
         let is_other =
             |prefix: &&str| file.as_os_str().as_encoded_bytes().starts_with(prefix.as_bytes());
         if !file.is_absolute() || NO_FILES.iter().any(is_other) {

@@ -107,7 +107,7 @@ pub fn obstacles(
         found.extend(start_command::limits(node, nodes));
         found.extend(network::address(node, &listeners, asked));
         found.extend(account::login(installation, node, asked));
-        let open = files::look(installation, node, parts);
+        let open = files::look_at_open_files(installation, node, parts);
         let is_said = |one: &Problem| found.iter().any(|other| other.subject == one.subject);
         found.extend(open.sure.into_iter().filter(|one| !is_said(one)).collect::<Vec<_>>());
         perhaps.extend(open.perhaps);
@@ -127,11 +127,11 @@ pub(crate) fn comes_again(problem: &Problem, mode: UpgradeMode) -> bool {
 pub fn notes(installation: &Installation, parts: &[Part], nodes: &[Running]) -> Vec<Problem> {
     let mut found = other_homes(nodes);
     for node in nodes {
-        found.extend(files::notes(node, parts));
+        found.extend(files::mount_notes(node, parts));
         found.extend(start_command::changed_settings(installation, node));
         found.extend(start_command::log_line(installation, node));
     }
-    found.extend(network::note(nodes));
+    found.extend(network::outgoing_ports(nodes));
     each_once(found)
 }
 

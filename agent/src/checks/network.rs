@@ -135,7 +135,7 @@ const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
 /// Where the setting outlasts a reboot.
 const FILE: &str = "/etc/sysctl.d/90-reserved-ports.conf";
 
-pub(super) fn note(nodes: &[Running]) -> Option<Problem> {
+pub(super) fn outgoing_ports(nodes: &[Running]) -> Option<Problem> {
     let read = |file: &str| fs::read_to_string(file).ok();
     let ports = nodes.iter().map(|node| node.source.spec.port).collect();
     exposed(ports, &read(RANGE)?, read(RESERVED)?.trim())

@@ -182,7 +182,7 @@ fn changed(node: &Running, what: &Path, why: &str) -> Problem {
 
 /// Reads a script; none if it is a program, or not there.
 fn read_script(script: &Path) -> Option<String> {
-    let text = files::read(script, SCRIPT_MAX).ok()??.text;
+    let text = files::read_text(script, SCRIPT_MAX).ok()??.text;
     (!text.starts_with("\u{7f}ELF")).then_some(text)
 }
 
@@ -458,7 +458,7 @@ const PASSING: [&str; 4] = ["/tmp/", "/var/tmp/", "/dev/shm/", "/memfd:"];
 /// system are replaced by newer ones now and then, under other names.
 pub(super) fn lost_libraries(node: &Running) -> Vec<Problem> {
     let maps = fs::read_to_string(process::path_of(node.process.pid, "maps")).unwrap_or_default();
-    let lost = gone(&maps).into_iter().filter(|file| !has_successor(file));
+    let lost = gone_libraries(&maps).into_iter().filter(|file| !has_successor(file));
     lost.map(|file| {
         let detail = format!(
             "`{}` has loaded it, and it is not there any more: the next start would miss it. Put it back",
@@ -470,7 +470,7 @@ pub(super) fn lost_libraries(node: &Running) -> Vec<Problem> {
 }
 
 /// Reads from `/proc/PID/maps` which libraries outside the system's folders are gone.
-pub(super) fn gone(maps: &str) -> BTreeSet<PathBuf> {
+pub(super) fn gone_libraries(maps: &str) -> BTreeSet<PathBuf> {
     let names =
         maps.lines().filter_map(|line| line.split_once('/')?.1.strip_suffix(process::DELETED));
     names
@@ -509,7 +509,7 @@ pub fn file_of(installation: &Installation, role: NodeRole, pid: u32) -> Option<
     };
     let arguments = process::arguments(pid).unwrap_or_default();
     let named = behind(&arguments, "-config");
-    let folder = process::link(pid, "cwd").map(|(folder, _)| folder);
+    let folder = process::read_link(pid, "cwd").map(|(folder, _)| folder);
     let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
     let default = || installation.work_dir.join("config").join(name);
     Some(named.map_or_else(default, |file| folder.join(file)))
@@ -517,7 +517,7 @@ pub fn file_of(installation: &Installation, role: NodeRole, pid: u32) -> Option<
 
 /// Reads a file's settings; none if it cannot be read, which others say.
 pub fn read_settings(file: &Path) -> Option<Vec<(String, String)>> {
-    let text = files::read(file, FILE_MAX).ok()??;
+    let text = files::read_text(file, FILE_MAX).ok()??;
     Some(Properties::read("", &text).0.pairs())
 }
 
@@ -585,7 +585,7 @@ pub(super) fn log_of(installation: &Installation, node: &Running) -> PathBuf {
         NodeRole::DataNode | NodeRole::ComputeNode => node.alias(),
     };
     let given = behind(&arguments, "-logFile").map(PathBuf::from);
-    let folder = process::link(node.process.pid, "cwd").map(|(folder, _)| folder);
+    let folder = process::read_link(node.process.pid, "cwd").map(|(folder, _)| folder);
     let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
     folder.join(given.unwrap_or_else(|| format!("log/{name}.log").into()))
 }

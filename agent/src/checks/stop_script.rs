@@ -99,7 +99,7 @@ fn matched_by_script(
         .map(|word| work_dir.join(word))
         .find(|path| path.is_plain_file() && path.extension().is_some_and(|e| e == "sh"))
         .ok_or_else(|| refused("its file was not found"))?;
-    let text = files::read(&file, SCRIPT_BYTES_MAX).map_err(|e| refused(&e.to_string()))?;
+    let text = files::read_text(&file, SCRIPT_BYTES_MAX).map_err(|e| refused(&e.to_string()))?;
     let text = text.ok_or_else(|| refused("its file has gone"))?;
     // As the script's own environment has it.
     let user = user_name(uid).unwrap_or_else(|| uid.to_string());

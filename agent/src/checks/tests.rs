@@ -9,8 +9,8 @@ use crate::{
     checks::{
         files::{first_closed, moved_to},
         start_command::{
-            RunsWith, difference, elsewhere, gone, has_successor, lost_loader, other_unit,
-            start_command,
+            RunsWith, difference, elsewhere, gone_libraries, has_successor, lost_loader,
+            other_unit, start_command,
         },
     },
     files::volumes::{is_mounted, mount_id, mounts_below},
@@ -345,7 +345,7 @@ fn a_library_of_the_sites_own_that_nobody_can_load_any_more_is_found() {
          7f02-7f03 r-xp 00000000 fe:00 13 /usr/lib/libssl.so.3 (deleted)\n\
          7f04-7f05 rw-s 00000000 00:01 14 /dev/zero (deleted)\n\
          7f06-7f07 r-xp 00000000 fe:00 15 /opt/there/libA.so\n";
-    let lost: Vec<PathBuf> = gone(maps).into_iter().collect();
+    let lost: Vec<PathBuf> = gone_libraries(maps).into_iter().collect();
     assert_eq!(lost, [PathBuf::from("/opt/ddb/plugins/zip/libPluginZip.so")]);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("libPluginZip.so");

@@ -297,7 +297,7 @@ fn move_backups(asked: &Move) -> Result<(), Failure> {
         );
         return Err(refused(words));
     }
-    let text = files::read(&settings.file, u64::MAX).ok().flatten().map(|read| read.text);
+    let text = files::read_text(&settings.file, u64::MAX).ok().flatten().map(|read| read.text);
     let text = text.and_then(|text| with_backup_dir(&text, &installation, &new));
     let text = text.ok_or_else(|| {
         let words = format!("`{}` cannot be changed here", settings.file.display());

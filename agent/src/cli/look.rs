@@ -52,7 +52,7 @@ pub(super) fn doctor(ask: &Ask) -> Result<(), Failure> {
     match (&ask.files, &ask.replay) {
         (Some(folder), _) => read_files(folder, ask.json),
         (None, Some(file)) => {
-            let record = doctor::read(file).map_err(|e| Failure::usage(None, chain(&e)))?;
+            let record = doctor::read_report(file).map_err(|e| Failure::usage(None, chain(&e)))?;
             show(&Findings::of(&record), ask.json)
         }
         (None, None) => look(ask),
@@ -90,7 +90,7 @@ fn look(ask: &Ask) -> Result<(), Failure> {
     let shown = show(&Findings::of(&record), ask.json);
     if let Some(file) = &ask.report {
         let users = prober.pool().credentials().users();
-        doctor::write(file, &record, &users).map_err(|e| Failure::internal(chain(&e)))?;
+        doctor::write_report(file, &record, &users).map_err(|e| Failure::internal(chain(&e)))?;
         writeln!(
             io::stderr(),
             "The report is in `{}`. Read it before you send it.",

@@ -132,14 +132,14 @@ fn dispatch(command: &Command) -> Result<(), Failure> {
         Command::Canary(verb) => look::canary(verb),
         Command::FailPoints => {
             let mut out = io::stdout().lock();
-            for name in ledger::all() {
+            for name in ledger::fail_points() {
                 writeln!(out, "{name}")?;
             }
             Ok(())
         }
         Command::Generate { share } => {
             let command = <Cli as clap::CommandFactory>::command();
-            command_line::write(&command, share).map_err(|e| {
+            command_line::write_manual(&command, share).map_err(|e| {
                 Failure::usage(None, format!("write below `{}`: {e}", share.display()))
             })
         }
@@ -162,7 +162,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
 /// Runs the host agent until a signal or an error ends it.
 fn run_agent(config: &Path) -> Result<(), Failure> {
-    running::init();
+    running::start_logging();
     let usage = |e: Error| Failure::usage(Some(e.code()), chain(&e));
     Appearance::own().check().map_err(usage)?;
     let settings = load(config)?;
@@ -301,7 +301,7 @@ fn warn(words: &str) {
 
 /// Calls each coordinator. One that is away is no mistake in the file; one that refuses this host is.
 fn call(settings: &Settings, out: &mut impl Write) -> Result<(), Failure> {
-    if let Some(bad) = settings.coordinators.iter().find_map(|it| calling::read(it).err()) {
+    if let Some(bad) = settings.coordinators.iter().find_map(|it| calling::read_address(it).err()) {
         let words = format!("`coordinators` of `{}`: {bad}", settings.file.display());
         return Err(Failure::usage(Some(Code::ConfigUnreadable), words));
     }

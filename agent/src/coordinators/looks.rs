@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::{
-    coordinators::{self, Double, Link},
+    coordinators::{self, DuplicateAgent, Link},
     probe::{Look, standing},
 };
 
@@ -76,7 +76,7 @@ impl Ask {
 }
 
 /// A look that runs has an entry here, with the request that came meanwhile and is next.
-type Places = BTreeMap<(ClusterId, u8), Option<Ask>>;
+type RunningLooks = BTreeMap<(ClusterId, u8), Option<Ask>>;
 
 /// Runs looks.
 pub(super) struct Looks<L> {
@@ -85,7 +85,7 @@ pub(super) struct Looks<L> {
     count: AtomicU64,
     /// The number of the quick look at this host that began last.
     last_quick: AtomicU64,
-    places: Mutex<Places>,
+    places: Mutex<RunningLooks>,
     /// When the newest request for a look of this session was sent, by the coordinator's clock.
     asked_ms: AtomicU64,
     /// The same for the last full look of this session. Quick looks repeat the sizes that it found.
@@ -95,7 +95,7 @@ pub(super) struct Looks<L> {
     /// How long this host agent's certificate is good: told with each look.
     certificate: coordinators::Known,
     /// Another host agent that has it, too.
-    pub(super) double: Double,
+    pub(super) double: DuplicateAgent,
 }
 
 impl<L: Look> Looks<L> {
@@ -110,7 +110,7 @@ impl<L: Look> Looks<L> {
             full_ms: Mutex::default(),
             session: AtomicU64::new(0),
             certificate: coordinators::Known::default(),
-            double: Double::default(),
+            double: DuplicateAgent::default(),
         }
     }
 
@@ -218,7 +218,9 @@ impl<L: Look> Looks<L> {
         look: impl Future<Output = HostFacts>,
     ) -> HostFacts {
         let looks = Arc::clone(self);
-        let note = move || coordinators::note(&looks.link.settings.tls, &looks.certificate);
+        let note = move || {
+            coordinators::note_certificate_end(&looks.link.settings.tls, &looks.certificate)
+        };
         let note = tokio::task::spawn_blocking(note);
         let mut facts = look.await;
         facts.notes.extend(note.await.ok().flatten());
@@ -271,7 +273,7 @@ const ASK_EVERY: Duration = Duration::from_mins(1);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// Tells the calendars that are wanted, for ever.
-pub(super) async fn tell<L: Look>(link: Arc<Link>, look: Arc<L>) {
+pub(super) async fn tell_calendars<L: Look>(link: Arc<Link>, look: Arc<L>) {
     let mut connected = link.connected();
     loop {
         let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {

@@ -113,7 +113,7 @@ pub struct Link {
     canary: mpsc::Sender<v1::CanaryReport>,
     looks: mpsc::Sender<v1::from_host::Message>,
     /// The temporary settings of this host's controllers: what is wanted, and what is said of them.
-    wanted: watch::Sender<temporary_settings::Wanted>,
+    wanted: watch::Sender<temporary_settings::SettingsToKeep>,
     said: watch::Sender<temporary_settings::Said>,
     travels: packages::Travels,
     /// Canary reports that answer an order: sent again in each session until they are replaced.
@@ -227,11 +227,11 @@ impl LinkLoop {
         let looks = Arc::new(Looks::new(Arc::clone(&link), look));
         // It ends with this set.
         let mut beside = JoinSet::new();
-        beside.spawn(run(Arc::clone(&link)));
+        beside.spawn(renew_certificate(Arc::clone(&link)));
         for installation in &link.settings.installations {
             beside.spawn(Keeper::new(&link, &looks, &installation.cluster).run());
         }
-        beside.spawn(looks::tell(Arc::clone(&link), Arc::clone(&looks.look)));
+        beside.spawn(looks::tell_calendars(Arc::clone(&link), Arc::clone(&looks.look)));
         beside.spawn(packages::follow(Arc::clone(&link)));
         beside.spawn(packages::fetch(Arc::clone(&link)));
         tokio::select! {
@@ -407,7 +407,7 @@ const LOOK_EVERY: Duration = Duration::from_hours(1);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// Has the certificate renewed when less than a third of its life is left, for ever.
-async fn run(link: Arc<Link>) {
+async fn renew_certificate(link: Arc<Link>) {
     let tls = &link.settings.tls;
     let mut connected = link.connected();
     loop {
@@ -455,7 +455,7 @@ impl Known {
 }
 
 /// Says that the certificate ends soon. Blocks.
-fn note(tls: &certificate_files::Files, known: &Known) -> Option<Problem> {
+fn note_certificate_end(tls: &certificate_files::Files, known: &Known) -> Option<Problem> {
     let (life, now_ms) = (known.lifetime(tls)?, system_ms());
     life.is_late(now_ms).then(|| Problem {
         code: Code::CertificateEnds,
@@ -482,9 +482,9 @@ const WHY: &str = "another server runs a host agent with the same certificate an
 
 /// When it was noticed last.
 #[derive(Debug, Default)]
-struct Double(Mutex<Option<Instant>>);
+struct DuplicateAgent(Mutex<Option<Instant>>);
 
-impl Double {
+impl DuplicateAgent {
     /// The other one has just taken this one's place.
     fn notice(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use grayfin_agent_core::{
     Body,
     entries::{Answer, Authority, Order, Task},
-    fence::{self, Promise, Refusal, Standing, Verdict},
+    fence::{self, AuthorityRank, Promise, Refusal, Verdict},
 };
 use grayfin_proto::{documents, running, v1};
 use grayfin_types::{
@@ -21,7 +21,7 @@ use tokio::{
 use crate::{
     coordinators::{Connected, Link, packages},
     ledger::{self, LOCK_ROOM, Ledger},
-    packages::{Fetched, Wanted},
+    packages::{Fetched, PackageToFetch},
     step_context::{Boxed, Coordination, Denied, StepError, Work},
 };
 
@@ -253,9 +253,9 @@ impl Coordination for Link {
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>> {
         Box::pin(async move {
-            running::reach(&["act.fetch_package.before"]);
+            running::pass_fail_point(&["act.fetch_package.before"]);
             let fetched = self.fetch(work, package, target).await;
-            running::reach(&["act.fetch_package.after"]);
+            running::pass_fail_point(&["act.fetch_package.after"]);
             fetched
         })
     }
@@ -318,8 +318,8 @@ impl Link {
             && answer.cluster == work.installation.cluster.as_str();
         let by = authority(answer.authority.as_ref());
         let raised = self.ledger.decide(|state| match fence::authority(state, &by) {
-            Ok(Standing::Known) => (None, true),
-            Ok(Standing::Higher) => (Some(Body::Raised { authority: by.clone() }), true),
+            Ok(AuthorityRank::Known) => (None, true),
+            Ok(AuthorityRank::Higher) => (Some(Body::Raised { authority: by.clone() }), true),
             Err(_) => (None, false),
         });
         if !ours || !matches!(raised, Ok((_, true))) {
@@ -343,7 +343,7 @@ impl Link {
     }
 
     async fn fetch(&self, work: &Work, package: &Package, target: &Path) -> Result<(), StepError> {
-        let wanted = Wanted {
+        let wanted = PackageToFetch {
             file: package.file.clone(),
             sha256: package.sha256.clone(),
             bytes: package.bytes,

@@ -26,7 +26,7 @@ use tonic::Status;
 use crate::{
     coordinators::{Connected, Link},
     files::LookAt,
-    packages::{Fetched, Part, Trouble, Wanted, own_platform},
+    packages::{Fetched, PackageToFetch, Part, Trouble, own_platform},
 };
 
 /// For one piece; its sender may let it wait in line.
@@ -208,7 +208,7 @@ async fn one(link: &Link, fetched: &Fetched, wanted: PackageWanted) {
         None => {}
     }
     let PackageFile { file, sha256, bytes } = package.clone();
-    let wanted = Wanted { file, sha256, bytes, free_floor_bytes: wanted.free_floor_bytes };
+    let wanted = PackageToFetch { file, sha256, bytes, free_floor_bytes: wanted.free_floor_bytes };
     let goes_on = |bytes| {
         say(Arrival::Coming { bytes });
         !is_held(link)
@@ -228,7 +228,7 @@ async fn one(link: &Link, fetched: &Fetched, wanted: PackageWanted) {
 pub(super) async fn get(
     link: &Link,
     fetched: &Fetched,
-    wanted: &Wanted,
+    wanted: &PackageToFetch,
     target: &Path,
     goes_on: &(dyn Fn(u64) -> bool + Sync),
 ) -> Result<(), Trouble> {
@@ -254,11 +254,11 @@ pub(super) async fn get(
 }
 
 /// Asks for the next piece. Returns nothing after a while if others are served first.
-async fn piece(link: &Link, wanted: &Wanted, offset: u64) -> Result<Vec<u8>, Trouble> {
+async fn piece(link: &Link, wanted: &PackageToFetch, offset: u64) -> Result<Vec<u8>, Trouble> {
     let session = link.connected().borrow().clone();
     let session = session
         .ok_or_else(|| Trouble::passing("no coordinator is connected to fetch the package from"))?;
-    let Wanted { file, sha256, bytes, .. } = wanted.clone();
+    let PackageToFetch { file, sha256, bytes, .. } = wanted.clone();
     let asked = PackageGet { package: Some(PackageFile { file, sha256, bytes }), offset };
     let mut client = PackagesClient::new(session.channel).max_decoding_message_size(MESSAGE_MAX);
     let answer = timeout(PIECE_MAX, client.get(asked)).await;

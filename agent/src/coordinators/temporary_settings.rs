@@ -32,7 +32,7 @@ use crate::{
 
 /// What is wanted of the loops.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Wanted {
+pub(super) struct SettingsToKeep {
     /// The newest settings that coordinators asked for in this life of the host agent.
     asked: BTreeMap<ClusterId, TemporarySettings>,
     /// How often a step asked for a look at once: it has just started a controller.

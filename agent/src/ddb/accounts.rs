@@ -86,7 +86,7 @@ struct State {
     /// None before the first read.
     stamp: Option<Stamp>,
     logins: Result<BTreeMap<Account, ddb::Login>, String>,
-    accounts: BTreeMap<Account, Standing>,
+    accounts: BTreeMap<Account, AccountState>,
     /// Functions that an account may not call, with the server's words.
     missing: BTreeMap<(String, Account), String>,
     /// Grows when the file changes: connections with an older login are not used again.
@@ -106,7 +106,7 @@ impl Default for State {
 }
 
 #[derive(Default, Clone)]
-struct Standing {
+struct AccountState {
     proven: bool,
     refused: Option<String>,
     strange: u32,
@@ -218,11 +218,11 @@ impl Credentials {
         }
         let standing = state.accounts.entry(account).or_default();
         match outcome {
-            Ok(()) => *standing = Standing { proven: true, ..Standing::default() },
+            Ok(()) => *standing = AccountState { proven: true, ..AccountState::default() },
             Err(ddb::Error::Refused { text, .. }) => {
                 let rests_until = is_locked(text).then(|| Instant::now() + REST);
                 let refused = Some(text.clone());
-                *standing = Standing { refused, rests_until, ..Standing::default() };
+                *standing = AccountState { refused, rests_until, ..AccountState::default() };
             }
             Err(ddb::Error::Server { tag: None, text, .. }) if !is_passing(text) => {
                 standing.strange += 1;

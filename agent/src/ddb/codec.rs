@@ -470,7 +470,7 @@ const TABLE: u8 = 6;
 const UNSUPPORTED: &str = "this type of argument is not supported";
 
 /// Appends one argument. Fails for what no caller of ours sends.
-pub(super) fn value(out: &mut Vec<u8>, value: &Value) -> Result<(), &'static str> {
+pub(super) fn encode_value(out: &mut Vec<u8>, value: &Value) -> Result<(), &'static str> {
     match value {
         Value::Nothing => {
             out.extend([Kind::Void.code(), SCALAR, 0]);

@@ -250,7 +250,7 @@ impl Connection {
     ) -> Result<Value, Error> {
         let mut encoded = Vec::new();
         for argument in arguments {
-            codec::value(&mut encoded, argument)
+            codec::encode_value(&mut encoded, argument)
                 .map_err(|what| Error::Request { endpoint: self.endpoint.clone(), what })?;
         }
         let body = format!("function\n{name}\n{}\n1", arguments.len());

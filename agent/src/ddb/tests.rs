@@ -96,7 +96,7 @@ async fn a_table_is_sent_as_the_official_client_sends_it() {
         ("time".to_owned(), Vector::timestamp(vec![1_795_000_000_000])),
         ("id".to_owned(), Vector::int(vec![1])),
     ];
-    codec::value(&mut out, &Value::Table(Table { rows: 1, columns })).unwrap();
+    codec::encode_value(&mut out, &Value::Table(Table { rows: 1, columns })).unwrap();
     let expected = "00 06 01 00 00 00 02 00 00 00 00 74 69 6d 65 00 69 64 00 \
         0c 01 01 00 00 00 01 00 00 00 00 4e a3 ed a1 01 00 00 04 01 01 00 00 00 01 00 00 00 \
         01 00 00 00";
@@ -105,7 +105,7 @@ async fn a_table_is_sent_as_the_official_client_sends_it() {
     expected[29..37].copy_from_slice(&time);
     assert_eq!(out, expected);
     let uneven = Table { rows: 2, columns: vec![("a".to_owned(), Vector::int(vec![1]))] };
-    assert!(codec::value(&mut Vec::new(), &Value::Table(uneven)).is_err());
+    assert!(codec::encode_value(&mut Vec::new(), &Value::Table(uneven)).is_err());
 }
 
 #[tokio::test]

@@ -16,7 +16,8 @@ use serde::Serialize;
 use crate::{
     doctor, files,
     host::config_files::{
-        BadLine, Configured, FILE_MAX, Places, Properties, Seen, is_here, is_secret, shared_host,
+        BadLine, ConfigPaths, Configured, FILE_MAX, Properties, SeenSites, is_here, is_secret,
+        shared_host,
     },
     packages::{self, Plugin},
 };
@@ -101,10 +102,10 @@ pub fn read(folder: &Path) -> Result<Found, Error> {
     }
     std::fs::read_dir(folder).map_err(unreadable)?;
     let config = config_folder(folder);
-    let places = Places::within(&config);
+    let places = ConfigPaths::within(&config);
     let mut configured = Configured::load(&places);
     // On the host itself a copied file can be told from its own.
-    configured.believe(&places, &Seen::new(), &is_here);
+    configured.believe(&places, &SeenSites::new(), &is_here);
     let nodes = configured.named();
     let mut problems: Vec<Wrong> = configured.problems.iter().map(Wrong::of_line).collect();
     let is_own = |spec: &NodeSpec| configured.is_own(&nodes, spec);
@@ -127,7 +128,7 @@ pub fn read(folder: &Path) -> Result<Found, Error> {
     if nothing && problems.is_empty() {
         return Err(Error::Nothing(folder.to_owned()));
     }
-    let remarks = list(&configured, &nodes, &settings);
+    let remarks = remarks(&configured, &nodes, &settings);
     let nodes = nodes.iter().map(|spec| Node::of(spec, is_own(spec))).collect();
     let unused = configured.unused.iter().map(|path| name(path)).collect();
     Ok(Found { nodes, settings, plugins, problems, unused, remarks })
@@ -153,7 +154,7 @@ fn cfg_files(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn values(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
-    let text = files::read(path, FILE_MAX).ok().flatten().unwrap_or_default();
+    let text = files::read_text(path, FILE_MAX).ok().flatten().unwrap_or_default();
     let (properties, bad) = Properties::read(&path.display().to_string(), &text);
     let shown = properties.pairs().into_iter().map(|(key, value)| {
         let value = if is_secret(&key) { "(hidden)".to_owned() } else { value };
@@ -259,7 +260,7 @@ impl Found {
 // What a person should know of a cluster's files although each line of them can be read.
 
 /// Lists it. `nodes` are all that the files name, `files` all settings by file.
-fn list(
+fn remarks(
     configured: &Configured,
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,

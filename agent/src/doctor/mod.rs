@@ -151,7 +151,7 @@ pub fn ensure_new(file: &Path) -> Result<(), Error> {
 }
 
 /// Writes a record without names into a new file that only its owner reads.
-pub fn write(file: &Path, record: &Record, users: &[String]) -> Result<(), Error> {
+pub fn write_report(file: &Path, record: &Record, users: &[String]) -> Result<(), Error> {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let masked = masked(record, users, &machine).map_err(Error::Unmasked)?;
     let mut text = serde_json::to_vec_pretty(&masked).map_err(Error::Unmasked)?;
@@ -172,12 +172,12 @@ pub fn write(file: &Path, record: &Record, users: &[String]) -> Result<(), Error
 }
 
 /// Reads a report.
-pub fn read(file: &Path) -> Result<Record, Error> {
+pub fn read_report(file: &Path) -> Result<Record, Error> {
     let failed = |source| Error::Io { what: "read", file: file.to_owned(), source };
     let mut bytes = Vec::new();
     let opened = std::fs::File::open(file).map_err(failed)?;
     opened.take(FILE_MAX).read_to_end(&mut bytes).map_err(failed)?;
-    parse(file, &bytes)
+    parse_report(file, &bytes)
 }
 
 /// The form comes first: what a newer build writes may differ in anything else.
@@ -188,7 +188,7 @@ struct Head {
 }
 
 /// Reads the text of a report; `file` is only named in errors.
-pub fn parse(file: &Path, bytes: &[u8]) -> Result<Record, Error> {
+pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<Record, Error> {
     let other = |source| Error::Other { file: file.to_owned(), source };
     let Head { form, grayfin } = serde_json::from_slice(bytes).map_err(other)?;
     if form > FORM {
@@ -288,7 +288,7 @@ impl Findings {
 const LISTED_MAX: usize = 4;
 
 /// Writes names with commas; the rest of a long list is counted.
-fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
+fn names_in_a_line<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     let shown = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len().checked_sub(LISTED_MAX) {

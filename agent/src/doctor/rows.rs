@@ -134,7 +134,7 @@ fn host_rows(record: &Record) -> Vec<Row> {
     rows.push(Row::fact(Part::Host, "memory", "what a restart takes away", &host.memory, memory));
     let plugins = |plugins: &Vec<(String, String)>| match plugins.as_slice() {
         [] => "none".to_owned(),
-        some => doctor::list(some.iter().map(|(name, _)| name.as_str())),
+        some => doctor::names_in_a_line(some.iter().map(|(name, _)| name.as_str())),
     };
     rows.push(Row::fact(Part::Host, "plugins", "those installed", &host.plugins, plugins));
     rows.push(packages(host));
@@ -295,7 +295,7 @@ fn held(objects: &[grayfin_types::host::MemoryObject]) -> String {
 fn packages(host: &HostFacts) -> Row {
     let came = match host.packages.as_slice() {
         [] => "none yet".to_owned(),
-        some => doctor::list(some.iter().map(|package| package.file.as_str())),
+        some => doctor::names_in_a_line(some.iter().map(|package| package.file.as_str())),
     };
     Row::good(Part::Host, "packages", "the vendor's zips, if any", came)
 }
@@ -362,7 +362,7 @@ fn nodes(nodes: &Probe<Vec<ClusterNode>>) -> Vec<Row> {
         format!(
             "{alive} of {} alive, {}",
             all.len(),
-            doctor::list(versions.iter().map(String::as_str))
+            doctor::names_in_a_line(versions.iter().map(String::as_str))
         )
     })];
     let ill = nodes.known().into_iter().flatten().filter(|node| !well(node));

@@ -168,7 +168,7 @@ async fn a_report_has_no_name_and_is_judged_alike() {
     let file = folder.path().join("report.json");
     let users = cluster.prober.pool().credentials().users();
     assert_eq!(users, ["probe", "operate"]);
-    write(&file, &record, &users).unwrap();
+    write_report(&file, &record, &users).unwrap();
     let text = std::fs::read_to_string(&file).unwrap();
     for name in ["hush", "Hush", "127.0.0.1", "trade", "host1", "\"n1\"", "\"c2\""] {
         assert!(!text.contains(name), "`{name}` is in the report: {text}");
@@ -176,7 +176,7 @@ async fn a_report_has_no_name_and_is_judged_alike() {
     let temporary = cluster.prober.installation().server_dir.display().to_string();
     assert!(!text.contains(&temporary) && text.contains("jobName"), "{text}");
 
-    let (live, replayed) = (Findings::of(&record), Findings::of(&read(&file).unwrap()));
+    let (live, replayed) = (Findings::of(&record), Findings::of(&read_report(&file).unwrap()));
     assert_eq!(live.rows.len(), replayed.rows.len());
     for (live, replayed) in live.rows.iter().zip(&replayed.rows) {
         assert_eq!((live.part, live.rely), (replayed.part, replayed.rely), "{live:?} {replayed:?}");
@@ -184,7 +184,7 @@ async fn a_report_has_no_name_and_is_judged_alike() {
     }
     assert!(ensure_new(&folder.path().join("none/report.json")).is_err());
     assert!(ensure_new(&folder.path().join("new.json")).is_ok());
-    let again = write(&file, &record, &users).unwrap_err();
+    let again = write_report(&file, &record, &users).unwrap_err();
     assert!(again.to_string().contains("exists already"), "{again}");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
 }
@@ -208,6 +208,9 @@ fn long_cells_go_on_in_the_next_line() {
 
 #[test]
 fn long_lists_are_cut() {
-    assert_eq!(list(["a", "b", "c", "d", "e", "f"].into_iter()), "a, b, c, d and 2 more");
-    assert_eq!(list(["a"].into_iter()), "a");
+    assert_eq!(
+        names_in_a_line(["a", "b", "c", "d", "e", "f"].into_iter()),
+        "a, b, c, d and 2 more"
+    );
+    assert_eq!(names_in_a_line(["a"].into_iter()), "a");
 }

@@ -226,7 +226,7 @@ impl Disk for RealDisk {
     }
 
     fn make(&self, new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
-        make(new, path, to, owners)
+        make_given(new, path, to, owners)
     }
 
     fn set_attributes(&self, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
@@ -384,7 +384,7 @@ pub enum New<'a> {
     Link(&'a Path),
 }
 
-fn make(new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+fn make_given(new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
     let (folder, name) = folder::above(path)?;
     match rustix::fs::mkdirat(&folder, PRIVATE, Mode::RWXU) {
         // An earlier life has ended there.
@@ -472,8 +472,8 @@ mod tests {
         // As an ended life leaves it.
         fs::create_dir_all(dir.path().join(PRIVATE).join("folder")).unwrap();
         for (new, path) in [(New::Folder, &folder), (New::Link(Path::new("there")), &link)] {
-            make(new, path, &to, Owners::Exact).unwrap();
-            let again = make(new, path, &to, Owners::Exact).unwrap_err();
+            make_given(new, path, &to, Owners::Exact).unwrap();
+            let again = make_given(new, path, &to, Owners::Exact).unwrap_err();
             assert_eq!(again.kind(), io::ErrorKind::AlreadyExists);
         }
         assert_eq!(fs::metadata(&folder).unwrap().mode() & 0o7777, 0o750);
@@ -501,9 +501,9 @@ mod tests {
                 std::thread::yield_now();
             }
             for _ in 0..5_000 {
-                make(New::Link(Path::new("/etc")), &path, &to, Owners::Exact).unwrap();
+                make_given(New::Link(Path::new("/etc")), &path, &to, Owners::Exact).unwrap();
                 fs::remove_file(&path).unwrap();
-                make(New::Folder, &path, &to, Owners::Exact).unwrap();
+                make_given(New::Folder, &path, &to, Owners::Exact).unwrap();
                 fs::remove_dir(&path).unwrap();
             }
             done.store(true, Ordering::Relaxed);

@@ -369,7 +369,7 @@ impl Opened {
 // Texts that people write for DolphinDB, read and decoded.
 
 /// Reads a file of at most so many bytes; none if it is not there.
-pub fn read(path: &Path, bytes_max: u64) -> io::Result<Option<Text>> {
+pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<Text>> {
     let file = match open_file(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -308,10 +308,10 @@ fn each_line_of_a_program_has_its_own_encoding() {
 #[test]
 fn what_is_no_text_file_is_not_read() {
     let dir = tempfile::tempdir().unwrap();
-    assert_eq!(read(&dir.path().join("none"), 10).unwrap(), None);
-    assert!(read(dir.path(), 10).unwrap_err().to_string().contains("not a file"));
+    assert_eq!(read_text(&dir.path().join("none"), 10).unwrap(), None);
+    assert!(read_text(dir.path(), 10).unwrap_err().to_string().contains("not a file"));
     let path = dir.path().join("long");
     fs::write(&path, "eleven bytes").unwrap();
-    assert!(read(&path, 10).unwrap_err().to_string().contains("more than 10 bytes"));
-    assert_eq!(read(&path, 20).unwrap().unwrap().text, "eleven bytes");
+    assert!(read_text(&path, 10).unwrap_err().to_string().contains("more than 10 bytes"));
+    assert_eq!(read_text(&path, 20).unwrap().unwrap().text, "eleven bytes");
 }

@@ -48,7 +48,7 @@ pub(crate) fn is_settled(changed_s: i64) -> bool {
 
 /// Where the files are: beside the scripts, unless a running process was told otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Places {
+pub struct ConfigPaths {
     /// `cluster.nodes`.
     pub nodes: PathBuf,
     /// `controller.cfg`.
@@ -59,7 +59,7 @@ pub struct Places {
     pub cluster: PathBuf,
 }
 
-impl Places {
+impl ConfigPaths {
     /// The package's own places.
     pub fn below(work_dir: &Path) -> Self {
         Self::within(&work_dir.join("config"))
@@ -133,7 +133,7 @@ pub struct Configured {
 
 impl Configured {
     /// Reads the files.
-    pub fn load(places: &Places) -> Self {
+    pub fn load(places: &ConfigPaths) -> Self {
         let (nodes, in_nodes) = nodes(&places.nodes);
         let (controller_cfg, mut in_controller) = properties(&places.controller);
         let (agent_cfg, mut in_agent) = properties(&places.ddb_agent);
@@ -298,7 +298,7 @@ fn is_controller(item: &str) -> bool {
 
 /// Reads a text file; none if it is not there.
 fn read(path: &Path) -> Result<Option<Text>, BadLine> {
-    files::read(path, FILE_MAX)
+    files::read_text(path, FILE_MAX)
         .map_err(|error| BadLine::unread(path, format!("it cannot be read: {error}")))
 }
 
@@ -414,7 +414,7 @@ fn is_example(address: &str) -> bool {
 }
 
 /// Sets aside what the examples say where other files name a cluster of several machines.
-fn set_aside(configured: &mut Configured, places: &Places) {
+fn set_aside(configured: &mut Configured, places: &ConfigPaths) {
     let real = |site: &Site| !is_example(&site.address);
     let listed = match &configured.nodes {
         Probe::Known(Some(nodes)) => {
@@ -758,7 +758,7 @@ fn matches(pattern: &str, text: &str) -> bool {
 // run there is written anew. The others still name the old host, whose nodes are not here.
 
 /// The controlling nodes of which a process was seen here, with where each listens if it says so.
-pub(crate) type Seen = BTreeMap<NodeRole, Option<Site>>;
+pub(crate) type SeenSites = BTreeMap<NodeRole, Option<Site>>;
 
 /// A file that describes a node of another host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -797,8 +797,8 @@ impl Configured {
     /// down just now are still this host's.
     pub(crate) fn believe(
         &mut self,
-        places: &Places,
-        seen: &Seen,
+        places: &ConfigPaths,
+        seen: &SeenSites,
         is_here: &dyn Fn(&str) -> Option<bool>,
     ) {
         for (role, own) in [

@@ -382,7 +382,7 @@ fn read_since(
     let Some(now) = Position::of(log)? else { return Ok(String::new()) };
     let from = since.filter(|p| p.file == now.file && p.bytes <= now.bytes).map_or(0, |p| p.bytes);
     let mut rest = Vec::new();
-    read(&mut open_file(log)?, from, now.bytes, &mut rest, each)?;
+    read_lines(&mut open_file(log)?, from, now.bytes, &mut rest, each)?;
     Ok(String::from_utf8_lossy(&rest).into_owned())
 }
 
@@ -429,7 +429,7 @@ fn advance(
     let from = follow.position.bytes;
     let to = now.bytes.min(from.saturating_add(LOOK_BYTES));
     let mut rest = std::mem::take(&mut follow.rest);
-    read(&mut file, from, to, &mut rest, &mut |line| {
+    read_lines(&mut file, from, to, &mut rest, &mut |line| {
         follow.found = if its_own { is_marker(line) } else { counts(line, started_ms, followed) };
         follow.found
     })?;
@@ -502,7 +502,7 @@ fn behind_ms(written_ms: i64, last_ms: i64) -> i64 {
 
 /// Reads bytes `from` to `to` and hands on each whole line; `rest` carries the unfinished one. Ends
 /// early when told that it was enough.
-fn read(
+fn read_lines(
     file: &mut File,
     from: u64,
     to: u64,
@@ -544,7 +544,7 @@ fn begin(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, b
     let mut first_time = |from: u64| {
         let mut found = None;
         let (mut whole, mut rest) = (from == 0, Vec::new());
-        read(log, from, bytes.min(from.saturating_add(block)), &mut rest, &mut |line| {
+        read_lines(log, from, bytes.min(from.saturating_add(block)), &mut rest, &mut |line| {
             // A line that is cut at its beginning has no time of its own.
             if std::mem::replace(&mut whole, true) {
                 found = time_ms(line);
@@ -584,7 +584,7 @@ fn search(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<Archiv
         let (from, reaches_back) = begin(&mut file, bytes, started_ms)?;
         seen.reach_back |= reaches_back;
         let to = bytes.min(from.saturating_add(bytes_max));
-        read(&mut file, from, to, &mut Vec::new(), &mut |line| {
+        read_lines(&mut file, from, to, &mut Vec::new(), &mut |line| {
             seen.found = counts(line, started_ms, false);
             seen.found
         })?;

@@ -108,7 +108,7 @@ fn default_config(folder: &Path, role: Option<NodeRole>) -> Option<PathBuf> {
 
 /// Reads `localSite` of a file, or the first entry of `sites`.
 fn local_site(config: &Path) -> Option<String> {
-    let text = files::read(config, FILE_MAX).ok()??;
+    let text = files::read_text(config, FILE_MAX).ok()??;
     let (properties, _) = Properties::read("", &text);
     let first = || properties.get("sites")?.split(',').next();
     properties.get("localSite").or_else(first).map(str::to_owned)

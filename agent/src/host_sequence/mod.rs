@@ -19,7 +19,7 @@ use grayfin_agent_core::{
     Body, HostLock, State,
     entries::Event,
     fence,
-    host_sequence::{self, Action, Checked, Failure, Outcome, Seen, Success},
+    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome, Success},
 };
 use grayfin_proto::running;
 use grayfin_types::{
@@ -93,7 +93,7 @@ pub struct Parts<E> {
     pub ledger: Arc<Ledger>,
     /// This host's configuration.
     pub settings: Arc<Settings>,
-    /// Which life of the machine it is; see [`crate::process::life`].
+    /// Which life of the machine it is; see [`crate::process::machine_life`].
     pub boot_id: String,
     /// Takes passing reports.
     pub passing: mpsc::Sender<Report>,
@@ -139,7 +139,7 @@ impl<E> Parts<E> {
         let staged = (token == Token(0)).then(|| installation.cluster.clone());
         let folder = match &staged {
             Some(cluster) => format!("stage-{cluster}"),
-            None => staging::of_lock(token),
+            None => staging::folder_of_lock(token),
         };
         let work = Work {
             host: settings.host.clone(),
@@ -149,7 +149,7 @@ impl<E> Parts<E> {
             plan: Arc::clone(plan),
             host_plan,
             state_dir: settings.state_dir.clone(),
-            work_dir: staging::make(settings, &folder)?,
+            work_dir: staging::make_folder(settings, &folder)?,
         };
         let records = LockRecords { ledger: Arc::clone(&self.ledger), token };
         let passing = Passing::new(settings.host.clone(), token, staged, self.passing.clone());
@@ -213,12 +213,12 @@ impl<E: Executor> Runner<E> {
                 () = self.wished() => continue,
             }
             if let Some(closed) = self.close_ended(&mut running) {
-                staging::remove(closed.work_dir());
+                staging::remove_folder(closed.work_dir());
             }
             let Some(now) = self.open(&mut running)? else {
                 if !std::mem::replace(&mut swept, true) {
                     // An earlier life may have ended just after a close.
-                    staging::sweep(&self.parts.settings, &self.parts.ledger);
+                    staging::sweep_folders(&self.parts.settings, &self.parts.ledger);
                 }
                 self.wait(&mut changed).await;
                 continue;
@@ -274,7 +274,7 @@ impl<E: Executor> Runner<E> {
     }
 
     async fn turn(&self, now: &Context, outcome: Option<Outcome>) -> Result<Turn, Fatal> {
-        let seen = Seen { boot_id: &self.parts.boot_id, outcome };
+        let seen = Circumstances { boot_id: &self.parts.boot_id, outcome };
         let action = self.parts.ledger.state(|state| {
             let lock = state.lock.as_ref().filter(|lock| lock.token == now.token());
             lock.map_or(Action::Rest, |lock| host_sequence::next(lock, &seen))
@@ -310,7 +310,7 @@ impl<E: Executor> Runner<E> {
     /// Writes an entry. False if the state changed under us and it does not fit any more: an order
     /// came, and the core is asked again.
     fn write(&self, now: &Context, event: Event) -> Result<bool, Fatal> {
-        tell(now.token(), &event);
+        log_change(now.token(), &event);
         match self.parts.ledger.append(Body::Sequence { token: now.token(), event }) {
             Ok(_) => Ok(true),
             Err(ledger::Error::Illegal(why)) => {
@@ -409,15 +409,15 @@ impl<E: Executor> Runner<E> {
     ) -> Result<Result<T, StepError>, Fatal> {
         let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_turn_round);
         let call = call(Arc::clone(&self.parts.executor), ctx.clone());
-        run(&self.parts.ledger, what, ctx, stop, wanted, call).await
+        run_call(&self.parts.ledger, what, ctx, stop, wanted, call).await
     }
 
     /// While the lock is open, so that no other host is down: a service that watches the installation's
     /// folder may restart nodes for it. Where nothing was upgraded, the next upgrade tidies up.
     async fn tidy(&self, now: &Context) {
-        running::reach(&["act.tidy.before"]);
+        running::pass_fail_point(&["act.tidy.before"]);
         staging::tidy(&*self.parts.executor, now).await;
-        running::reach(&["act.tidy.after"]);
+        running::pass_fail_point(&["act.tidy.after"]);
     }
 }
 
@@ -431,7 +431,7 @@ fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context
 /// of an upgrade alone, much metadata would never be through, however often somebody retries.
 fn limit_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
     let policy = &ctx.plan().policy;
-    let own_ms = plan::of(step, undo, policy, ctx.host_plan().nodes.len());
+    let own_ms = plan::step_limit_ms(step, undo, policy, ctx.host_plan().nodes.len());
     let backs_up = step == Step::Upgrade && !undo && ctx.backup_may_be_old();
     if backs_up { own_ms.saturating_add(policy.backup_timeout_ms) } else { own_ms }
 }
@@ -481,7 +481,7 @@ const GRACE: Duration = Duration::from_secs(20);
 const QUIET_MAX: Duration = Duration::from_secs(60);
 
 /// Runs a call to its end, its limit, or until `turned` says that it is not wanted any more.
-async fn run<T: Send + 'static>(
+async fn run_call<T: Send + 'static>(
     ledger: &Ledger,
     what: &str,
     ctx: &Context,
@@ -490,7 +490,7 @@ async fn run<T: Send + 'static>(
     call: impl Future<Output = Result<T, StepError>> + Send + 'static,
 ) -> Result<Result<T, StepError>, Fatal> {
     let step = ctx.step();
-    running::reach(&["act", what, step.name(), "before"]);
+    running::pass_fail_point(&["act", what, step.name(), "before"]);
     let mut changed = ledger.watch();
     // In a task of its own: a panic in a step is a failed step, not the end of the host agent.
     // In a set, so that it ends with us should we be dropped.
@@ -530,7 +530,7 @@ async fn run<T: Send + 'static>(
     if tokio::time::timeout(QUIET_MAX, ctx.quiet()).await.is_err() {
         return Err(Fatal::Stuck { step });
     }
-    running::reach(&["act", what, step.name(), "after"]);
+    running::pass_fail_point(&["act", what, step.name(), "after"]);
     Ok(match ended {
         Some(Ok(result)) => result,
         Some(Err(e)) if e.is_panic() => {
@@ -650,7 +650,7 @@ impl Reporting for Passing {
 // The log of a sequence: each change of state is told here, and only here.
 
 /// Logs a change of the sequence.
-fn tell(token: Token, event: &Event) {
+fn log_change(token: Token, event: &Event) {
     match event {
         Event::Started { step, attempt } => {
             tracing::info!(%token, %step, attempt, "step started");
@@ -693,12 +693,12 @@ mod tests {
     use super::*;
     use crate::{
         step_context::Seen,
-        testing::{Double, ForgetfulFile, work},
+        testing::{ForgetfulFile, PlayedSurroundings, work},
     };
 
     #[tokio::test]
     async fn an_upgrade_that_backs_up_first_has_the_time_for_both() {
-        let double = Arc::new(Double::default());
+        let double = Arc::new(PlayedSurroundings::default());
         let ctx = double.context(work(), Step::Upgrade);
         let both = || (limit_ms(&ctx, Step::Upgrade, false), limit_ms(&ctx, Step::Upgrade, true));
         let (there, back) = both();
@@ -715,7 +715,7 @@ mod tests {
 
     fn context() -> (Context, Stop) {
         let stop = Stop::default();
-        let whole = Arc::new(Double::default()).context(work(), Step::Stop);
+        let whole = Arc::new(PlayedSurroundings::default()).context(work(), Step::Stop);
         (whole.for_step(Step::Stop, false, LIMIT, stop.clone()), stop)
     }
 
@@ -725,7 +725,7 @@ mod tests {
         turned: bool,
         call: impl Future<Output = Result<Seen, StepError>> + Send + 'static,
     ) -> Result<Result<Seen, Code>, Fatal> {
-        let done = run(&ledger(), "execute", ctx, stop, |_| turned, call).await?;
+        let done = run_call(&ledger(), "execute", ctx, stop, |_| turned, call).await?;
         Ok(done.map_err(|e| e.code))
     }
 

@@ -103,7 +103,7 @@ impl<E: Executor> Staging<E> {
             return Ok(Err(failure(Step::Stage, StepError::new(Code::BadRequest, text))));
         };
         let nodes = whole.host_plan().nodes.len();
-        let limit = plan::of(Step::Stage, false, &whole.plan().policy, nodes);
+        let limit = plan::step_limit_ms(Step::Stage, false, &whole.plan().policy, nodes);
         let stop = Stop::default();
         let limit = Duration::from_millis(limit);
         let ctx = whole.for_step(Step::Stage, false, limit, stop.clone()).with_attempt(attempt);
@@ -117,12 +117,13 @@ impl<E: Executor> Staging<E> {
         let mine = ctx.clone();
         let all = async move { stage_all(&*executor, &mine).await };
         let ended =
-            host_sequence::run(&self.parts.ledger, "execute", &ctx, &stop, replaced, all).await?;
+            host_sequence::run_call(&self.parts.ledger, "execute", &ctx, &stop, replaced, all)
+                .await?;
         Ok(match ended {
             Ok(words) => Ok(success(&[&words.0], begun)),
             Err(e) => {
                 tidy(&*self.parts.executor, &ctx).await;
-                remove(ctx.work_dir());
+                remove_folder(ctx.work_dir());
                 Err(failure(Step::Stage, e))
             }
         })
@@ -170,19 +171,19 @@ pub(super) async fn tidy<E: Executor>(executor: &E, ctx: &Context) {
 }
 
 /// Removes a work folder.
-pub(super) fn remove(folder: &Path) {
+pub(super) fn remove_folder(folder: &Path) {
     if let Err(error) = may_block(|| std::fs::remove_dir_all(folder)) {
         tracing::warn!(%error, folder = %folder.display(), "cannot remove a work folder");
     }
 }
 
 /// Names the work folder of a lock.
-pub(super) fn of_lock(token: Token) -> String {
+pub(super) fn folder_of_lock(token: Token) -> String {
     format!("{LOCK_FOLDER}{token}")
 }
 
 /// Makes a work folder, durably: it keeps what the nodes are started with again.
-pub(super) fn make(settings: &Settings, name: &str) -> Result<PathBuf, Fatal> {
+pub(super) fn make_folder(settings: &Settings, name: &str) -> Result<PathBuf, Fatal> {
     let folder = settings.state_dir.join(WORK).join(name);
     match may_block(|| create_dirs_durably(&RealDisk, &folder, 0o755)) {
         Ok(()) => Ok(folder),
@@ -192,7 +193,7 @@ pub(super) fn make(settings: &Settings, name: &str) -> Result<PathBuf, Fatal> {
 
 /// Removes what holds have left that were closed just before an earlier life ended: their folders, and what
 /// they had copied for a backup.
-pub(super) fn sweep(settings: &Settings, ledger: &Ledger) {
+pub(super) fn sweep_folders(settings: &Settings, ledger: &Ledger) {
     let open = ledger.state(State::open_lock);
     for installation in &settings.installations {
         let (host, installation) = (settings.host.clone(), Arc::clone(installation));
@@ -203,13 +204,13 @@ pub(super) fn sweep(settings: &Settings, ledger: &Ledger) {
             }
         });
     }
-    let keep = open.map(|token| of_lock(token).into());
+    let keep = open.map(|token| folder_of_lock(token).into());
     let list = || std::fs::read_dir(settings.state_dir.join(WORK)).map(Vec::from_iter);
     for entry in may_block(list).unwrap_or_default().into_iter().flatten() {
         let name = entry.file_name();
         let of_a_lock = name.to_string_lossy().starts_with(LOCK_FOLDER);
         if of_a_lock && Some(&name) != keep.as_ref() {
-            remove(&entry.path());
+            remove_folder(&entry.path());
         }
     }
 }

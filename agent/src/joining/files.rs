@@ -15,7 +15,7 @@ use crate::{
     config::{Installation, Settings},
     files::{RealDisk, Space, changeable_folder, create_dirs_durably, volume_root, write_durably},
     joining::Chosen,
-    terminal::{Failure, Places},
+    terminal::{Failure, OwnFolders},
 };
 
 /// How a configuration begins that was made here, and that `leave` therefore removes.
@@ -130,7 +130,7 @@ fn give_back(file: &Path, before: &fs::Metadata) -> io::Result<()> {
 
 /// Writes `agent.toml`.
 pub(super) fn configuration(
-    places: &Places,
+    places: &OwnFolders,
     host: &HostId,
     coordinators: &[String],
     chosen: &[Chosen],
@@ -185,7 +185,7 @@ pub(super) fn configuration(
 
 /// Where backups go: to the volume with more room, of ours and that of the installation.
 fn backups(
-    places: &Places,
+    places: &OwnFolders,
     installations: usize,
     found: &crate::joining::find::Found,
     cluster: &ClusterId,
@@ -222,7 +222,7 @@ fn beside(server_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Says that there would be more room for backups where DolphinDB is, if nobody but root could change them there.
-pub(super) fn more_room(places: &Places, one: &Installation) -> Option<String> {
+pub(super) fn more_room(places: &OwnFolders, one: &Installation) -> Option<String> {
     // Otherwise somebody has chosen the folder.
     let is_ours = one.backup_dir.starts_with(&places.data);
     let is_less = || room(&one.server_dir) > room(&one.backup_dir);

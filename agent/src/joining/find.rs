@@ -22,7 +22,7 @@ use crate::{
     files::{self, volumes::remote},
     host::{
         EXECUTABLE, INIT_SCRIPT, NodeProcess,
-        config_files::{Configured, Places, is_here},
+        config_files::{ConfigPaths, Configured, is_here},
     },
     process::{
         how::user_name,
@@ -135,7 +135,7 @@ fn one(folder: &Path, processes: &[Process], units: &[Unit]) -> Found {
     let first = leading.or_else(|| processes.first());
     let work_dir = first.map_or_else(|| folder.join("clusterDemo"), |it| it.work_dir.clone());
     let executable = first.map_or_else(|| EXECUTABLE.to_owned(), |it| it.executable.clone());
-    let mut places = Places::below(&work_dir);
+    let mut places = ConfigPaths::below(&work_dir);
     processes.iter().for_each(|it| places.follow(&it.node));
     let mut configured = Configured::load(&places);
     let roles = processes.iter().filter_map(|it| Some((it.node.role?, it.node.site.clone())));
@@ -149,7 +149,7 @@ fn one(folder: &Path, processes: &[Process], units: &[Unit]) -> Found {
         .cloned()
         .collect();
     let running: Vec<Running> = processes.iter().map(Process::running).collect();
-    let of_units = of(units, folder, &running);
+    let of_units = units_of(units, folder, &running);
     let started = |role, key: &str, script: &str| {
         let by_script = start_of(role, script, &work_dir);
         let has_way = of_units.contains_key(key) || work_dir.join(script).is_file();
@@ -399,7 +399,7 @@ fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
     for folder in folders {
         for file in files(folder, "service") {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let Ok(Some(found)) = files::read(&file, SCRIPT_MAX) else { continue };
+            let Ok(Some(found)) = files::read_text(&file, SCRIPT_MAX) else { continue };
             let starts = found.text.lines().any(|line| line.trim_start().starts_with("ExecStart="));
             // The first folder wins, as for systemd.
             if starts && units.iter().all(|unit| unit.name != name) {
@@ -413,7 +413,7 @@ fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
 /// Finds the units that start an installation's controller and DolphinDB agent. The service that a node runs in is
 /// one of them only if it names the node or its folder: otherwise it is `crond.service`, `sshd.service` or another
 /// one that an upgrade must never stop.
-fn of(units: &[Unit], server_dir: &Path, running: &[Running]) -> BTreeMap<String, String> {
+fn units_of(units: &[Unit], server_dir: &Path, running: &[Running]) -> BTreeMap<String, String> {
     let folder = server_dir.display().to_string();
     let roles = [(NodeRole::Controller, "controller"), (NodeRole::DdbAgent, "ddb_agent")];
     let of_role = |(role, key): (NodeRole, &str)| {
@@ -456,7 +456,7 @@ fn start_of(role: NodeRole, vendors: &str, work_dir: &Path) -> Option<Vec<String
         return None;
     }
     let starts = |file: &PathBuf| {
-        let found = files::read(file, SCRIPT_MAX).ok().flatten().unwrap_or_default();
+        let found = files::read_text(file, SCRIPT_MAX).ok().flatten().unwrap_or_default();
         shell::read(&found.text).commands.iter().any(|command| is_start(command, role))
     };
     let script = files(work_dir, "sh").into_iter().take(SCRIPTS_MAX).find(starts)?;

@@ -32,13 +32,13 @@ use tokio::runtime::Runtime;
 use self::{
     files::Storage,
     find::{Found, Machine},
-    questions::Wanted,
+    questions::NamedOnCommandLine,
     request::{Asker, Caller},
 };
 use crate::{
     config::{Appearance, Error, Settings},
     terminal::{
-        CONFIG, Failure, Person, Places, Terminal, insists, load, misfit, plain_output, print,
+        CONFIG, Failure, OwnFolders, Person, Terminal, insists, load, misfit, plain_output, print,
         prober,
     },
 };
@@ -129,7 +129,7 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
     let first = asked.coordinator.as_deref().map(address).transpose()?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let places = Places::of(asked.dir.as_deref())?;
+    let places = OwnFolders::of(asked.dir.as_deref())?;
     if places.config.exists() && !asked.replace {
         return report(&places);
     }
@@ -139,7 +139,7 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
     }
     let mut person = Terminal { asks: !asked.yes && command_line::is_somebody_there() };
     without_root(is_root, &mut person)?;
-    let token = command_line::token(token_file);
+    let token = command_line::read_token(token_file);
     let token = token.map_err(|e| Failure::usage(None, e.to_string()))?;
     let runtime = crate::terminal::runtime()?;
     let asker = Asker { runtime: &runtime, token: &token, first: first.as_deref() };
@@ -151,7 +151,7 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
                 "Note: {config} stays as it is, so these change nothing: {options}."
             ));
         }
-        return request::run(&places, &asker, &mut person);
+        return request::renew(&places, &asker, &mut person);
     }
     // Before anybody is asked anything.
     let known = asker.try_token_and_wait(asked.host.as_ref(), &mut person)?;
@@ -160,7 +160,7 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
     }
     let named = asked.server_dir.as_slice();
     let discovered = find::look(&Machine::own(), named);
-    let wanted = Wanted { clusters: &asked.cluster, folders: named };
+    let wanted = NamedOnCommandLine { clusters: &asked.cluster, folders: named };
     let chosen = questions::installations(discovered, &wanted, &known.clusters, &mut person)?;
     let host = questions::host(asked.host.as_ref(), &known.host, &machine_name(), &mut person)?;
     asker.ensure_welcome(&host, asked.replace)?;
@@ -179,7 +179,7 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
     drop(room);
     let given = (&answer, asking.key.as_str());
     take_in(&site.settings, written, given, Some(&site.text), &mut person)?;
-    start(&places, &site.settings, &runtime)?;
+    start_service(&places, &site.settings, &runtime)?;
     let found = may_not_restart(&site.settings, &runtime)?;
     print(|out| {
         welcome(out, &places, &site, &answer.clusters, first.as_deref())?;
@@ -219,7 +219,7 @@ fn take_in(
 /// Reads where a coordinator is.
 fn address(typed: &str) -> Result<String, Failure> {
     ensure_no_token(typed)?;
-    grayfin_proto::calling::read(typed).map_err(|e| Failure::usage(None, e.to_string()))
+    grayfin_proto::calling::read_address(typed).map_err(|e| Failure::usage(None, e.to_string()))
 }
 
 /// Somebody may have typed the token itself into the command line. Then it is no secret any more.
@@ -267,7 +267,7 @@ const REDUCED: &str = "This is not root: the host agent will run as your account
 /// Makes the configuration, and reads it as the host agent will.
 fn site(
     asked: &Join,
-    places: &Places,
+    places: &OwnFolders,
     host: &HostId,
     coordinators: &[String],
     chosen: Vec<Chosen>,
@@ -338,7 +338,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// What the coordinators think of this host's agent.
 #[derive(Debug, PartialEq, Eq)]
-enum Standing {
+enum Membership {
     Connected,
     /// It runs and is refused.
     Refused(String),
@@ -346,7 +346,11 @@ enum Standing {
 }
 
 /// Starts the service, and waits until the coordinators know this host. Elsewhere somebody else starts it.
-fn start(places: &Places, settings: &Settings, runtime: &Runtime) -> Result<(), Failure> {
+fn start_service(
+    places: &OwnFolders,
+    settings: &Settings,
+    runtime: &Runtime,
+) -> Result<(), Failure> {
     let Some(service) = places.service else { return Ok(()) };
     install(service)?;
     // The coordinators remember for some minutes that an earlier certificate was refused.
@@ -362,15 +366,15 @@ fn start(places: &Places, settings: &Settings, runtime: &Runtime) -> Result<(), 
     let end = Instant::now() + CONNECTED_WITHIN;
     loop {
         let now = standing(settings, runtime);
-        let is_refused = matches!(now, Standing::Refused(_)) && now != before;
+        let is_refused = matches!(now, Membership::Refused(_)) && now != before;
         let why = match now {
-            Standing::Connected => return Ok(()),
-            Standing::Refused(_) | Standing::Away(_) if !is_refused && Instant::now() < end => {
+            Membership::Connected => return Ok(()),
+            Membership::Refused(_) | Membership::Away(_) if !is_refused && Instant::now() < end => {
                 runtime.block_on(async { tokio::time::sleep(PAUSE).await });
                 continue;
             }
-            Standing::Refused(why) => why,
-            Standing::Away(why) => format!("{why}; {} says more", service.log()),
+            Membership::Refused(why) => why,
+            Membership::Away(why) => format!("{why}; {} says more", service.log()),
         };
         let words = format!("this host has joined, and its agent does not get through: {why}");
         return Err(Failure { exit: 1, code: Some(Code::Unreachable), words });
@@ -407,24 +411,24 @@ pub(crate) fn start_again(stopped: Option<Service>, mut failure: Failure) -> Fai
 }
 
 /// Asks the coordinators about this host's agent.
-fn standing(settings: &Settings, runtime: &Runtime) -> Standing {
+fn standing(settings: &Settings, runtime: &Runtime) -> Membership {
     let caller = Caller::new(settings);
     let leader = runtime.block_on(caller.leader(&settings.coordinators));
     let leader = match leader {
         Ok(leader) => leader,
-        Err(troubles) => return Standing::Away(troubles.join("; ")),
+        Err(troubles) => return Membership::Away(troubles.join("; ")),
     };
     match runtime.block_on(caller.greet(&leader)) {
-        Ok(greeting) if greeting.connected => Standing::Connected,
-        Ok(greeting) if !greeting.refused.is_empty() => Standing::Refused(greeting.refused),
-        Ok(_) => Standing::Away(format!("it is not connected to `{leader}`")),
-        Err(unheard) => Standing::Away(unheard.why),
+        Ok(greeting) if greeting.connected => Membership::Connected,
+        Ok(greeting) if !greeting.refused.is_empty() => Membership::Refused(greeting.refused),
+        Ok(_) => Membership::Away(format!("it is not connected to `{leader}`")),
+        Err(unheard) => Membership::Away(unheard.why),
     }
 }
 
 /// Says how things stand on a host that has joined. Changes nothing, except that it makes the service if an earlier
 /// `join` ended before it could.
-fn report(places: &Places) -> Result<(), Failure> {
+fn report(places: &OwnFolders) -> Result<(), Failure> {
     let settings = load(&places.config)?;
     let mut out = plain_output();
     let (host, config) = (&settings.host, places.config.display());
@@ -432,12 +436,12 @@ fn report(places: &Places) -> Result<(), Failure> {
     settings.tls.check().map_err(|e| misfit(&settings.file, &e))?;
     let mut changed = "Nothing was changed";
     let why = match standing(&settings, &crate::terminal::runtime()?) {
-        Standing::Connected => {
+        Membership::Connected => {
             writeln!(out, "Its agent is connected. Nothing was changed.")?;
             return Ok(());
         }
-        Standing::Refused(why) => format!("its agent is refused: {why}"),
-        Standing::Away(why) => match places.service {
+        Membership::Refused(why) => format!("its agent is refused: {why}"),
+        Membership::Away(why) => match places.service {
             Some(service) if !service.is_active() => {
                 if install(service)? {
                     changed = "Its service was missing, and was made";
@@ -458,7 +462,7 @@ fn report(places: &Places) -> Result<(), Failure> {
 /// Says what has come of it, and what comes next.
 fn welcome(
     out: &mut impl Write,
-    places: &Places,
+    places: &OwnFolders,
     site: &Site,
     known: &[KnownCluster],
     coordinator: Option<&str>,

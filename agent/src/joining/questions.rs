@@ -28,7 +28,7 @@ use crate::{
 
 /// What the command line says of it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Wanted<'a> {
+pub(super) struct NamedOnCommandLine<'a> {
     /// `NAME`, or `FOLDER=NAME`.
     pub(super) clusters: &'a [String],
     /// Server folders to take; those that run if there are none.
@@ -38,7 +38,7 @@ pub(super) struct Wanted<'a> {
 /// Chooses installations and their clusters.
 pub(super) fn installations(
     discovered: Discovered,
-    wanted: &Wanted<'_>,
+    wanted: &NamedOnCommandLine<'_>,
     known: &[KnownCluster],
     person: &mut impl Person,
 ) -> Result<Vec<Chosen>, Failure> {
@@ -512,7 +512,7 @@ pub(crate) mod tests {
         person: &mut Played,
     ) -> Result<Vec<(String, String)>, String> {
         let clusters: Vec<String> = clusters.iter().map(|it| (*it).to_owned()).collect();
-        let wanted = Wanted { clusters: &clusters, folders: &[] };
+        let wanted = NamedOnCommandLine { clusters: &clusters, folders: &[] };
         let chosen = installations(all(found), &wanted, known, person).map_err(|e| e.words)?;
         let pair = |it: Chosen| (it.found.server_dir.display().to_string(), it.cluster.to_string());
         Ok(chosen.into_iter().map(pair).collect())
@@ -611,7 +611,7 @@ pub(crate) mod tests {
     #[test]
     fn a_folder_without_an_executable_does_not_join() {
         let folders = [PathBuf::from("/no/such/server")];
-        let wanted = Wanted { clusters: &[], folders: &folders };
+        let wanted = NamedOnCommandLine { clusters: &[], folders: &folders };
         let found = all(vec![found("/no/such/server", false)]);
         let refused = installations(found, &wanted, &[], &mut Played::default()).unwrap_err();
         assert!(refused.words.contains("no `/no/such/server/dolphindb`"), "{}", refused.words);

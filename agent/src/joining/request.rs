@@ -31,14 +31,14 @@ use crate::{
     coordinators,
     files::{LookAt, RealDisk, remove_tree},
     joining::{
-        Standing, Written,
+        Membership, Written,
         files::{first_and, take_room},
         find::{self, Machine},
         machine_id, refused, start_again, take_in,
     },
     ledger::{self, Locks},
     process::installation::HELD,
-    terminal::{Failure, Person, Places, load, plain_output},
+    terminal::{Failure, OwnFolders, Person, load, plain_output},
 };
 
 /// Where a machine keeps what tells it from others.
@@ -158,8 +158,8 @@ fn firewall(port: &str) -> String {
 // its configuration.
 
 /// Gets a certificate for the host that the configuration names.
-pub(super) fn run(
-    places: &Places,
+pub(super) fn renew(
+    places: &OwnFolders,
     asker: &Asker<'_>,
     person: &mut impl Person,
 ) -> Result<(), Failure> {
@@ -174,7 +174,7 @@ pub(super) fn run(
     let running = places.service.filter(grayfin_proto::service::Service::is_active);
     if running.is_none() {
         ensure_nobody_works(&settings)?;
-    } else if crate::joining::standing(&settings, asker.runtime) == Standing::Connected {
+    } else if crate::joining::standing(&settings, asker.runtime) == Membership::Connected {
         let words = format!(
             "the agent of `{host}` is connected, so its certificate is good: nothing was changed. To replace it all the same, stop that agent first"
         );
@@ -196,7 +196,7 @@ pub(super) fn run(
     let given = (&answer, asking.key.as_str());
     take_in(&settings, Written::default(), given, text.as_deref(), person)
         .map_err(|failure| start_again(running, failure))?;
-    crate::joining::start(places, &load(&places.config)?, asker.runtime)?;
+    crate::joining::start_service(places, &load(&places.config)?, asker.runtime)?;
     let mut out = plain_output();
     writeln!(out, "`{host}` has a new certificate. No DolphinDB node was restarted.")?;
     if text.is_some() {

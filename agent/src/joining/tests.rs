@@ -75,7 +75,7 @@ fn found(folder: &str) -> Found {
 #[test]
 fn what_is_written_is_a_configuration_that_says_what_was_found() {
     let folder = tempfile::tempdir().unwrap();
-    let places = Places::of(Some(folder.path())).unwrap();
+    let places = OwnFolders::of(Some(folder.path())).unwrap();
     let one = |cluster: &str, folder: &str| Chosen {
         found: found(folder),
         cluster: cluster.parse().unwrap(),
@@ -160,7 +160,7 @@ fn a_strict_umask_does_not_close_them_either() {
 #[test]
 fn nobody_is_asked_for_what_could_not_be_written() {
     let folder = tempfile::tempdir().unwrap();
-    let places = Places::of(Some(folder.path())).unwrap();
+    let places = OwnFolders::of(Some(folder.path())).unwrap();
     let chosen = [Chosen { found: found("/a/server"), cluster: "trade".parse().unwrap() }];
     let (host, coordinators) = ("db1".parse().unwrap(), ["c1:7430".to_owned()]);
     let text = configuration(&places, &host, &coordinators, &chosen, &Storage::default());
@@ -301,7 +301,7 @@ fn node(alias: &str, address: &str) -> NodeSpec {
 #[test]
 fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     let folder = tempfile::tempdir().unwrap();
-    let places = Places::of(Some(folder.path())).unwrap();
+    let places = OwnFolders::of(Some(folder.path())).unwrap();
     let (one, two, three) = (node("a", "10.0.0.1"), node("b", "10.0.0.2"), node("c", "10.0.0.3"));
     let nodes = vec![one.clone(), two, three];
     let found =

@@ -348,7 +348,7 @@ impl Ledger {
                 .zip(&entries)
                 .filter(|(at, _)| *at > position)
                 .filter_map(|(at, entry)| {
-                    entries::of(&self.host, at, &inner.log.chain_at(at), entry)
+                    entries::report_of(&self.host, at, &inner.log.chain_at(at), entry)
                 })
                 .take(max)
                 .collect()
@@ -377,7 +377,7 @@ impl Inner {
     }
 
     fn remember(&mut self, host: &HostId, position: u64, chain: &str, entry: &Entry) {
-        let Some(report) = entries::of(host, position, chain, entry) else { return };
+        let Some(report) = entries::report_of(host, position, chain, entry) else { return };
         self.recent.push_back(report);
         if self.recent.len() > RECENT
             && let Some(oldest) = self.recent.pop_front()
@@ -390,13 +390,13 @@ impl Inner {
 /// Appends, with fail points around it.
 fn append(log: &mut Log, entry: &Entry) -> Result<u64, Error> {
     let name = name_of(&entry.body);
-    running::reach(&["ledger", &name, "before"]);
-    if running::hit(&["ledger", &name, "torn"]) {
+    running::pass_fail_point(&["ledger", &name, "before"]);
+    if running::is_fail_point(&["ledger", &name, "torn"]) {
         log.append_torn(entry);
-        running::end(&format!("ledger.{name}.torn"));
+        running::end_at_fail_point(&format!("ledger.{name}.torn"));
     }
     let position = log.append(entry)?;
-    running::reach(&["ledger", &name, "after"]);
+    running::pass_fail_point(&["ledger", &name, "after"]);
     Ok(position)
 }
 
@@ -560,7 +560,7 @@ const fn end_name(state: &SequenceState) -> &'static str {
 }
 
 /// Lists every fail point.
-pub fn all() -> Vec<String> {
+pub fn fail_points() -> Vec<String> {
     let mut kinds: Vec<String> =
         ["made", "welcomed", "raised", "promised", "first_start", "captured"]
             .into_iter()

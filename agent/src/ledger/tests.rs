@@ -349,7 +349,7 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
 
 #[test]
 fn names_are_unique_and_know_every_step() {
-    let names = all();
+    let names = fail_points();
     let unique: BTreeSet<_> = names.iter().collect();
     assert_eq!(unique.len(), names.len());
     for step in Step::ALL {

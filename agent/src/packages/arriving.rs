@@ -13,7 +13,7 @@ use crate::files::{Disk, RealDisk, Space, create_dirs_durably, modified_ns, writ
 
 /// A package to be fetched.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PackageToFetch {
     /// File name.
     pub file: String,
     /// SHA-256 in hex.
@@ -58,7 +58,7 @@ impl Trouble {
 /// A package on its way into a folder. All functions block for the time of a write.
 #[derive(Debug)]
 pub struct Part {
-    wanted: Wanted,
+    wanted: PackageToFetch,
     target: PathBuf,
     path: PathBuf,
     file: Arriving,
@@ -66,7 +66,7 @@ pub struct Part {
 
 impl Part {
     /// Goes on with what an earlier attempt left, or begins.
-    pub fn open(target: &Path, wanted: &Wanted) -> Result<Self, Trouble> {
+    pub fn open(target: &Path, wanted: &PackageToFetch) -> Result<Self, Trouble> {
         let folder = target.parent().unwrap_or_else(|| Path::new("/"));
         create_dirs_durably(&RealDisk, folder, 0o755)
             .map_err(|e| Trouble::lasting(Code::PackageMissing, chain(&e)))?;
@@ -299,10 +299,10 @@ mod tests {
 
     const FILE: &str = "DolphinDB_Linux64_V2.00.16.2.zip";
 
-    fn wanted(bytes: &[u8]) -> Wanted {
+    fn wanted(bytes: &[u8]) -> PackageToFetch {
         let sha256 = HEXLOWER.encode(&Sha256::digest(bytes));
         let bytes = bytes.len() as u64;
-        Wanted { file: FILE.to_owned(), sha256, bytes, free_floor_bytes: 0 }
+        PackageToFetch { file: FILE.to_owned(), sha256, bytes, free_floor_bytes: 0 }
     }
 
     #[test]
@@ -346,7 +346,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join(FILE);
         let wanted = wanted(b"abcdefg");
-        let greedy = Wanted { free_floor_bytes: u64::MAX, ..wanted.clone() };
+        let greedy = PackageToFetch { free_floor_bytes: u64::MAX, ..wanted.clone() };
         let error = Part::open(&target, &greedy).unwrap_err();
         assert_eq!((error.code, error.lasts), (Code::DiskTooSmall, true));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

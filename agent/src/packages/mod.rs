@@ -35,7 +35,7 @@ use crate::{
     process::launch::{c_library_in, leading_number, names_of},
 };
 
-pub use arriving::{Fetched, Part, Trouble, Wanted};
+pub use arriving::{Fetched, PackageToFetch, Part, Trouble};
 pub use unpacked::{STAGE_PREFIX, Staged, Unpack, is_stage, own_folder, stage_place, unpack};
 
 /// The top folder of every package.
@@ -221,7 +221,7 @@ pub fn inspect(
     control: &Control,
 ) -> Result<Inspection, Error> {
     let (sha256, bytes) = hash_file(disk, path, control)?;
-    let mut archive = open(disk, path)?;
+    let mut archive = open_package(disk, path)?;
     let safe = check_entries(path, bytes, &mut archive)?;
     let mut hints = Hints::default();
     for (at, entry) in &safe {
@@ -256,7 +256,7 @@ pub fn inspect(
 
 /// Lists the paths below `server/` of all files in a package, from its directory alone.
 pub fn list_names(disk: &dyn Disk, path: &Path) -> Result<BTreeSet<PathBuf>, Error> {
-    let mut archive = open(disk, path)?;
+    let mut archive = open_package(disk, path)?;
     let bytes = fs::metadata(path).map_err(files::Error::at("look at", path))?.len();
     let safe = check_entries(path, bytes, &mut archive)?;
     Ok(safe.into_values().filter(|e| !e.is_dir).map(|e| e.path).collect())
@@ -269,7 +269,7 @@ pub fn read_file(
     file: &str,
     max: u64,
 ) -> Result<Option<Vec<u8>>, Error> {
-    let mut archive = open(disk, package)?;
+    let mut archive = open_package(disk, package)?;
     let mut entry = match archive.by_name(&format!("{TOP}/{file}")) {
         Ok(entry) => entry,
         Err(zip::result::ZipError::FileNotFound) => return Ok(None),
@@ -281,7 +281,7 @@ pub fn read_file(
     Ok((bytes.len() as u64 <= max).then_some(bytes))
 }
 
-fn open(disk: &dyn Disk, path: &Path) -> Result<ZipArchive<File>, Error> {
+fn open_package(disk: &dyn Disk, path: &Path) -> Result<ZipArchive<File>, Error> {
     let file = match disk.open_read(path) {
         Ok(file) => file,
         Err(e) if e.kind() == io::ErrorKind::NotFound => {

@@ -16,7 +16,7 @@ use crate::{
         ManifestError, Owners, below, create_dir_durably, encode_path, read_manifest, remove_tree,
         rename_durably, volumes::mount_id, write_manifest,
     },
-    packages::{BINARY, Error, SafeEntry, TOP, check_entries, corrupt, open, read_entry},
+    packages::{BINARY, Error, SafeEntry, TOP, check_entries, corrupt, open_package, read_entry},
 };
 
 // ----
@@ -43,7 +43,7 @@ pub struct Unpack<'a> {
 /// what there is for the caller to remove.
 pub fn unpack(how: &Unpack<'_>, package: &Path, target: &Path) -> Result<Vec<Entry>, Error> {
     let metadata = std::fs::metadata(package).map_err(FilesError::at("look at", package))?;
-    let mut archive = open(how.disk, package)?;
+    let mut archive = open_package(how.disk, package)?;
     let safe = check_entries(package, metadata.len(), &mut archive)?;
     let mtime_ns = crate::files::modified_ns(&metadata);
     let attributes = |mode| Attributes {

@@ -30,7 +30,7 @@ use crate::{
         pool::{AskError, Lease, Pool},
     },
     host::config_files::{BadLine, Configured, Nodes, Properties},
-    probe::{Prober, chunks::Wanted, fact, node::Answer, surroundings, uses},
+    probe::{Prober, chunks::ScanInput, fact, node::Answer, surroundings, uses},
 };
 
 /// What the controllers start data and compute nodes with: the live `cluster.cfg`.
@@ -170,7 +170,7 @@ impl Prober {
         };
         let row = from.nodes.known().and_then(|rows| rows.iter().find(|r| r.spec.alias == *leader));
         if let Some(turn) = self.0.scanner.begin() {
-            let wanted = Wanted {
+            let wanted = ScanInput {
                 leader: spec.clone(),
                 factor: small(&from.factor).known().copied(),
                 nodes: nodes.iter().map(|node| node.spec.clone()).collect(),
@@ -578,7 +578,7 @@ impl Prober {
         let sign = (spec.alias.clone(), digest);
         let cfg = self.cluster_cfg(&mut lease, &call, sign, cfg_age).await;
         let workers = listed.as_ref().map_or(configured_nodes, |listed| &listed.nodes);
-        let settings = cfg.as_ref().map(|cfg| surroundings::of_cluster(cfg, workers));
+        let settings = cfg.as_ref().map(|cfg| surroundings::cluster_settings(cfg, workers));
         FromLeader {
             nodes: fact(nodes),
             listed: fact(listed.map(|nodes| nodes.nodes)),

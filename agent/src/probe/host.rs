@@ -194,7 +194,7 @@ impl Prober {
             licence: licence.facts,
             plugins: blocking.plugins,
             memory,
-            settings: Probe::Known(surroundings::own(&settings, &local.configured)),
+            settings: Probe::Known(surroundings::own_settings(&settings, &local.configured)),
             problems,
             notes: blocking.notes,
             // The link adds this, too.
@@ -335,7 +335,7 @@ impl Prober {
             let asked = self.each(controllers_of(&topology.all), |prober, spec| async move {
                 let (pool, call) = (&prober.0.pool, Call::urgent(prober.0.options.probe));
                 let file = &prober.0.installation.credentials_file;
-                node::problems(pool, &spec, &call, file).await
+                node::missing_rights(pool, &spec, &call, file).await
             });
             asked.await
         } else {

@@ -79,7 +79,7 @@ pub(super) fn own_lines(
     target: Option<&DdbVersion>,
 ) -> Option<Problem> {
     let file = installation.server_dir.join(NAME);
-    let has = files::read(&file, BYTES_MAX).ok()??.text;
+    let has = files::read_text(&file, BYTES_MAX).ok()??.text;
     let of = |version: &DdbVersion| {
         let package = packages::find(&installation.package_dir, version).ok()?;
         let bytes = read_file(&RealDisk, &package.path, NAME, BYTES_MAX).ok()??;
@@ -173,7 +173,7 @@ impl Startup {
                 continue;
             }
             let text = texts.entry(file).or_insert_with_key(|file| {
-                let read = files::read(file, TEXT_MAX).ok().flatten().unwrap_or_default();
+                let read = files::read_text(file, TEXT_MAX).ok().flatten().unwrap_or_default();
                 without_comments(&read.text)
             });
             files.extend(run_by(text).filter_map(|name| Some((home, found(home, name)?))));

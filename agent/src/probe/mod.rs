@@ -50,7 +50,7 @@ use crate::{
     files::{RealDisk, write_durably},
     host::{
         NodeProcess, Processes,
-        config_files::{self, Configured, Nodes, Places, Seen, Stamp, is_here},
+        config_files::{self, ConfigPaths, Configured, Nodes, SeenSites, Stamp, is_here},
         logs,
     },
     ledger::Ledger,
@@ -205,11 +205,11 @@ struct Inner {
 /// What is remembered between looks.
 #[derive(Debug)]
 struct Memo {
-    places: Places,
+    places: ConfigPaths,
     /// What the files said, their state then, and what had been seen here.
-    configured: Option<(Stamp, Seen, Arc<Configured>)>,
+    configured: Option<(Stamp, SeenSites, Arc<Configured>)>,
     /// Who runs here, or did: that stays true while it is down.
-    seen: Seen,
+    seen: SeenSites,
     live: Option<(Instant, Nodes)>,
     /// Where nodes log, by what their processes said.
     logs: BTreeMap<NodeAlias, PathBuf>,
@@ -247,9 +247,9 @@ impl Prober {
     ) -> Self {
         let credentials = Arc::new(Credentials::new(installation.credentials_file.clone()));
         let memo = Memo {
-            places: Places::below(&installation.work_dir),
+            places: ConfigPaths::below(&installation.work_dir),
             configured: None,
-            seen: Seen::new(),
+            seen: SeenSites::new(),
             live: None,
             logs: BTreeMap::new(),
             cluster_cfg: None,

@@ -323,7 +323,7 @@ const NEEDED: &str = "startDataNode";
 
 /// Asks one controller what the account may do; every one of a cluster knows the same accounts. A login
 /// that is refused is told by the accounts themselves.
-pub(super) async fn problems(
+pub(super) async fn missing_rights(
     pool: &Pool,
     spec: &NodeSpec,
     call: &Call,

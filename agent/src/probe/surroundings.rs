@@ -326,8 +326,8 @@ pub(super) fn without_comments(text: &str) -> String {
 const VALUE_MAX: usize = 200;
 
 /// What this host's own nodes are configured with. A controller reads its file again when it starts;
-/// what data and compute nodes start with is in the live `cluster.cfg`: see [`of_cluster`].
-pub(super) fn own(nodes: &[NodeSettings], configured: &Configured) -> SettingsFacts {
+/// what data and compute nodes start with is in the live `cluster.cfg`: see [`cluster_settings`].
+pub(super) fn own_settings(nodes: &[NodeSettings], configured: &Configured) -> SettingsFacts {
     let mut values = Vec::new();
     for node in nodes {
         let spec = &node.source.spec;
@@ -350,7 +350,7 @@ pub(super) fn own(nodes: &[NodeSettings], configured: &Configured) -> SettingsFa
 }
 
 /// What the live `cluster.cfg` says for each data and compute node.
-pub(super) fn of_cluster(cfg: &Properties, nodes: &[NodeSpec]) -> SettingsFacts {
+pub(super) fn cluster_settings(cfg: &Properties, nodes: &[NodeSpec]) -> SettingsFacts {
     let lines = cfg.pairs();
     let worker = |node: &&NodeSpec| matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode);
     let mut values = Vec::new();
@@ -446,7 +446,7 @@ mod tests {
         let text = "maxMemSize=8\nn1.OLAPCacheEngineSize=6\nworkerNum=4\n%.TSDBCacheEngineSize=2\n";
         let cfg = Properties::parse("cluster.cfg", text).unwrap();
         let nodes = [spec("c1", NodeRole::Controller), spec("n1", NodeRole::DataNode)];
-        let facts = of_cluster(&cfg, &nodes);
+        let facts = cluster_settings(&cfg, &nodes);
         let found: Vec<String> =
             facts.values.iter().map(|v| format!("{} {}={}", v.node, v.key, v.value)).collect();
         assert_eq!(

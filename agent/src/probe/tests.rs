@@ -462,7 +462,7 @@ async fn the_account_that_starts_nodes_must_be_an_administrator() {
             Value::table([("userId", users), ("isAdmin", column)]).unwrap(),
         );
         cluster.prober.0.pool.credentials().refresh();
-        let found = node::problems(&cluster.prober.0.pool, &node.spec, &call, file).await;
+        let found = node::missing_rights(&cluster.prober.0.pool, &node.spec, &call, file).await;
         assert_eq!(found.first().map(|problem| problem.code), code, "{found:?}");
         let named = found.iter().all(|p| p.detail.contains("startDataNode"));
         assert!(named && found.len() < 2, "{found:?}");

@@ -293,7 +293,7 @@ impl Prober {
         asked.extend(own.iter().find(is(NodeRole::DataNode)).cloned());
         self.try_all(&asked, None, &[]).await;
         let file = &inner.installation.credentials_file;
-        let mut problems = node::problems(&inner.pool, &controller, &call, file).await;
+        let mut problems = node::missing_rights(&inner.pool, &controller, &call, file).await;
         problems.extend(credentials.problems());
         let asked = asked.into_iter().map(|node| node.alias).collect();
         Accounts { asked, silent, problems }

@@ -189,7 +189,7 @@ impl Helper {
                 group.kill();
             }
             for identity in &left {
-                if matches!(process::send(identity, process::Ending::Kill), Ok(true)) {
+                if matches!(process::send_signal(identity, process::Ending::Kill), Ok(true)) {
                     ended += 1;
                 }
             }

@@ -86,7 +86,7 @@ impl HowRun {
             },
             umask: u32::from_str_radix(&line("Umask")?, 8).unwrap_or(0o022),
             limits: parse_limits(&limits),
-            cgroup: process::of(pid).unwrap_or_default(),
+            cgroup: process::cgroups_of(pid).unwrap_or_default(),
         })
     }
 

@@ -130,7 +130,7 @@ impl Place {
     }
 
     fn owns(&self, pid: u32) -> Result<bool, Error> {
-        match process::link(pid, "exe") {
+        match process::read_link(pid, "exe") {
             Ok((path, _)) if self.in_our_namespace(pid) => Ok(self.covers(&path)),
             Ok((path, _)) => {
                 let is_known = || self.inode_of(pid).is_some_and(|it| self.inodes.contains(&it));

@@ -392,7 +392,7 @@ fn end_descendants(how: process::Ending) {
     for pid in with_descendants(&all, vec![std::process::id()]).into_iter().skip(1) {
         if let Ok(Some(identity)) = identify(pid) {
             // One that ended or changed meanwhile is met again in the next round.
-            drop(process::send(&identity, how));
+            drop(process::send_signal(&identity, how));
         }
     }
 }

@@ -253,7 +253,7 @@ pub(crate) fn pids() -> io::Result<Vec<u32>> {
 }
 
 /// Reads a link of a process; the flag tells whether the kernel marked its target as deleted.
-pub(crate) fn link(pid: u32, what: &str) -> io::Result<(PathBuf, bool)> {
+pub(crate) fn read_link(pid: u32, what: &str) -> io::Result<(PathBuf, bool)> {
     let target = fs::read_link(path_of(pid, what))?;
     let bytes = target.as_os_str().as_bytes();
     match bytes.strip_suffix(DELETED.as_bytes()) {
@@ -324,7 +324,7 @@ pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
     if before.is_dead() {
         return Ok(None);
     }
-    let read = |what: &'static str| match link(pid, what) {
+    let read = |what: &'static str| match read_link(pid, what) {
         Ok(link) => Ok(Some(link)),
         Err(e) if is_gone(&e) => Ok(None),
         Err(e) => Err(Error::at("read", path_of(pid, what))(e)),
@@ -417,7 +417,7 @@ impl Ending {
 ///
 /// The handle is opened first and the identity is checked through it afterwards, so that the
 /// signal cannot reach another process that got the pid in between.
-pub fn send(seen: &ProcessIdentity, ending: Ending) -> Result<bool, Error> {
+pub fn send_signal(seen: &ProcessIdentity, ending: Ending) -> Result<bool, Error> {
     let Some(pid) = raw(seen.pid) else {
         return Err(Error::NotTheSame { pid: seen.pid, what: "it is no process id".into() });
     };
@@ -495,7 +495,7 @@ fn failed_io(pid: u32, source: io::Error) -> Error {
 // `KillMode=process` for that reason).
 
 /// Where a process is, one line per hierarchy: `0::/system.slice/x.service`.
-fn of(pid: u32) -> io::Result<String> {
+fn cgroups_of(pid: u32) -> io::Result<String> {
     fs::read_to_string(path_of(pid, "cgroup"))
 }
 
@@ -524,7 +524,7 @@ fn ends_with_login(line: &str) -> bool {
 /// Files to which a pid must be written so that it joins the groups of a `/proc/PID/cgroup` text;
 /// those that exist, outlast a login, and where this process is not already.
 fn joins(text: &str) -> Vec<PathBuf> {
-    let own = of(std::process::id()).unwrap_or_default();
+    let own = cgroups_of(std::process::id()).unwrap_or_default();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     text.lines()
         .filter(|line| !own.lines().any(|mine| mine == *line) && !ends_with_login(line))
@@ -577,7 +577,7 @@ impl Group {
     }
 
     fn place(name: &str) -> Option<Self> {
-        let own = of(std::process::id()).ok()?;
+        let own = cgroups_of(std::process::id()).ok()?;
         let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
         let path = mount_of(&mounts, "")?.join(own.trim_start_matches('/')).join(name);
@@ -616,7 +616,7 @@ impl Group {
 /// Returns a text that is another one after a restart, when everything that ran on this host is gone: the
 /// kernel's boot id, and the start of the first process. The first process matters in containers and PID
 /// namespaces: the kernel lives on when such a machine is restarted.
-pub fn life() -> io::Result<String> {
+pub fn machine_life() -> io::Result<String> {
     let stat = fs::read_to_string("/proc/1/stat")?;
     // The name may hold spaces and brackets; the last bracket ends it. Field 22 is the start time.
     let start = stat
@@ -688,10 +688,10 @@ mod tests {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let seen = identify(child.id()).unwrap().unwrap();
         let gone = gone(&seen);
-        assert!(send(&seen, Ending::Terminate).unwrap());
+        assert!(send_signal(&seen, Ending::Terminate).unwrap());
         tokio::time::timeout(Duration::from_secs(60), gone).await.unwrap().unwrap();
         child.wait().unwrap();
-        assert!(!send(&seen, Ending::Terminate).unwrap());
+        assert!(!send_signal(&seen, Ending::Terminate).unwrap());
     }
 
     #[test]
@@ -700,9 +700,9 @@ mod tests {
         let seen = identify(child.id()).unwrap().unwrap();
         // What the ledger would hold if the pid had belonged to an earlier process.
         let earlier = ProcessIdentity { start_ticks: seen.start_ticks - 5, ..seen.clone() };
-        assert!(!send(&earlier, Ending::Kill).unwrap());
+        assert!(!send_signal(&earlier, Ending::Kill).unwrap());
         let other = ProcessIdentity { executable: "/srv/server/node".into(), ..seen.clone() };
-        assert!(matches!(send(&other, Ending::Kill), Err(Error::NotTheSame { .. })));
+        assert!(matches!(send_signal(&other, Ending::Kill), Err(Error::NotTheSame { .. })));
         assert!(is_alive(&seen).unwrap(), "it was not touched");
         child.kill().unwrap();
         child.wait().unwrap();
@@ -753,8 +753,8 @@ mod tests {
 
     #[test]
     fn it_stays_the_same_while_the_machine_runs() {
-        let life = life().unwrap();
-        assert_eq!(life, super::life().unwrap());
+        let life = machine_life().unwrap();
+        assert_eq!(life, machine_life().unwrap());
         assert!(life.len() > 36 + 1, "{life}");
     }
 }

@@ -113,7 +113,7 @@ fn name_of_main(units: &str, pid: u32) -> Option<String> {
 }
 
 fn is_wrapper(pid: u32) -> bool {
-    let program = process::link(pid, "exe").ok();
+    let program = process::read_link(pid, "exe").ok();
     let name = program.as_ref().and_then(|(path, _)| path.file_name()?.to_str());
     name.is_some_and(|name| WRAPPERS.contains(&name))
 }
@@ -131,7 +131,7 @@ impl Systemctl {
 
     /// Finds the unit whose main process this is, or a script that waits for it; none if it does not run under one.
     pub async fn unit_of(&self, process: &ProcessIdentity) -> Result<Option<String>, Error> {
-        let text = |pid| process::of(pid).unwrap_or_default();
+        let text = |pid| process::cgroups_of(pid).unwrap_or_default();
         // `su` opens a login session, and leaves the unit's control group with all that it starts. What has called it
         // stays there.
         let run_by = with_wrappers(process.pid);
@@ -193,7 +193,7 @@ impl Systemctl {
         others: &[ProcessIdentity],
     ) -> Result<(), String> {
         let group = |pid| {
-            process::of(pid)
+            process::cgroups_of(pid)
                 .map_err(|e| format!("the control group of process {pid} is unknown: {e}"))
         };
         let (theirs, own) = (group(first.pid)?, group(std::process::id())?);

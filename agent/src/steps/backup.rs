@@ -487,7 +487,7 @@ mod tests {
     use super::*;
     use crate::{
         step_context::{Stop, Work},
-        testing::{Double, installation, work},
+        testing::{PlayedSurroundings, installation, work},
     };
 
     /// The nodes of a host start again while a copy still hangs on a silent volume.
@@ -517,7 +517,7 @@ mod tests {
         let partial = installation.backup_dir.join(partial_name(&work.host, "b1"));
         // Nothing of ours is as deep, so it is not removed.
         fs::create_dir_all(partial.join("deep/".repeat(70))).unwrap();
-        let ctx = Arc::new(Double::default()).context(work, Step::Backup);
+        let ctx = Arc::new(PlayedSurroundings::default()).context(work, Step::Backup);
         ctx.journal(NAME, &"b1").unwrap();
         let steps = HostSteps::new(BTreeMap::new());
         steps.interlock(&ctx).turn_on(&*steps.disk).unwrap();
@@ -531,7 +531,7 @@ mod tests {
     /// A host whose controller has a Raft log, and a proven backup of it.
     struct BackedUp {
         dir: tempfile::TempDir,
-        double: Arc<Double>,
+        double: Arc<PlayedSurroundings>,
         backup: Context,
         steps: HostSteps,
     }
@@ -552,7 +552,7 @@ mod tests {
             let parts: Vec<Part> = vec![serde_json::from_value(part).unwrap()];
             let work_dir = dir.path().join("work");
             let work = Work { installation: Arc::new(installation), work_dir, ..work() };
-            let double = Arc::new(Double::default());
+            let double = Arc::new(PlayedSurroundings::default());
             let backup = double.context(work, Step::Backup);
             backup.capture("backup-parts", &parts).unwrap();
             let steps = HostSteps::new(BTreeMap::new());

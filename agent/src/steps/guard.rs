@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::{
     checks::start_command::{file_of, read_settings, shown},
     files::{RealDisk, read_own, write_durably},
-    step_context::{Context, GO_FRESH_MAX, Pauses, Seen, StepError, StopPermit},
+    step_context::{Context, PERMIT_FRESH_MAX, Pauses, Seen, StepError, StopPermit},
     steps::{HostSteps, Precheck, file_error, interlock::Lock},
 };
 
@@ -195,7 +195,7 @@ async fn renewed(
     permit: StopPermit,
     began: Instant,
 ) -> Result<StopPermit, StepError> {
-    if permit.age() <= GO_FRESH_MAX / 2 {
+    if permit.age() <= PERMIT_FRESH_MAX / 2 {
         return Ok(permit);
     }
     let permit = ctx.ask_permit(nodes).await?;
@@ -354,11 +354,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::testing::{Double, work};
+    use crate::testing::{PlayedSurroundings, work};
 
     #[tokio::test(start_paused = true)]
     async fn a_permit_that_grew_old_during_a_slow_look_is_asked_for_again() {
-        let double = Arc::new(Double::default());
+        let double = Arc::new(PlayedSurroundings::default());
         let ctx = double.context(work(), Step::Stop);
         let nodes: [NodeAlias; 1] = ["node43".parse().unwrap()];
         for (look_s, asked) in [(1, 1), (8, 3)] {

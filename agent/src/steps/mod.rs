@@ -181,7 +181,7 @@ pub const FAIL_POINTS: [&str; 21] = [
 /// Ends the process if a test wants it to end here; see [`FAIL_POINTS`].
 fn fail_point(name: &'static str) {
     debug_assert!(FAIL_POINTS.contains(&name), "{name} is not listed");
-    grayfin_proto::running::reach(&[name]);
+    grayfin_proto::running::pass_fail_point(&[name]);
 }
 
 /// Carries out steps on this host.

@@ -265,7 +265,7 @@ struct Ending {
 /// Tells each to end, with SIGTERM. Who was told is durable before (`told`): undoing waits for them.
 fn tell(processes: &[Ending]) -> Result<(), StepError> {
     for one in processes {
-        process::send(&one.identity, process::Ending::Terminate)
+        process::send_signal(&one.identity, process::Ending::Terminate)
             .map_err(|e| process_error(&e, "end a process"))?;
     }
     Ok(())
@@ -299,7 +299,7 @@ async fn end(ctx: &Context, processes: &[Ending]) -> Result<String, StepError> {
         return Err(StepError::new(Code::StopFailed, text));
     }
     for one in &left {
-        process::send(&one.identity, process::Ending::Kill).map_err(failed)?;
+        process::send_signal(&one.identity, process::Ending::Kill).map_err(failed)?;
     }
     let shown = names(&left);
     let still = wait_gone(ctx, &left, KILL_MARGIN).await?;
@@ -440,7 +440,7 @@ mod tests {
     async fn who_takes_long_to_stop_is_named_with_the_time_that_is_left() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let identity = identify(child.id()).unwrap().unwrap();
-        let double = Arc::new(testing::Double::default());
+        let double = Arc::new(testing::PlayedSurroundings::default());
         let ctx = double.context(testing::work(), Step::Quiesce);
         let one = Ending { node: "node43".parse().unwrap(), identity };
         let left = wait_gone(&ctx, &[one], Duration::from_secs(25)).await.unwrap();
@@ -478,7 +478,8 @@ mod tests {
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let identity = identify(child.id()).unwrap().unwrap();
         let nodes = [Ending { node: "node43".parse().unwrap(), identity }];
-        let ctx = Arc::new(testing::Double::default()).context(testing::work(), Step::Quiesce);
+        let ctx = Arc::new(testing::PlayedSurroundings::default())
+            .context(testing::work(), Step::Quiesce);
         let limit = Duration::from_secs(1_200);
         let ctx = ctx.for_step(Step::Quiesce, false, limit, Stop::default());
         let writes_out = async {

@@ -15,7 +15,7 @@ use grayfin_agent::{
 use grayfin_agent_core::{
     Body,
     entries::{Answer, Authority, BACKUP_TAKEN, Event, Order, Task},
-    host_sequence::{self, Action, Checked, Failure, Outcome, Seen},
+    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome},
 };
 use grayfin_proto::{
     certificates::{self, Identity},
@@ -96,7 +96,7 @@ fn the_fail_points_are_the_codes_own_list() {
     let output = program().arg("fail-points").output().unwrap();
     let listed: Vec<String> =
         String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
-    assert_eq!(listed, ledger::all());
+    assert_eq!(listed, ledger::fail_points());
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn open_lock(site: &Site) {
     ledger.append(Body::Ordered { order, answer: Answer::yes(None), boot_id }).unwrap();
     let mut outcome = None;
     loop {
-        let seen = Seen { boot_id: "b", outcome: outcome.take() };
+        let seen = Circumstances { boot_id: "b", outcome: outcome.take() };
         match ledger.state(|state| host_sequence::next(state.lock.as_ref().unwrap(), &seen)) {
             Action::Write(event) => {
                 ledger.append(Body::Sequence { token: Token(5), event }).unwrap();

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use grayfin_agent::{
     step_context::{
-        Context, Coordination, Denied, GO_FRESH_MAX, Records, Reporting, StepError, Stop, Why,
+        Context, Coordination, Denied, PERMIT_FRESH_MAX, Records, Reporting, StepError, Stop, Why,
     },
-    testing::{Double, work},
+    testing::{PlayedSurroundings, work},
 };
 use grayfin_agent_core::entries::Event;
 use grayfin_types::{
@@ -14,8 +14,8 @@ use grayfin_types::{
     host_sequence::{Happened, Step},
 };
 
-fn start() -> (Arc<Double>, Context) {
-    let double = Arc::new(Double::default());
+fn start() -> (Arc<PlayedSurroundings>, Context) {
+    let double = Arc::new(PlayedSurroundings::default());
     let ctx = double.context(work(), Step::Stop);
     (double, ctx)
 }
@@ -29,12 +29,12 @@ async fn a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later() {
     let (double, ctx) = start();
     let go = ctx.ask_permit(&nodes()).await.unwrap();
     assert!(double.records().is_empty(), "asking alone disturbs nothing");
-    tokio::time::advance(GO_FRESH_MAX).await;
+    tokio::time::advance(PERMIT_FRESH_MAX).await;
     ctx.going_down(go).unwrap();
     assert_eq!(double.records(), [Event::GoingDown { nodes: nodes() }]);
 
     let go = ctx.ask_permit(&nodes()).await.unwrap();
-    tokio::time::advance(GO_FRESH_MAX + Duration::from_millis(1)).await;
+    tokio::time::advance(PERMIT_FRESH_MAX + Duration::from_millis(1)).await;
     assert_eq!(ctx.going_down(go).unwrap_err().code, Code::NoGo);
     assert_eq!(double.records().len(), 1);
 
@@ -137,7 +137,7 @@ async fn reports_name_their_step() {
     assert_eq!(seen.len(), 2);
     assert!(seen.iter().all(|(step, undo, _)| (*step, *undo) == (Step::Stop, false)));
     assert!(matches!(&seen[1].2, Happened::Node { state, .. } if state == "stopping"));
-    let ports: Arc<Double> = double;
+    let ports: Arc<PlayedSurroundings> = double;
     let whole = Context::new(
         Arc::new(work()),
         Arc::clone(&ports) as Arc<dyn Records>,

@@ -409,7 +409,7 @@ async fn dying_twice_at_any_places_changes_nothing() {
             }
         }
     }
-    let known: BTreeSet<String> = ledger::all().into_iter().collect();
+    let known: BTreeSet<String> = ledger::fail_points().into_iter().collect();
     let unknown: Vec<_> = seen.difference(&known).collect();
     assert!(unknown.is_empty(), "places that `fail-points` does not list: {unknown:?}");
     let missed: Vec<_> = known

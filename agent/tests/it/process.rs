@@ -12,7 +12,7 @@ use grayfin_agent::process::{
     Ending, Error, Helper, HowRun, Presence, Scope, gone,
     installation::{members, with_terminals},
     launch::{Launcher, Program},
-    presence, send,
+    presence, send_signal,
     units::{Kept, Systemctl},
 };
 use grayfin_types::{
@@ -70,7 +70,7 @@ impl Installation {
 
     async fn end(&self) {
         for member in members(&self.server(), "testnode").unwrap() {
-            send(&member.identity, Ending::Kill).unwrap();
+            send_signal(&member.identity, Ending::Kill).unwrap();
             gone(&member.identity).await.unwrap();
         }
     }
@@ -163,7 +163,7 @@ async fn a_terminal_is_no_node_of_the_installation() {
     launcher().start(&one.program(&terminal), &output).await.unwrap();
     let terminal = wait_for("the terminal", || all().into_iter().next()).await;
     assert_eq!(members(&one.server(), "testnode").unwrap(), []);
-    send(&terminal.identity, Ending::Kill).unwrap();
+    send_signal(&terminal.identity, Ending::Kill).unwrap();
     gone(&terminal.identity).await.unwrap();
 }
 

@@ -15,7 +15,7 @@ use grayfin_agent::{
     process::{self, installation::members},
     step_context::{Boxed, Context, Coordination, Denied, StepError, Stop, Work},
     steps::Executor,
-    testing::Double,
+    testing::PlayedSurroundings,
 };
 use grayfin_types::{
     Code, NodeAlias,
@@ -28,7 +28,7 @@ use crate::common::{Host, NODE_MS, specs, wait_for};
 
 /// Coordinators that give a controller its temporary settings again, at the second attempt.
 struct Again {
-    double: Arc<Double>,
+    double: Arc<PlayedSurroundings>,
     /// Which nodes ran at each attempt.
     ran: Mutex<Vec<Vec<String>>>,
 }
@@ -128,7 +128,7 @@ async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_sta
     let mut host = Host::up().await;
     host.run_to(Step::Start).await;
     let node = host.running("node43").await;
-    process::send(&node, process::Ending::Kill).unwrap();
+    process::send_signal(&node, process::Ending::Kill).unwrap();
     process::gone(&node).await.unwrap();
     // No clock is ahead of this.
     let words = "2100-01-01 00:00:00.000 <ERROR> :The port is taken.\n";

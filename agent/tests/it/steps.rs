@@ -489,7 +489,7 @@ async fn nothing_is_stopped_beside_a_node_that_has_ended_by_itself() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
     let controller = host.running("ctl43").await;
-    process::send(&controller, process::Ending::Kill).unwrap();
+    process::send_signal(&controller, process::Ending::Kill).unwrap();
     process::gone(&controller).await.unwrap();
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert_eq!(error.code, Code::NodeDown, "{error}");
@@ -727,7 +727,7 @@ async fn a_controller_that_an_operator_gave_up_is_killed_and_nobody_else() {
     })
     .await;
     let node = host.running("node43").await;
-    process::send(&node, process::Ending::Kill).unwrap();
+    process::send_signal(&node, process::Ending::Kill).unwrap();
     process::gone(&node).await.unwrap();
     host.run(Step::Quiesce).await.unwrap();
     host.run(Step::Stop).await.unwrap();

@@ -60,7 +60,7 @@ fn change(
     };
     let response = work(&mut applier);
     let (events, forgotten) = (applier.events, applier.forgotten);
-    let mut violations = check(state);
+    let mut violations = check_invariants(state);
     violations.extend(check_step(last_token, state));
     Applied { response, events, forgotten, violations }
 }
@@ -428,7 +428,7 @@ impl Checker {
 }
 
 /// Checks a state by itself.
-pub fn check(state: &State) -> Vec<Violation> {
+pub fn check_invariants(state: &State) -> Vec<Violation> {
     let mut checker = Checker { found: Vec::new() };
     check_locks(state, &mut checker);
     check_outboxes(state, &mut checker);

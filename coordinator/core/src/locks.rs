@@ -15,7 +15,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     state::{
-        CloseAs, GoRecord, HostLock, Hosts, LockStage, OrderBody, OrderKind, Promise, Staging,
+        CloseAs, HostLock, Hosts, LockStage, OrderBody, OrderKind, PermitRecord, Promise, Staging,
         State,
         commands::{GoDecided, PromiseAnswered, Response},
     },
@@ -317,7 +317,7 @@ impl Applier<'_> {
         if !fits || !drives {
             return denied("the lock or the rollout's state changed meanwhile");
         }
-        let record = GoRecord { request: decided.request, allowed: decided.allowed };
+        let record = PermitRecord { request: decided.request, allowed: decided.allowed };
         let Some(run) = entry.host_mut(&decided.host) else {
             return denied("the host is not part of the rollout");
         };

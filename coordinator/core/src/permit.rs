@@ -124,7 +124,8 @@ fn evaluate(
             return vec![no_go(ask, &format!("the rollout is {}", rollout.state))];
         }
     }
-    let mut input = Input::of_rollout(state, view, rollout, Moment::Go, Some(&held.host), now_ms);
+    let mut input =
+        Input::of_rollout(state, view, rollout, Moment::Permit, Some(&held.host), now_ms);
     let own = match input.nodes_of(&ask.host) {
         Ok(own) => own,
         Err(why) => return vec![why],
@@ -150,7 +151,7 @@ fn evaluate(
     let disturbed = run.is_none_or(|run| run.disturbed());
     let begins = !disturbed || untouched && !follows_data_nodes(nodes, &own, &ask.nodes);
     if begins {
-        input.moment = Moment::FirstGo;
+        input.moment = Moment::FirstPermit;
     }
     let mut against = gates::against(&gates::ask_all(&input));
     if begins && !broken("promise-gone-with-ledger") {

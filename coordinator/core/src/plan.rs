@@ -86,7 +86,8 @@ pub fn build(
     let ready = plan.is_some() && findings.iter().all(gates::lets_start);
     let assessment = Some(assess::assess(&input));
     let answer = PlanAnswer { plan, findings, ready, assessment, preflight: None };
-    let preflight = Preflight { notes: notes(&input), ..lists::of(state, &answer) };
+    let preflight =
+        Preflight { notes: noticed_meanwhile(&input), ..lists::preflight_of(state, &answer) };
     PlanAnswer { preflight: Some(preflight), ..answer }
 }
 
@@ -169,7 +170,7 @@ fn stopped(gate: &str, reason: Reason) -> PlanAnswer {
     let findings = vec![blocks(gate, reason)];
     let answer =
         PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    PlanAnswer { preflight: Some(lists::bare(&answer)), ..answer }
+    PlanAnswer { preflight: Some(lists::bare_preflight(&answer)), ..answer }
 }
 
 /// An override must name a gate that can be set aside. Otherwise an operator would believe that a rule no
@@ -307,7 +308,7 @@ fn host_plan(
         None => "which DolphinDB controller leads is not known now".to_owned(),
         Some(leader) => {
             let left = if has_leader { 1 } else { input.hosts.len() };
-            next_host::why(has_leader, leader, left)
+            next_host::why_in_order(has_leader, leader, left)
         }
     };
     let backup_dir = facts
@@ -391,7 +392,7 @@ const CLIENTS: &str = "programs that know only one node fail while its host is d
 const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
 
 /// Says it, one sentence for each thing.
-fn notes(input: &Input<'_>) -> Vec<String> {
+fn noticed_meanwhile(input: &Input<'_>) -> Vec<String> {
     let mut notes = vec![CLIENTS.to_owned()];
     let Ok(facts) = input.cluster_facts() else { return notes };
     if !facts.zones.is_empty() {

@@ -560,7 +560,7 @@ impl Access {
         let kept = Self::kept(common)?;
         let given: Vec<&str> =
             common.coordinators.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
-        let named = given.into_iter().map(calling::read).collect::<Result<Vec<_>, _>>();
+        let named = given.into_iter().map(calling::read_address).collect::<Result<Vec<_>, _>>();
         let named = named.map_err(|e| Error::usage(e.to_string()))?;
         let addresses = if named.is_empty() {
             kept.as_ref().map(|it| it.addresses.clone()).unwrap_or_default()
@@ -663,7 +663,7 @@ impl Access {
             [("ca.pem", ca), ("operator.pem", cert), ("operator.key", key), (FILE, text.as_str())]
         {
             let file = folder.join(name);
-            write(&file, text, 0o600)?;
+            write_whole(&file, text, 0o600)?;
             person.own(&file)?;
         }
         let file = |name: &str| folder.join(name);
@@ -713,7 +713,7 @@ fn not_set_up(missing: &[&str]) -> Error {
 
 /// Writes a file whole, or leaves the old one. It has this mode whatever `umask` says: the coordinator's account reads
 /// a configuration that root has written.
-pub(crate) fn write(file: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub(crate) fn write_whole(file: &Path, text: &str, mode: u32) -> io::Result<()> {
     use io::Write;
     let mut beside = file.as_os_str().to_owned();
     beside.push(".new");

@@ -140,14 +140,16 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
             lost_state::force_recover(&cli.common, recover, output)
         }
         Command::FailPoints => {
-            output.result(&(crate::raft::all().join("\n") + "\n")).map(|()| Exit::Done)
+            output.result(&(crate::raft::fail_points().join("\n") + "\n")).map(|()| Exit::Done)
         }
-        Command::Generate { share } => grayfin_proto::command_line::write(&Cli::command(), share)
-            .map(|()| Exit::Done)
-            .map_err(|e| Error::usage(format!("write below `{}`: {e}", share.display()))),
+        Command::Generate { share } => {
+            grayfin_proto::command_line::write_manual(&Cli::command(), share)
+                .map(|()| Exit::Done)
+                .map_err(|e| Error::usage(format!("write below `{}`: {e}", share.display())))
+        }
         Command::Relied { config } => setup::relied(config, output),
         Command::Serve { config } => {
-            grayfin_proto::running::init();
+            grayfin_proto::running::start_logging();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
             runtime
                 .map_err(|e| no_runtime(&e))?
@@ -249,7 +251,7 @@ fn serve_error(error: &crate::serve::Error) -> Error {
     };
     let told = Error::from_chain(exit, error);
     if let Serve::Store(Store::Folder { folder, source }) = error
-        && let Some(remedy) = config::remedy(folder, source)
+        && let Some(remedy) = config::read_only_remedy(folder, source)
     {
         return told.hint(remedy);
     }

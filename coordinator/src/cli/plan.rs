@@ -48,7 +48,7 @@ pub(crate) async fn preflight(
 ) -> Result<Exit, Error> {
     let answer = look(client, &asked.request(client, "preflight").await?, output).await?;
     output.view(&answer, |width| {
-        let mut text = situation::whole(&answer, width);
+        let mut text = situation::draw_preflight(&answer, width);
         known(&mut text, &answer, width);
         text
     })?;

@@ -250,7 +250,7 @@ pub(super) fn actions(out: &mut Text, now: &Situation, frame: Frame) {
 // What the checks before a rollout say.
 
 /// Draws every check, those that block or wait first, and the result.
-pub(crate) fn whole(answer: &PlanAnswer, width: usize) -> Text {
+pub(crate) fn draw_preflight(answer: &PlanAnswer, width: usize) -> Text {
     let preflight = preflight_of(answer);
     let mut out = Text::default();
     if preflight.outcome != Outcome::NothingToDo {
@@ -331,7 +331,7 @@ pub(super) fn explanation(explained: &Explanation) -> Situation {
 
 /// What a preflight comes to.
 fn preflight(answer: &PlanAnswer) -> Preflight {
-    lists::bare(answer)
+    lists::bare_preflight(answer)
 }
 
 /// Says what is missing in such a view.

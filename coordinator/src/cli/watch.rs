@@ -329,7 +329,7 @@ impl Shown {
             }
             self.canary = said;
         }
-        self.output.result(&format!("{}\n", line(event, &self.zone)))
+        self.output.result(&format!("{}\n", event_line(event, &self.zone)))
     }
 
     /// Tells whether it is time to ask how far the rollout is.
@@ -494,7 +494,7 @@ impl Subject for RolloutStatus {
 // Events as plain lines, for logs and pipes.
 
 /// Writes an event as one line without its end.
-pub(crate) fn line(event: &Event, zone: &TimeZone) -> String {
+pub(crate) fn event_line(event: &Event, zone: &TimeZone) -> String {
     format!("{} {:>4}  {}", clock(event.at_ms, zone), event.seq.0, words(event))
 }
 

@@ -33,7 +33,7 @@ pub(crate) async fn must_lead(shared: &Shared) -> Result<(), Status> {
         && let Some(missing) = missing(shared).await
     {
         let why = format!("the coordinators have no majority: {missing}");
-        return Err(calls::of(Code::NoQuorum, tonic::Code::Unavailable, &why));
+        return Err(calls::status_with(Code::NoQuorum, tonic::Code::Unavailable, &why));
     }
     Err(calls::refused(&why))
 }
@@ -384,7 +384,7 @@ pub async fn introduce(
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Result<Introduction, String> {
-    ask(files, address, revoked).await.map_err(|refused| calls::words(&refused))
+    ask(files, address, revoked).await.map_err(|refused| calls::status_words(&refused))
 }
 
 /// Asks the coordinator at an address whether it takes this one for removed; returns its words if so. One whose
@@ -396,7 +396,7 @@ async fn refusal(
 ) -> Option<String> {
     let refused = ask(files, address, revoked).await.err()?;
     let removed = refused.code() == tonic::Code::PermissionDenied
-        && calls::has(&refused, Code::CoordinatorRefused);
+        && calls::has_code(&refused, Code::CoordinatorRefused);
     removed.then(|| refused.message().to_owned())
 }
 

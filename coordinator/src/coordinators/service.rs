@@ -99,7 +99,7 @@ impl GroupService {
         } else {
             (tonic::Code::PermissionDenied, "was removed from the group: stop it")
         };
-        calls::of(Code::CoordinatorRefused, kind, &format!("coordinator {id} {why}"))
+        calls::status_with(Code::CoordinatorRefused, kind, &format!("coordinator {id} {why}"))
     }
 
     /// Both ends must have the state folder that the group knows: a wiped voter under its old id may have
@@ -295,7 +295,7 @@ fn never_added(caller: u64) -> Status {
     let why = format!(
         "coordinator {caller} was never added to the group: `grayfin coordinator add` does it"
     );
-    calls::of(Code::CoordinatorRefused, tonic::Code::FailedPrecondition, &why)
+    calls::status_with(Code::CoordinatorRefused, tonic::Code::FailedPrecondition, &why)
 }
 
 impl Ask {

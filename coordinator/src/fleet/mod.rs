@@ -10,7 +10,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd,
-    fleet::{self, Candidate, Wanted, decide, found},
+    fleet::{self, Candidate, PlanToMake, decide, found},
     gates::proofs,
     operator_actions::reason,
     state::{
@@ -51,7 +51,7 @@ pub(crate) struct FleetService {
 }
 
 fn none(why: &str) -> Status {
-    calls::of(Code::NoSuchObject, tonic::Code::NotFound, why)
+    calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, why)
 }
 
 fn cluster(text: &str) -> Result<ClusterId, Status> {
@@ -153,7 +153,7 @@ impl FleetService {
 
 fn version(text: &str) -> Result<DdbVersion, Status> {
     text.parse().map_err(|e: grayfin_types::version::BadVersion| {
-        calls::of(Code::UnknownVersion, tonic::Code::InvalidArgument, &e.to_string())
+        calls::status_with(Code::UnknownVersion, tonic::Code::InvalidArgument, &e.to_string())
     })
 }
 
@@ -336,8 +336,12 @@ pub(crate) async fn run(shared: &Arc<Shared>) {
 }
 
 /// Looks at a cluster, and starts its rollout if its turn has come and nothing stands against it.
-async fn attend(shared: &Arc<Shared>, campaign: CampaignId, wanted: Wanted) -> Result<(), String> {
-    let Wanted { request, start } = wanted;
+async fn attend(
+    shared: &Arc<Shared>,
+    campaign: CampaignId,
+    wanted: PlanToMake,
+) -> Result<(), String> {
+    let PlanToMake { request, start } = wanted;
     let (cluster, by) = (request.cluster.clone(), request.by.clone());
     let answer = planning::plan(shared, request, by.clone()).await;
     let answer = answer.map_err(|status| status.message().to_owned())?;

@@ -341,10 +341,10 @@ const BATCH_MAX: usize = 256;
 
 /// A request for a permit waits so long for facts that are missing (after a failover, in an election):
 /// less than the 10 s after which the host agent asks again.
-const GO_WAITS_MAX: Duration = Duration::from_secs(8);
+const PERMIT_WAITS_MAX: Duration = Duration::from_secs(8);
 
 /// Between two looks at whether they are there.
-const GO_AGAIN: Duration = Duration::from_millis(250);
+const PERMIT_AGAIN: Duration = Duration::from_millis(250);
 
 /// Something that a host agent said.
 #[derive(Debug)]
@@ -357,7 +357,7 @@ pub(crate) enum Item {
 
 /// Commits until the session's end. Returns why it cannot go on: then the host agent connects again, and says and asks
 /// once more what has no answer.
-pub(crate) async fn run(
+pub(crate) async fn commit_in_order(
     shared: Arc<Shared>,
     peer: Peer,
     mut queue: mpsc::Receiver<Item>,
@@ -467,12 +467,12 @@ impl Committer {
             let answer = self.shared.view.read(|view| permit(&state, view, ask, monotonic_ms()));
             drop(state);
             if answer.wait {
-                if waits_since.elapsed() > GO_WAITS_MAX {
+                if waits_since.elapsed() > PERMIT_WAITS_MAX {
                     tracing::info!(host = %ask.host, reasons = ?answer.reasons, "permit waits");
                     return Ok(None);
                 }
                 self.shared.agent_sessions.hurry(&ask.cluster);
-                tokio::time::sleep(GO_AGAIN).await;
+                tokio::time::sleep(PERMIT_AGAIN).await;
                 continue;
             }
             let Some(record) = answer.record else {
@@ -531,7 +531,7 @@ pub(super) fn another_cluster(shared: &Shared, peer: &Peer) -> Result<(), Status
         "`{}` has not enrolled for `{another}`, and its certificate names no clusters: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with `--cluster` for each of its clusters, or type `grayfin-agent join --replace` there",
         peer.host
     );
-    Err(calls::of(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
+    Err(calls::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
 
 /// Refuses another host agent under the name of one that is there: it has a ledger of its own. The
@@ -554,7 +554,7 @@ pub(super) fn a_double(shared: &Shared, hello: &Enrol) -> Result<(), Status> {
         "another host agent is connected as `{}`, with ledger `{}`: give each host a name and a certificate of its own; if this one is to take its place, stop the other first",
         hello.host, known.ledger_id
     );
-    Err(calls::of(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
+    Err(calls::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
 
 /// Others would be told to refuse all tokens up to the largest one that is known. No host agent can know of one that
@@ -571,7 +571,7 @@ pub(super) fn made_up_tokens(shared: &Shared, hello: &Hello) -> Result<(), Statu
         "`{}` knows of token {largest}, and the newest one here is {last}. If somebody copied an old state back by hand, restore it with `grayfin state restore` instead. If not, revoke this host agent's certificate: `grayfin coordinator revoke`",
         hello.host
     );
-    Err(calls::of(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
+    Err(calls::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
 }
 
 /// For which hosts it has promised tokens away is remembered for good, so it may not make up names without end.
@@ -589,7 +589,7 @@ pub(super) fn made_up_hosts(state: &State, hello: &Hello) -> Result<(), Status> 
         "`{}` has promised tokens away for more than {HELD_MAX} hosts, which no genuine host agent does: revoke its certificate with `grayfin coordinator revoke`",
         hello.host
     );
-    Err(calls::of(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
+    Err(calls::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
 }
 
 #[cfg(test)]

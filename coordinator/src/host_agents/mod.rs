@@ -224,7 +224,7 @@ async fn greet(
         }
         Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
         Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
-            Err(calls::of(code, tonic::Code::PermissionDenied, &why))
+            Err(calls::status_with(code, tonic::Code::PermissionDenied, &why))
         }
         Ok(other) => Err(Status::internal(format!("GF9999: an enrolment was answered {other:?}"))),
         Err(refused) => Err(calls::refused(&refused)),
@@ -242,7 +242,7 @@ fn take_seat(shared: &Shared, host: &HostId) -> Result<Option<OwnedSemaphorePerm
         "this coordinator serves {} host agents and has no room for `{host}`: raise `host_agents_max` in its configuration",
         shared.config.host_agents_max
     );
-    Err(calls::of(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))
+    Err(calls::status_with(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))
 }
 
 fn is_needed(state: &State, host: &HostId) -> bool {
@@ -384,7 +384,15 @@ impl Committer {
     fn start(session: &Session) -> Self {
         let (items, queue) = mpsc::channel(COMMIT_QUEUE);
         let (shared, peer) = (Arc::clone(&session.shared), session.peer.clone());
-        Self { items, ended: tokio::spawn(messages::run(shared, peer, queue, session.out.clone())) }
+        Self {
+            items,
+            ended: tokio::spawn(messages::commit_in_order(
+                shared,
+                peer,
+                queue,
+                session.out.clone(),
+            )),
+        }
     }
 
     /// Waits until it cannot go on, and says why.

@@ -409,10 +409,10 @@ fn next_entry(taken: &mut Vec<Waiting>) -> (Vec<Stamped>, Vec<Asker>) {
 /// Writes one entry. A test may end the process before and after it.
 async fn write(raft: &Raft, commands: Vec<Stamped>) -> Written {
     let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
-    raft::commit(&kinds, "before");
+    raft::pass_commit_points(&kinds, "before");
     let written = raft.client_write(Batch { commands }).await;
     if written.is_ok() {
-        raft::commit(&kinds, "after");
+        raft::pass_commit_points(&kinds, "after");
     }
     written
 }

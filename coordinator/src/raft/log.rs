@@ -329,7 +329,7 @@ struct Known {
 }
 
 /// Removes the mark of a log that is about to end, if there is one. The coordinator does not run.
-pub(super) fn remove(dir: &Path) -> Result<(), Error> {
+pub(super) fn remove_mark(dir: &Path) -> Result<(), Error> {
     let folder = |source| Error::Folder { folder: dir.to_owned(), source };
     match fs::remove_file(dir.join(MARK_NAME)) {
         Ok(()) => fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(folder),

@@ -207,7 +207,7 @@ impl Machine {
     fn verify(&self) -> Result<(), Error> {
         self.file.read(|c| {
             if let Some(data) = self.file.meta_bytes(c, SNAPSHOT_DATA)? {
-                open(&data).map_err(|what| self.file.damaged("the snapshot", what))?;
+                open_snapshot(&data).map_err(|what| self.file.damaged("the snapshot", what))?;
                 self.file.meta::<SnapshotMeta<u64, NodeInfo>>(c, SNAPSHOT_META)?;
             }
             let mut statement = c
@@ -340,7 +340,7 @@ impl Machine {
 
     fn install(&self, meta: &SnapshotMeta<u64, NodeInfo>, data: &[u8]) -> Result<(), Error> {
         let (state, events) =
-            read(data).map_err(|what| self.file.damaged("a received snapshot", what))?;
+            read_snapshot(data).map_err(|what| self.file.damaged("a received snapshot", what))?;
         let mut live = self.change();
         live.state = Arc::new(state);
         live.applied = meta.last_log_id;
@@ -440,7 +440,7 @@ impl SnapshotBuilder {
                 .and_then(|mut s| s.query_map([], |row| row.get(0))?.collect())
                 .map_err(|e| file.sql(e))
         })?;
-        let data = write(&self.state, &events)?;
+        let data = write_snapshot(&self.state, &events)?;
         let meta = SnapshotMeta {
             last_log_id: self.applied,
             last_membership: self.membership.clone(),
@@ -471,7 +471,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 // Events travel as the texts that were stored, so that hashes stay what they are.
 
 /// Makes a snapshot.
-fn write(state: &State, events: &[String]) -> Result<Vec<u8>, Error> {
+fn write_snapshot(state: &State, events: &[String]) -> Result<Vec<u8>, Error> {
     let mut out = serde_json::to_vec(state).map_err(Error::Encode)?;
     for event in events {
         // JSON writes a line break within a text as `\n`, so it can't be mistaken for ours.
@@ -482,13 +482,13 @@ fn write(state: &State, events: &[String]) -> Result<Vec<u8>, Error> {
 }
 
 /// Checks a snapshot's seal.
-fn open(data: &[u8]) -> Result<&str, String> {
+fn open_snapshot(data: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(open_seal(data)?).map_err(|e| e.to_string())
 }
 
 /// Reads a snapshot.
-fn read(data: &[u8]) -> Result<(State, Vec<String>), String> {
-    let mut lines = open(data)?.lines();
+fn read_snapshot(data: &[u8]) -> Result<(State, Vec<String>), String> {
+    let mut lines = open_snapshot(data)?.lines();
     let state = lines.next().ok_or("it is empty")?;
     let state = serde_json::from_slice(state.as_bytes()).map_err(|e| format!("its state: {e}"))?;
     Ok((state, lines.map(str::to_owned).collect()))

@@ -18,7 +18,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{Cmd, Response, Stamped, State, apply::Violation};
-use grayfin_proto::running::{reach, wall_ms};
+use grayfin_proto::running::{pass_fail_point, wall_ms};
 use grayfin_types::{Code, RolloutId, Seq, Term, events::Event, text::millis};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -354,12 +354,12 @@ pub fn monotonic_ms() -> u64 {
 const SENDS: [&str; 3] = ["promise", "run", "close"];
 
 /// Passes the places of commands of these kinds: `side` is `before` or `after`.
-fn commit(kinds: &[&str], side: &str) {
-    kinds.iter().for_each(|kind| reach(&["commit", kind, side]));
+fn pass_commit_points(kinds: &[&str], side: &str) {
+    kinds.iter().for_each(|kind| pass_fail_point(&["commit", kind, side]));
 }
 
 /// Lists every fail point.
-pub fn all() -> Vec<String> {
+pub fn fail_points() -> Vec<String> {
     let commits = Cmd::KINDS
         .iter()
         .flat_map(|kind| ["before", "after"].map(|side| format!("commit.{kind}.{side}")));

@@ -79,7 +79,7 @@ impl Stopped {
         by: &str,
     ) -> Result<(), Error> {
         // The mark belongs to the log that ends here.
-        log::remove(&self.dir)?;
+        log::remove_mark(&self.dir)?;
         let others: Vec<u64> = self.members().into_iter().filter(|id| *id != own).collect();
         let why = format!("{by} did `{act}` to the coordinators: {}", recovery_act.reason);
         self.machine.begin_anew(|state| {
@@ -182,7 +182,7 @@ pub fn restore(file: &Path, state_dir: &Path) -> Result<(), Error> {
         )));
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir).map_err(folder)?;
-    log::remove(state_dir)?;
+    log::remove_mark(state_dir)?;
     // SQLite would take what is left of an earlier state for a part of this one.
     for left in ["-wal", "-shm"] {
         match fs::remove_file(state_dir.join(format!("{FILE_NAME}{left}"))) {

@@ -235,13 +235,13 @@ impl AgentSessions {
             link.orders(&wanted.orders, now, state, authority, &mut messages);
             let sends = |kind| wanted.orders.iter().any(|wanted| wanted.order.kind == kind);
             if !wanted.promises.is_empty() {
-                running::reach(&["send", "promise", "before"]);
+                running::pass_fail_point(&["send", "promise", "before"]);
             }
             if sends(OrderKind::Run) {
-                running::reach(&["send", "run", "before"]);
+                running::pass_fail_point(&["send", "run", "before"]);
             }
             if sends(OrderKind::Close) {
-                running::reach(&["send", "close", "before"]);
+                running::pass_fail_point(&["send", "close", "before"]);
             }
             if !messages.into_iter().all(|m| link.out.try_send(Ok(to_host(m))).is_ok()) {
                 stuck.push(host.clone());
@@ -590,7 +590,7 @@ struct Said {
 
 /// A host agent that comes under the name of one that is connected.
 #[derive(Debug)]
-struct Double {
+struct DuplicateAgent {
     why: String,
     since: Instant,
     at: Instant,
@@ -600,7 +600,7 @@ struct Double {
 #[derive(Debug, Default)]
 pub struct Refusals {
     said: Mutex<BTreeMap<HostId, Said>>,
-    doubles: Mutex<BTreeMap<HostId, Double>>,
+    doubles: Mutex<BTreeMap<HostId, DuplicateAgent>>,
     door: OnceLock<incoming::Server>,
 }
 
@@ -653,7 +653,7 @@ impl Refusals {
         let mut doubles = self.doubles.lock().unwrap_or_else(PoisonError::into_inner);
         doubles.retain(|_, it| it.at.elapsed() < REMEMBERED);
         let since = doubles.get(host).map_or(now, |known| known.since);
-        doubles.insert(host.clone(), Double { why, since, at: now });
+        doubles.insert(host.clone(), DuplicateAgent { why, since, at: now });
     }
 
     /// Says why a host's agent has no session.
@@ -815,8 +815,11 @@ mod tests {
     #[test]
     fn a_host_agent_for_which_there_is_no_room_is_told_of() {
         let refusals = Refusals::default();
-        let full =
-            calls::of(Code::TooManyHosts, tonic::Code::ResourceExhausted, "no room for `db1`");
+        let full = calls::status_with(
+            Code::TooManyHosts,
+            tonic::Code::ResourceExhausted,
+            "no room for `db1`",
+        );
         refusals.note_status(&host(), &full);
         let (code, why) = refusals.of(&host()).unwrap();
         assert_eq!(code, Code::TooManyHosts);

@@ -47,7 +47,7 @@ pub struct Shared {
     /// What watchers of events share.
     pub(crate) feeds: Feeds,
     /// Who waits for a deep look at a cluster.
-    pub(crate) turns: Turns,
+    pub(crate) turns: LookQueue,
     /// Notices that did not go out.
     pub(crate) unsent: Unsent,
     /// When all hosts are looked at for somebody who asks how they are.
@@ -70,7 +70,7 @@ impl Shared {
             view: SharedView::default(),
             refusals: Refusals::default(),
             feeds: Feeds::default(),
-            turns: Turns::default(),
+            turns: LookQueue::default(),
             rounds: Rounds::default(),
             unsent: Unsent::default(),
             driving: watch::channel(None).0,
@@ -211,7 +211,7 @@ type Lines = BTreeMap<(ClusterId, Option<String>), Weak<Line>>;
 /// Who waits in line: each person in a line of their own first, so that however much one asks, the others wait for
 /// one look of theirs at most.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct LookQueue {
     lines: Mutex<Lines>,
 }
 
@@ -222,7 +222,7 @@ pub(crate) struct Turn {
     _of_person: OwnedMutexGuard<()>,
 }
 
-impl Turns {
+impl LookQueue {
     /// Waits until it is this person's turn to have a cluster looked at.
     pub(crate) async fn take(&self, cluster: &ClusterId, person: &str) -> Turn {
         let of_person = self.line(cluster, Some(person)).lock_owned().await;
@@ -326,7 +326,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_asks_a_lot_lets_others_go_first() {
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(LookQueue::default());
         let (trade, risk): (ClusterId, ClusterId) =
             ("trade".parse().unwrap(), "risk".parse().unwrap());
         let first = turns.take(&trade, "wall").await;

@@ -115,7 +115,7 @@ impl Error {
     /// Returns its words with those of its cause.
     pub fn words(&self) -> String {
         let Self::Io { path, source, .. } = self else { return self.to_string() };
-        let remedy = config::remedy(path, source).map(|remedy| format!(". {remedy}"));
+        let remedy = config::read_only_remedy(path, source).map(|remedy| format!(". {remedy}"));
         format!("{self}: {source}{}", remedy.unwrap_or_default())
     }
 

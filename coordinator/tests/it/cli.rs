@@ -85,7 +85,7 @@ pub async fn grayfin(lab: &Lab, args: &[&str]) -> Ran {
 fn the_fail_points_are_the_codes_own_list() {
     let pki = Pki::new();
     let listed = ran(command(&pki, "", &["fail-points"])).expect(0).out;
-    assert!(listed.lines().eq(grayfin_coordinator::raft::all()), "{listed}");
+    assert!(listed.lines().eq(grayfin_coordinator::raft::fail_points()), "{listed}");
     assert!(!ran(command(&pki, "", &["--help"])).expect(0).out.contains("fail-points"));
 }
 

@@ -234,7 +234,7 @@ fn a_coordinator_that_ends_before_and_after_each_kind_of_commit_goes_on() {
         ELSEWHERE.iter().any(|(kind, _)| place.starts_with(&format!("commit.{kind}.")))
     };
     let mut left: BTreeSet<String> =
-        raft::all().into_iter().filter(|place| !elsewhere(place)).collect();
+        raft::fail_points().into_iter().filter(|place| !elsewhere(place)).collect();
     let site = Site::new();
     common::process(async {
         let world = std::sync::Arc::new(World::new(&["db1", "db2", "db3"]));

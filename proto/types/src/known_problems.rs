@@ -139,11 +139,11 @@ pub fn setting_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns what is known about a running version that a rollout meets, and whether it is certain.
-pub fn faults_of(version: &DdbVersion) -> impl Iterator<Item = (&'static Entry, Standing)> {
+pub fn faults_of(version: &DdbVersion) -> impl Iterator<Item = (&'static Entry, VersionVerdict)> {
     let entries = knowledge().entry.iter();
     entries.filter(|entry| entry.target.is_none() && entry.change.is_empty()).filter_map(|entry| {
         let standing = entry.running.as_ref().or(entry.either.as_ref())?.standing(version);
-        (standing != Standing::Clear).then_some((entry, standing))
+        (standing != VersionVerdict::Clear).then_some((entry, standing))
     })
 }
 
@@ -153,7 +153,7 @@ pub fn controller_outlives_sigterm(
     version: &DdbVersion,
     get: &dyn Fn(&str) -> Option<String>,
 ) -> Option<&'static Entry> {
-    let certain = faults_of(version).filter(|(_, standing)| *standing == Standing::Affected);
+    let certain = faults_of(version).filter(|(_, standing)| *standing == VersionVerdict::Affected);
     certain.map(|(entry, _)| entry).find(|entry| {
         entry.topic == Some(Topic::ControllerStop)
             && entry.when.iter().all(|condition| condition.outcome(get) != Outcome::No)
@@ -296,7 +296,7 @@ pub struct Range {
 
 /// What is known about one version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum VersionVerdict {
     /// It is not concerned.
     Clear,
     /// It is.
@@ -307,22 +307,22 @@ pub enum Standing {
 
 impl Range {
     /// Says what is known about a version. The build variant makes no difference.
-    pub fn standing(&self, version: &DdbVersion) -> Standing {
+    pub fn standing(&self, version: &DdbVersion) -> VersionVerdict {
         if self.unclear.iter().any(|release| release.release() == version.release()) {
-            return Standing::Unclear;
+            return VersionVerdict::Unclear;
         }
         let numbers = version.numbers();
         let ended = self.below.as_ref().is_some_and(|below| numbers >= below.numbers());
-        if numbers < self.since.numbers() || ended || has(&self.fixed, version) {
-            return Standing::Clear;
+        if numbers < self.since.numbers() || ended || has_release(&self.fixed, version) {
+            return VersionVerdict::Clear;
         }
-        Standing::Affected
+        VersionVerdict::Affected
     }
 }
 
 /// Tells whether a version has what the named ones brought. A release that is named itself has it
 /// from the named fourth number on; any other if it is newer than all that are named of its line.
-pub fn has(brought: &[DdbVersion], version: &DdbVersion) -> bool {
+pub fn has_release(brought: &[DdbVersion], version: &DdbVersion) -> bool {
     if let Some(same) = brought.iter().find(|v| v.release() == version.release()) {
         return version.patch() >= same.patch();
     }

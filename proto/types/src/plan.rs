@@ -445,7 +445,7 @@ const MARGIN_MS: u64 = 60_000;
 
 /// What a step, or its undoing, may take in all, in milliseconds. `nodes` is the number of nodes on
 /// the host.
-pub fn of(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
+pub fn step_limit_ms(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
     let nodes = u64::try_from(nodes).unwrap_or(u64::MAX).max(1);
     // Nodes start side by side, except that the DolphinDB agent waits for the controller and data
     // nodes for both: three waves at most.

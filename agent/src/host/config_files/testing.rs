@@ -1,6 +1,6 @@
 //! Files of a work folder for tests.
 
-use super::Places;
+use super::ConfigPaths;
 
 /// Two hosts: controllers `c1` and `c2`, agent `a1`, data node `n1`, compute node `n2`.
 pub(crate) const NODES: &str = "localSite,mode\n10.0.0.1:8920:c1,controller\n\
@@ -8,9 +8,9 @@ pub(crate) const NODES: &str = "localSite,mode\n10.0.0.1:8920:c1,controller\n\
     10.0.0.2:8922:n2,computenode,cg1\n";
 
 /// Writes files below `config`.
-pub(crate) fn written(files: &[(&str, &str)]) -> (tempfile::TempDir, Places) {
+pub(crate) fn written(files: &[(&str, &str)]) -> (tempfile::TempDir, ConfigPaths) {
     let dir = tempfile::tempdir().unwrap();
-    let places = Places::below(dir.path());
+    let places = ConfigPaths::below(dir.path());
     std::fs::create_dir(dir.path().join("config")).unwrap();
     for (name, text) in files {
         std::fs::write(dir.path().join("config").join(name), text).unwrap();

@@ -82,7 +82,7 @@ impl Last {
 
 /// What a scan needs to know.
 #[derive(Debug, Clone)]
-pub(super) struct Wanted {
+pub(super) struct ScanInput {
     /// The leading controller.
     pub(super) leader: NodeSpec,
     /// `dfsReplicationFactor`, if known.
@@ -122,7 +122,7 @@ impl Scanner {
 
     /// Scans. To be run to its end whoever still waits for it: a scan that is broken off has cost
     /// the controller as much as one that ended, and would be begun again at once.
-    pub(super) async fn run(&self, turn: OwnedSemaphorePermit, pool: &Pool, wanted: &Wanted) {
+    pub(super) async fn run(&self, turn: OwnedSemaphorePermit, pool: &Pool, wanted: &ScanInput) {
         let began = Instant::now();
         let facts = match &wanted.spare {
             Some(why) => Err(why.clone()),
@@ -316,7 +316,7 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    async fn open(pool: &'a Pool, wanted: &Wanted) -> Result<Self, String> {
+    async fn open(pool: &'a Pool, wanted: &ScanInput) -> Result<Self, String> {
         let mut call = Call::plain(wanted.deadline);
         call.limits.reply_bytes = REPLY_BYTES;
         let opened = pool.open(&wanted.leader, Account::Probe, wanted.deadline).await;
@@ -332,7 +332,7 @@ impl<'a> Session<'a> {
 /// Scans the leading controller's chunks. `before` are those that were unsettled in the last scan.
 async fn scan(
     pool: &Pool,
-    wanted: &Wanted,
+    wanted: &ScanInput,
     bounds: &Bounds,
     before: &[UnsettledChunk],
 ) -> Result<ChunkFacts, String> {
@@ -513,7 +513,7 @@ impl Replicas<'_> {
 async fn ends(
     session: &mut Session<'_>,
     places: &Placements<'_>,
-    wanted: &Wanted,
+    wanted: &ScanInput,
     max: usize,
     before: &[UnsettledChunk],
 ) -> Result<Ends, String> {
@@ -578,7 +578,7 @@ async fn ends(
 }
 
 /// Returns the data nodes that are down.
-fn down(wanted: &Wanted) -> Vec<NodeAlias> {
+fn down(wanted: &ScanInput) -> Vec<NodeAlias> {
     let up = |alias: &NodeAlias| wanted.up.iter().any(|(node, _)| node == alias);
     let data = wanted.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
     data.map(|node| &node.alias).filter(|alias| !up(alias)).cloned().collect()

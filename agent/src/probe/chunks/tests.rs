@@ -197,7 +197,7 @@ async fn whatever_is_listed_chunks_are_judged_as_each_one_would_be() {
             let host = alias.split(['n', '-']).nth(1).unwrap();
             (NodeAlias::new(*alias).unwrap(), format!("10.0.0.{host}"))
         };
-        let wanted = Wanted {
+        let wanted = ScanInput {
             leader: leader.spec.clone(),
             factor: Some(2),
             nodes: nodes(&aliases),

@@ -5,7 +5,7 @@ use grayfin_types::host_sequence::Step;
 use super::*;
 use crate::{
     probe::{for_steps::Nodes as _, node::NodeSettings},
-    testing::{Double, work},
+    testing::{PlayedSurroundings, work},
 };
 
 /// This very process, as if it were a node's.
@@ -89,7 +89,7 @@ async fn nodes_that_hang_cost_a_look_their_deadline_once() {
 async fn without_a_list_of_nodes_nothing_is_selected_for_a_backup() {
     let cluster = Cluster::start(PASSWORD).await;
     let nodes = ProbedNodes::new(cluster.prober.clone());
-    let ctx = Arc::new(Double::default()).context(work(), Step::Quiesce);
+    let ctx = Arc::new(PlayedSurroundings::default()).context(work(), Step::Quiesce);
     assert_eq!(nodes.sources(&ctx).await.unwrap().len(), 5);
     fs::remove_dir_all(cluster.dir.path().join("server/clusterDemo/config")).unwrap();
     assert_eq!(nodes.sources(&ctx).await.unwrap_err().code, Code::FactUnknown);

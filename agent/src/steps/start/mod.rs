@@ -769,14 +769,14 @@ mod tests {
         host::config_files::Site,
         process::Owner,
         step_context::{Stop, Work},
-        testing::{Double, installation, work},
+        testing::{PlayedSurroundings, installation, work},
     };
 
     #[tokio::test]
     async fn a_node_that_has_written_nothing_since_has_not_come_and_gone() {
         let dir = tempfile::tempdir().unwrap();
         let work = Work { work_dir: dir.path().to_path_buf(), ..work() };
-        let ctx = Arc::new(Double::default()).context(work, Step::Start);
+        let ctx = Arc::new(PlayedSurroundings::default()).context(work, Step::Start);
         let log = dir.path().join("node43.log");
         // As one that is hours ahead.
         let words = "2100-01-01 00:00:00.000001 <ERROR> :The connection was closed.\n";
@@ -810,7 +810,7 @@ mod tests {
         installation.units.systemctl = dir.path().join("systemctl").display().to_string();
         let work_dir = dir.path().to_path_buf();
         let work = Work { work_dir, installation: Arc::new(installation), ..work() };
-        let ctx = Arc::new(Double::default()).context(work, Step::Start);
+        let ctx = Arc::new(PlayedSurroundings::default()).context(work, Step::Start);
         let ctx = ctx.for_step(Step::Start, false, Duration::from_secs(1_000), Stop::default());
         let spec = Site::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
         let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
@@ -824,7 +824,7 @@ mod tests {
     async fn a_node_that_starts_without_the_variables_that_it_had_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let work = Work { work_dir: dir.path().to_path_buf(), ..work() };
-        let double = Arc::new(Double::default());
+        let double = Arc::new(PlayedSurroundings::default());
         let ctx = double.context(work, Step::Start);
         let spec = Site::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
         let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };

@@ -30,7 +30,7 @@ use grayfin_agent::{
     },
     step_context::{Boxed, Context, Seen, StepError, Work},
     steps::{Executor, HostSteps, Precheck},
-    testing::{Double, Fault, FaultyDisk, installation},
+    testing::{Fault, FaultyDisk, PlayedSurroundings, installation},
 };
 use grayfin_types::{
     Code, NodeAlias, Token,
@@ -139,7 +139,7 @@ pub(crate) struct Host {
     pub(crate) mode: UpgradeMode,
     /// The lock's.
     pub(crate) token: Token,
-    pub(crate) double: Arc<Double>,
+    pub(crate) double: Arc<PlayedSurroundings>,
     pub(crate) fake: Arc<FakeNodes>,
     pub(crate) steps: HostSteps,
     sha256: String,
@@ -238,7 +238,7 @@ impl Host {
             may_kill: Vec::new(),
             mode: UpgradeMode::Native,
             token: Token(7),
-            double: Arc::new(Double::default()),
+            double: Arc::new(PlayedSurroundings::default()),
             fake,
             steps,
             sha256,
@@ -429,7 +429,7 @@ impl Host {
     pub(crate) async fn end_all(&self) {
         let server = &self.installation.server_dir;
         for member in members(server, &self.installation.executable).unwrap() {
-            process::send(&member.identity, process::Ending::Kill).unwrap();
+            process::send_signal(&member.identity, process::Ending::Kill).unwrap();
             process::gone(&member.identity).await.unwrap();
         }
     }
@@ -441,7 +441,7 @@ impl Drop for Host {
         // Where a rule is left out on purpose, the interlock may have moved what runs.
         for folder in [server.clone(), server.join(".grayfin-held")] {
             for member in members(&folder, &self.installation.executable).unwrap_or_default() {
-                drop(process::send(&member.identity, process::Ending::Kill));
+                drop(process::send_signal(&member.identity, process::Ending::Kill));
             }
         }
     }

@@ -163,7 +163,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     }
     decision.commands.extend(temporary_settings::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
-    decision.wanted = of(state, view);
+    decision.wanted = wanted_of(state, view);
     decision
 }
 
@@ -375,7 +375,7 @@ fn may_be_told(view: &View, enrolment: &Enrolment) -> bool {
     may && view.is_connected(&enrolment.host)
 }
 
-fn of(state: &State, view: &View) -> Wanted {
+fn wanted_of(state: &State, view: &View) -> Wanted {
     let mut wanted = Wanted::default();
     for held in state.locks.values().filter(|h| h.stage == LockStage::Asking) {
         if !all_have_spoken(state, view, held) {

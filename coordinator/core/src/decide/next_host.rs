@@ -23,7 +23,7 @@ impl Work<'_> {
         if self.skip_those_done() {
             return;
         }
-        let choice = match next(self.state, self.view, self.rollout, self.now_ms) {
+        let choice = match next_in_order(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) => choice,
             Ok(None) => {
                 self.commands.push(Cmd::Verify { rollout: self.rollout.id.clone() });
@@ -142,7 +142,7 @@ impl Work<'_> {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
-        let choice = match next(self.state, self.view, self.rollout, self.now_ms) {
+        let choice = match next_in_order(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) if &choice.host == host => choice,
             // The leader moved onto the host meanwhile, or away from another one.
             Ok(_) => {
@@ -243,7 +243,7 @@ pub struct Choice {
 }
 
 /// Chooses among the hosts that are left. None when none is left.
-pub fn next(
+pub fn next_in_order(
     state: &State,
     view: &View,
     rollout: &Rollout,
@@ -258,13 +258,13 @@ pub fn next(
     if let Some(host) = left.iter().find(|host| !input.given_up(host).is_empty()) {
         return Ok(Some(Choice { host: (*host).clone(), reason: DOWN.to_owned() }));
     }
-    let reason = |host: &HostId| why(Some(host) == leads, leader, left.len());
+    let reason = |host: &HostId| why_in_order(Some(host) == leads, leader, left.len());
     let choice = left.iter().find(|host| Some(**host) != leads).unwrap_or(first);
     Ok(Some(Choice { host: (*choice).clone(), reason: reason(choice) }))
 }
 
 /// Says why a host stands where it stands.
-pub fn why(leads: bool, leader: &NodeAlias, left: usize) -> String {
+pub fn why_in_order(leads: bool, leader: &NodeAlias, left: usize) -> String {
     match (leads, left) {
         (true, 1) => format!("last, because it has the leading DolphinDB controller, {leader}"),
         (true, _) => format!("it has the leading DolphinDB controller, {leader}"),

@@ -17,7 +17,7 @@ use crate::{
         commands::Cmd,
         proofs::{TrialFact, TrialSeen},
     },
-    view::{OBSERVER_SILENT_MS, Seen, View},
+    view::{OBSERVER_SILENT_MS, Timed, View},
 };
 
 /// Time side by side is recorded in such parts.
@@ -36,7 +36,7 @@ impl View {
                 || is_side_by_side(state, self, cluster, trial, now_ms);
             let value = (trial.side_by_side_ms, trial.watched_ms, counts);
             let before = self.trials.remove(&trial.rollout).filter(|seen| seen.value == value);
-            let seen = before.unwrap_or(Seen { at_ms: now_ms, value });
+            let seen = before.unwrap_or(Timed { at_ms: now_ms, value });
             known.insert(trial.rollout.clone(), seen);
         }
         self.trials = known;
@@ -81,7 +81,7 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
 fn side_by_side(
     view: &View,
     cluster: &ClusterId,
-    counts: &Seen<(u64, u64, bool)>,
+    counts: &Timed<(u64, u64, bool)>,
     now_ms: u64,
 ) -> Option<TrialFact> {
     let ms = now_ms.saturating_sub(counts.at_ms);

@@ -1,7 +1,7 @@
 //! Fleets: which cluster is upgraded when. Pure, as all of this crate.
 //!
 //! A campaign checks every cluster, and then goes from wave to wave. [`decide()`] says what comes next.
-//! Making a plan needs fresh looks at the cluster, so it only *wants* one ([`Wanted`]): the driver makes it, and
+//! Making a plan needs fresh looks at the cluster, so it only *wants* one ([`PlanToMake`]): the driver makes it, and
 //! proposes a rollout, which is checked once more when it is applied. [`crate::gates`] keep a host from its turn
 //! outside of windows, and stop every cluster when something speaks against the new version.
 
@@ -142,12 +142,12 @@ pub struct FleetDecision {
     /// Commands to propose.
     pub commands: Vec<Cmd>,
     /// Clusters that are to be looked at, the most urgent first.
-    pub wanted: Vec<Wanted>,
+    pub wanted: Vec<PlanToMake>,
 }
 
 /// A plan that is wanted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PlanToMake {
     /// Of which cluster, to which version, with which terms.
     pub request: PlanRequest,
     /// If nothing stands against it, its rollout starts. Otherwise it is only checked.
@@ -408,7 +408,7 @@ impl Look<'_> {
     }
 
     /// Lists the clusters that are to be looked at now.
-    fn wanted(&self) -> Vec<Wanted> {
+    fn wanted(&self) -> Vec<PlanToMake> {
         let campaign = self.campaign;
         let waiting = campaign.members.iter().filter(|(_, it)| it.state == ClusterState::Waiting);
         let mut waiting: Vec<(&ClusterId, &Member)> = waiting.collect();
@@ -433,7 +433,7 @@ impl Look<'_> {
                 continue;
             }
             let request = campaign.terms.request(cluster, &campaign.target, &campaign.by);
-            wanted.push(Wanted { request, start });
+            wanted.push(PlanToMake { request, start });
         }
         wanted
     }

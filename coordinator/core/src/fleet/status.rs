@@ -44,7 +44,7 @@ pub fn shown(state: &State, view: &View) -> FleetShown {
                     .take(OPENINGS_SHOWN)
                     .collect(),
             },
-            calendar: windows::words(fleet, &cluster),
+            calendar: windows::calendar_words(fleet, &cluster),
             cluster,
         }
     };

@@ -281,7 +281,7 @@ pub(crate) struct Down {
 /// Every node is up: the leader counts it as alive, it answers the observer, and its own host
 /// agent sees its process. While a host is down, its own nodes do not count.
 pub(super) fn nodes_up(input: &Input<'_>) -> Answer {
-    let at_work = matches!(input.moment, Moment::FirstGo | Moment::Go);
+    let at_work = matches!(input.moment, Moment::FirstPermit | Moment::Permit);
     let without = match input.host().filter(|_| at_work) {
         Some(host) => input.nodes_of(host)?,
         None => BTreeSet::new(),

@@ -29,9 +29,9 @@ pub enum Moment {
     /// Before a host is held.
     Grant,
     /// Before the first node of a held host goes down.
-    FirstGo,
+    FirstPermit,
     /// Before each further one.
-    Go,
+    Permit,
     /// After a host, in every sample of the soak (S7).
     After,
     /// When every host is done: each node of each host is proven.

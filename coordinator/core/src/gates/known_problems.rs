@@ -8,7 +8,7 @@ use grayfin_types::{
     ids::NodeRole,
     known_problems::{
         Condition, Entry, Evidence, MEMORY, Outcome, Risk, SettingValue, SettingsFacts, Severity,
-        Standing, Test, has, knowledge,
+        Test, VersionVerdict, has_release, knowledge,
     },
     plan::PlanRequest,
     proofs::{self, Compatibility, EvidenceKind},
@@ -44,17 +44,18 @@ pub(crate) fn is_read(version: &DdbVersion) -> bool {
 }
 
 /// Tells whether an entry concerns a path.
-fn concerns(entry: &Entry, from: &DdbVersion, to: &DdbVersion) -> Standing {
+fn concerns(entry: &Entry, from: &DdbVersion, to: &DdbVersion) -> VersionVerdict {
     if from.same_numbers(to) {
-        return Standing::Clear;
+        return VersionVerdict::Clear;
     }
     let variant = entry.variant.as_deref();
-    let crossed = entry.change.is_empty() || (!has(&entry.change, from) && has(&entry.change, to));
+    let crossed = entry.change.is_empty()
+        || (!has_release(&entry.change, from) && has_release(&entry.change, to));
     if !crossed || variant.is_some_and(|variant| variant != from.variant()) {
-        return Standing::Clear;
+        return VersionVerdict::Clear;
     }
-    let mut found = Standing::Affected;
-    let mut all = |standing: Standing| found = both(found, standing);
+    let mut found = VersionVerdict::Affected;
+    let mut all = |standing: VersionVerdict| found = both(found, standing);
     if let Some(range) = &entry.running {
         all(range.standing(from));
     }
@@ -67,19 +68,19 @@ fn concerns(entry: &Entry, from: &DdbVersion, to: &DdbVersion) -> Standing {
     found
 }
 
-const fn both(a: Standing, b: Standing) -> Standing {
+const fn both(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
     match (a, b) {
-        (Standing::Clear, _) | (_, Standing::Clear) => Standing::Clear,
-        (Standing::Unclear, _) | (_, Standing::Unclear) => Standing::Unclear,
-        (Standing::Affected, Standing::Affected) => Standing::Affected,
+        (VersionVerdict::Clear, _) | (_, VersionVerdict::Clear) => VersionVerdict::Clear,
+        (VersionVerdict::Unclear, _) | (_, VersionVerdict::Unclear) => VersionVerdict::Unclear,
+        (VersionVerdict::Affected, VersionVerdict::Affected) => VersionVerdict::Affected,
     }
 }
 
-const fn one(a: Standing, b: Standing) -> Standing {
+const fn one(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
     match (a, b) {
-        (Standing::Affected, _) | (_, Standing::Affected) => Standing::Affected,
-        (Standing::Unclear, _) | (_, Standing::Unclear) => Standing::Unclear,
-        (Standing::Clear, Standing::Clear) => Standing::Clear,
+        (VersionVerdict::Affected, _) | (_, VersionVerdict::Affected) => VersionVerdict::Affected,
+        (VersionVerdict::Unclear, _) | (_, VersionVerdict::Unclear) => VersionVerdict::Unclear,
+        (VersionVerdict::Clear, VersionVerdict::Clear) => VersionVerdict::Clear,
     }
 }
 
@@ -97,10 +98,12 @@ fn next_clear<'a>(
     let clear = |candidate: &&DdbVersion| {
         let fault = |entry: &Entry| {
             let of = |range: &grayfin_types::known_problems::Range| {
-                range.standing(candidate) != Standing::Clear
+                range.standing(candidate) != VersionVerdict::Clear
             };
             let here = entry.target.iter().chain(&entry.either).any(of);
-            here && from.clone().any(|from| concerns(entry, from, candidate) != Standing::Clear)
+            here && from
+                .clone()
+                .any(|from| concerns(entry, from, candidate) != VersionVerdict::Clear)
         };
         !is_other_line(to, candidate)
             && candidate.numbers() > to.numbers()
@@ -326,7 +329,7 @@ const STEPS_MAX: u16 = 64;
 
 /// Says what is published about the path from one version to another, and whether the vendor's word is
 /// enough for it.
-pub fn between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
+pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
     let found = published(from, to);
     let evidence = |kind, source: &str| {
         Some(proofs::Evidence { kind, source: source.to_owned(), first: false })
@@ -519,12 +522,12 @@ pub(crate) fn assessed(
         let concerned: Vec<_> = versions
             .iter()
             .map(|(from, hosts)| (concerns(entry, from, input.target), from, hosts))
-            .filter(|(standing, ..)| *standing != Standing::Clear)
+            .filter(|(standing, ..)| *standing != VersionVerdict::Clear)
             .collect();
         if concerned.is_empty() {
             continue;
         }
-        let open = concerned.iter().all(|(standing, ..)| *standing == Standing::Unclear);
+        let open = concerned.iter().all(|(standing, ..)| *standing == VersionVerdict::Unclear);
         let (severity, mut evidence) = match settings.find(entry) {
             Found::No => continue,
             Found::Unreported => {

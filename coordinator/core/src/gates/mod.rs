@@ -20,7 +20,7 @@ use grayfin_types::{
     why::{Decision, Finding, Reason},
 };
 
-use self::input::Moment::{After, End, FirstGo, Go, Grant, Start};
+use self::input::Moment::{After, End, FirstPermit, Grant, Permit, Start};
 use crate::{
     state::{Rollout, State},
     view::View,
@@ -300,13 +300,13 @@ gates! {
         => row("cluster-free", "S1", &[Start], host_agents::cluster_free),
     /// No partner (`never_with`) of the cluster is being upgraded.
     Partners: "no partner of the cluster is being upgraded"
-        => row("partners", "S4", &[Start, Grant, FirstGo], start_options::partners),
+        => row("partners", "S4", &[Start, Grant, FirstPermit], start_options::partners),
     /// Every host agent of the cluster is connected and may work.
     AgentsConnected: "every host agent is connected"
         => row("agents-connected", "S2", &[Start, Grant], host_agents::agents_connected),
     /// No host agent has a lock open beside ours.
     LocksClosed: "no other host is locked"
-        => row("holds-closed", "S3", &[Start, Grant, FirstGo], host_agents::locks_closed),
+        => row("holds-closed", "S3", &[Start, Grant, FirstPermit], host_agents::locks_closed),
     /// Every DolphinDB controller has its own settings again.
     DebtsPaid: "every temporary setting is restored"
         => row("debts-paid", "S10", &[After, End], start_options::debts_paid),
@@ -324,31 +324,31 @@ gates! {
         => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable(),
     /// Every node is up and answers.
     NodesUp: "every node is up and answers"
-        => row("nodes-up", "S4", &[Start, Grant, FirstGo, After], host_agents::nodes_up).overridable(),
+        => row("nodes-up", "S4", &[Start, Grant, FirstPermit, After], host_agents::nodes_up).overridable(),
     /// Nodes answer with the target version.
     Versions: "every node runs the new version"
         => row("versions", "S7", &[After, End], after_host::versions),
     /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
-        => row("leader-clear", "S4", &[Start, Grant, FirstGo, Go, After], stays_up::leader_clear),
+        => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], stays_up::leader_clear),
     /// Every DolphinDB controller follows the same leader, for long enough.
     ControllersCaughtUp: "every controller follows the leader"
         => row("controllers-caught-up", "S4", &[Grant, After], after_host::controllers_caught_up),
     /// The DolphinDB controllers that stay are a majority of all configured.
     ControllerQuorum: "a majority of the controllers stays up"
-        => row("controller-quorum", "S4", &[Start, Grant, FirstGo, Go], stays_up::controller_quorum),
+        => row("controller-quorum", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::controller_quorum),
     /// Every streaming and MVCC Raft group keeps a majority of its members.
     RaftGroups: "every Raft group of data nodes keeps a majority"
-        => row("raft-groups", "S4", &[Start, Grant, FirstGo, Go], stays_up::raft_groups),
+        => row("raft-groups", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::raft_groups),
     /// Every running member of such a group has what its leader had.
     GroupsCaughtUp: "the members of Raft groups have caught up"
-        => row("groups-caught-up", "S7", &[Start, Grant, FirstGo, After], stays_up::groups_caught_up).overridable().may_wait(),
+        => row("groups-caught-up", "S7", &[Start, Grant, FirstPermit, After], stays_up::groups_caught_up).overridable().may_wait(),
     /// Every chunk keeps a current replica on a live node of another host.
     ReplicaElsewhere: "no host takes the last copy of a chunk away"
-        => row("replica-elsewhere", "S4", &[Start, Grant, FirstGo, Go], stays_up::replica_elsewhere),
+        => row("replica-elsewhere", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::replica_elsewhere),
     /// Enough data nodes stay for new partitions.
     PartitionCapacity: "enough data nodes stay up for new partitions"
-        => row("partition-capacity", "S4", &[Start, Grant, FirstGo, Go], stays_up::partition_capacity).overridable(),
+        => row("partition-capacity", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::partition_capacity).overridable(),
     /// No chunk is recovering or stuck in construction.
     ChunksSettled: "no chunk is recovering"
         => row("chunks-settled", "S7", &[Start, Grant, After], after_host::chunks_settled).overridable().may_wait(),
@@ -393,10 +393,10 @@ gates! {
         => row("controllers-end", "S5", &[Start], stays_up::controllers_end).overridable(),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
-        => row("window", "S9", &[Grant, FirstGo], start_options::window).overridable(),
+        => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),
     /// The campaign that the rollout belongs to goes on.
     Campaign: "no paused campaign stops it"
-        => row("campaign", "S9", &[Grant, FirstGo], start_options::campaign),
+        => row("campaign", "S9", &[Grant, FirstPermit], start_options::campaign),
     /// The canary writes, and not on the host that is to go down.
     Canary: "the canary can write"
         => row("canary", "S11", &[Start, Grant], start_options::canary).overridable(),

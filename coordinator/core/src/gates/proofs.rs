@@ -54,7 +54,7 @@ pub(crate) struct Known<'a> {
 
 /// Says what is known of the path from a version to the target on the input's cluster.
 pub(crate) fn known<'a>(input: &Input<'a>, from: &DdbVersion) -> Known<'a> {
-    let compatibility = known_problems::between(from, input.target);
+    let compatibility = known_problems::compatibility_between(from, input.target);
     let mut known = Known { compatibility, ask: None, lacking: Vec::new() };
     let enough = known.compatibility.evidence.is_some();
     if enough || is_target(from, input.target) || is_other_line(from, input.target) {
@@ -104,7 +104,7 @@ pub(crate) fn worst(input: &Input<'_>) -> Compatibility {
     versions
         .map(|from| known(input, &from).compatibility)
         .min_by_key(|it| (it.evidence.is_some(), it.level.is_some(), it.level))
-        .unwrap_or_else(|| known_problems::between(input.target, input.target))
+        .unwrap_or_else(|| known_problems::compatibility_between(input.target, input.target))
 }
 
 /// Finds a cluster whose proof a campaign over these clusters would rely on, though no operator has agreed yet. Nobody

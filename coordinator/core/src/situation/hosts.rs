@@ -15,7 +15,7 @@ use crate::{
     gates::{self, Gate, Input, Moment},
     operator_actions::{self, reason},
     permit::lost_promises,
-    situation::Seen,
+    situation::LeadersView,
     state::{HostRun, Rollout, Staging, State},
     temporary_settings::open,
     view::View,
@@ -173,7 +173,7 @@ pub(super) fn prepared(rollout: &Rollout) -> (usize, usize) {
 }
 
 /// Adds what a leader sees: how far each step is, and who leads.
-pub(super) fn enrich(seen: &Seen<'_>, lines: &mut [HostNow]) {
+pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostNow]) {
     let leads = seen.leader().map(|(_, host)| host);
     for line in lines {
         line.leads = leads.as_ref() == Some(&line.host);
@@ -200,7 +200,7 @@ pub(super) fn enrich(seen: &Seen<'_>, lines: &mut [HostNow]) {
 }
 
 /// Adds what the host's agent said last about this step.
-fn at_work(seen: &Seen<'_>, run: &HostRun, step: Step, line: &mut HostNow) {
+fn at_work(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostNow) {
     let token = if step == Step::Stage { 0 } else { run.token.unwrap_or_default().0 };
     let Some(said) = seen.view.said.get(&run.host) else { return };
     // A machine may be prepared for two clusters.
@@ -226,7 +226,7 @@ fn at_work(seen: &Seen<'_>, run: &HostRun, step: Step, line: &mut HostNow) {
 
 /// Adds how many nodes run on a host that failed: whoever has to decide wants to know whether it is down. What was seen
 /// before it failed says nothing about that.
-fn count_nodes(seen: &Seen<'_>, line: &mut HostNow) {
+fn count_nodes(seen: &LeadersView<'_>, line: &mut HostNow) {
     let failed = (line.host.clone(), HostPhase::Failed);
     let turn = seen.view.turns.get(&seen.rollout.id);
     let Some(turn) = turn.filter(|turn| turn.phase.as_ref() == Some(&failed)) else { return };
@@ -245,7 +245,7 @@ fn count_nodes(seen: &Seen<'_>, line: &mut HostNow) {
 }
 
 /// Adds for how long everything has been well.
-fn checks(seen: &Seen<'_>, line: &mut HostNow) {
+fn checks(seen: &LeadersView<'_>, line: &mut HostNow) {
     let soak = seen.view.soaks.get(&seen.rollout.id).filter(|soak| soak.host == line.host);
     let Some(done) = soak.and_then(|soak| soak.soaked_ms()) else { return };
     let total = seen.rollout.plan.policy.soak_ms;
@@ -263,7 +263,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     let next = match in_turn {
         _ if rollout.state.is_final() => None,
         Some(run) => Some((run.host.clone(), in_turn_now(rollout, run))),
-        None => next_host::next(state, view, rollout, now_ms)
+        None => next_host::next_in_order(state, view, rollout, now_ms)
             .ok()
             .flatten()
             .map(|choice| (choice.host, choice.reason)),
@@ -381,7 +381,7 @@ fn gates_now(
     let moment = if run.is_some_and(|run| run.sequence() == Some(&SequenceState::Up)) {
         Moment::After
     } else if run.is_some_and(|run| matches!(run.phase(), HostPhase::Working { .. })) {
-        Moment::Go
+        Moment::Permit
     } else {
         Moment::Grant
     };

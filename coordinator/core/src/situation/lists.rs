@@ -254,8 +254,8 @@ pub fn holds(state: &State) -> Vec<LockStatus> {
 // What a preflight comes to, in words: a line for each check, and how long a rollout would take.
 
 /// Says what an answer comes to.
-pub(crate) fn of(state: &State, answer: &PlanAnswer) -> Preflight {
-    let mut preflight = bare(answer);
+pub(crate) fn preflight_of(state: &State, answer: &PlanAnswer) -> Preflight {
+    let mut preflight = bare_preflight(answer);
     let Some(plan) = answer.plan.as_ref().filter(|_| preflight.outcome != Outcome::NothingToDo)
     else {
         return preflight;
@@ -274,7 +274,7 @@ pub(crate) fn of(state: &State, answer: &PlanAnswer) -> Preflight {
 }
 
 /// Says as much as an answer itself tells: all but how long it would take.
-pub fn bare(answer: &PlanAnswer) -> Preflight {
+pub fn bare_preflight(answer: &PlanAnswer) -> Preflight {
     let checks = checks(&answer.findings);
     let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
     let is_done = answer.plan.is_some() && hosts.clone().all(|host| host.already_done);

@@ -46,7 +46,7 @@ pub fn of(
         now.now = preparing(ready, all);
     }
     let Some((view, now_ms)) = live else { return now };
-    let seen = Seen { state, view, rollout, now_ms, wall_ms };
+    let seen = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
     hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
     now.waits =
@@ -286,7 +286,7 @@ pub fn canary(canary: &CanaryStatus) -> String {
 }
 
 /// What a leader sees of a rollout that has not ended.
-struct Seen<'a> {
+struct LeadersView<'a> {
     state: &'a State,
     view: &'a View,
     rollout: &'a Rollout,
@@ -294,7 +294,7 @@ struct Seen<'a> {
     wall_ms: u64,
 }
 
-impl Seen<'_> {
+impl LeadersView<'_> {
     /// Returns a moment of the view's clock by the wall clock.
     fn wall(&self, at_ms: u64) -> u64 {
         self.wall_ms.saturating_sub(self.now_ms.saturating_sub(at_ms))
@@ -399,7 +399,7 @@ impl Seen<'_> {
         let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
             let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
             let undo = goes_back(run.phase(), run.sequence(), self.rollout.state);
-            Some(plan::of(step, undo, policy, nodes))
+            Some(plan::step_limit_ms(step, undo, policy, nodes))
         } else {
             None
         };

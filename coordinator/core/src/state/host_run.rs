@@ -63,7 +63,7 @@ pub enum CloseAs {
 
 /// An answer to a request for a permit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GoRecord {
+pub struct PermitRecord {
     /// The request's number.
     pub request: u64,
     /// True if the nodes were allowed to stop.
@@ -94,7 +94,7 @@ pub struct HostRun {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     retry_when_up: bool,
     /// The last answer to a request for a permit.
-    pub last_go: Option<GoRecord>,
+    pub last_go: Option<PermitRecord>,
     /// When its lock took effect, milliseconds since 1970.
     pub started_ms: Option<u64>,
     /// When its lock was released.
@@ -199,7 +199,7 @@ impl HostRun {
 
     /// Its agent has asked for a permit, and this is the answer. A host that came `too_late` for its window, or whose
     /// partner is upgraded by now, has its turn again later: nothing that serves clients is down yet.
-    pub fn permit_answered(&mut self, answer: GoRecord, too_late: bool) {
+    pub fn permit_answered(&mut self, answer: PermitRecord, too_late: bool) {
         let denied_before = self.last_go.as_ref().is_some_and(|last| !last.allowed);
         // The guard asks before the host's files are copied, which may take long. Nothing goes down with that permit.
         let looks = matches!(self.phase, HostPhase::Working { step } if step <= Step::Guard);

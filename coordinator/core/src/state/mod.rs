@@ -32,7 +32,7 @@ pub use fleet::{
 pub use host_agents::{
     Enrolment, Gone, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission, Witness,
 };
-pub use host_run::{CloseAs, GoRecord, HostRun, Staging, Wish};
+pub use host_run::{CloseAs, HostRun, PermitRecord, Staging, Wish};
 pub use joining::{
     Act, Admits, Coordinators, GroupAct, JoinToken, Joined, Joining, TOKEN_SHOWN_MS, TOKENS_KEPT,
     Used,
@@ -80,7 +80,7 @@ pub struct State {
     /// Locks that an operator broke and whose host agent has not closed them yet (S3).
     pub broken: Vec<BrokenLock>,
     /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in their place.
-    #[serde(default, rename = "debts", deserialize_with = "read")]
+    #[serde(default, rename = "debts", deserialize_with = "read_temporary")]
     pub temporary: BTreeMap<ClusterId, Temporary>,
     /// Rollouts by id.
     pub rollouts: SharedMap<RolloutId, Rollout>,
@@ -325,7 +325,9 @@ pub struct Temporary {
 /// Reads them. Older coordinators had one host agent change a setting on every controller, and stored a debt for
 /// it: what is open is taken over, and every host agent restores its own controller. Version 1 means that nothing
 /// was changed before.
-fn read<'de, D: Deserializer<'de>>(stored: D) -> Result<BTreeMap<ClusterId, Temporary>, D::Error> {
+fn read_temporary<'de, D: Deserializer<'de>>(
+    stored: D,
+) -> Result<BTreeMap<ClusterId, Temporary>, D::Error> {
     #[derive(Deserialize)]
     struct Debt {
         cluster: ClusterId,

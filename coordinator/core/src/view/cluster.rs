@@ -17,7 +17,7 @@ use grayfin_types::{
 use crate::{
     operator_actions::reason,
     state::{Enrolment, LockStage, Rollout, State},
-    view::{OBSERVER_SILENT_MS, Seen, View},
+    view::{OBSERVER_SILENT_MS, Timed, View},
 };
 
 /// The host agent that looks at a cluster as a whole (S9).
@@ -60,7 +60,7 @@ pub struct ClusterView {
     /// Who looks.
     pub observer: Option<Observer>,
     /// The last look. A scan of the chunks that came with it is in [`Self::chunks`].
-    pub facts: Option<Seen<ClusterFacts>>,
+    pub facts: Option<Timed<ClusterFacts>>,
     /// The last scan of the chunks; it may be older than the last look, for scans are rationed.
     pub chunks: Option<SeenChunks>,
     /// Whom each DolphinDB controller names as leader, and since when without a break.
@@ -112,7 +112,7 @@ impl ClusterView {
                 self.take_chunks(&facts.seen_from, chunks, now_ms, stuck_after_ms);
             }
         }
-        self.facts = Some(Seen { at_ms: now_ms, value: facts });
+        self.facts = Some(Timed { at_ms: now_ms, value: facts });
         true
     }
 

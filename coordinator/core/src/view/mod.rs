@@ -39,7 +39,7 @@ const TROUBLE_MS: u64 = 90_000;
 
 /// Something that was seen, and when it was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen<T> {
+pub struct Timed<T> {
     /// When it was received, by this coordinator's monotonic clock.
     pub at_ms: u64,
     /// What was seen.
@@ -79,7 +79,7 @@ pub struct HostView {
     /// When the last connection ended.
     pub lost_ms: Option<u64>,
     /// Its last facts, by cluster.
-    pub facts: BTreeMap<ClusterId, Arc<Seen<HostFacts>>>,
+    pub facts: BTreeMap<ClusterId, Arc<Timed<HostFacts>>>,
     /// The boot of its machine in which all nodes of a cluster were last seen to run.
     pub ran_in: BTreeMap<ClusterId, String>,
 }
@@ -112,31 +112,31 @@ pub struct View {
     /// By cluster.
     pub clusters: BTreeMap<ClusterId, ClusterView>,
     /// Passing reports of canaries, by rollout.
-    pub canaries: BTreeMap<RolloutId, Seen<LiveCanary>>,
+    pub canaries: BTreeMap<RolloutId, Timed<LiveCanary>>,
     /// The last passing progress of each host's sequence.
     pub progress: BTreeMap<HostId, Report>,
     /// The last passing word of each host's sequence: its progress, or what became of a node.
     pub said: BTreeMap<HostId, Report>,
     /// What keeps a host's nodes from starting while its agent goes on trying.
-    pub troubles: BTreeMap<HostId, Seen<Report>>,
+    pub troubles: BTreeMap<HostId, Timed<Report>>,
     /// How long all has been well after a host, by rollout.
     pub soaks: BTreeMap<RolloutId, Soak>,
     /// Since when each rollout has been in its state.
-    pub stages: BTreeMap<RolloutId, Seen<RolloutState>>,
+    pub stages: BTreeMap<RolloutId, Timed<RolloutState>>,
     /// What is done with each rollout's host in turn.
     pub turns: BTreeMap<RolloutId, Turn>,
     /// Since when each rollout has been in its state with so many hosts prepared.
-    pub staged: BTreeMap<RolloutId, Seen<(RolloutState, usize)>>,
+    pub staged: BTreeMap<RolloutId, Timed<(RolloutState, usize)>>,
     /// Since when each canary has been in its phase, with its epoch.
-    pub canary_phases: BTreeMap<RolloutId, Seen<(CanaryPhase, u64)>>,
+    pub canary_phases: BTreeMap<RolloutId, Timed<(CanaryPhase, u64)>>,
     /// Since when a canary's answer is awaited, or a complete one: rollout, host and order number.
     pub checks_since: BTreeMap<(RolloutId, HostId, OrderNumber), u64>,
     /// Since when each rollout waits for something else than what is recorded.
     pub waits_since: BTreeMap<RolloutId, u64>,
     /// Since when each rollout has had its lock without a change of its state.
-    pub held: BTreeMap<RolloutId, Seen<(Token, RolloutState)>>,
+    pub held: BTreeMap<RolloutId, Timed<(Token, RolloutState)>>,
     /// Since when time counts for upgrades that may prove something, with what is recorded, and whether it counts.
-    pub trials: BTreeMap<RolloutId, Seen<(u64, u64, bool)>>,
+    pub trials: BTreeMap<RolloutId, Timed<(u64, u64, bool)>>,
     /// How far packages are on their way to the hosts.
     pub packages: Arrivals,
     /// What is seen of many clusters.
@@ -190,7 +190,7 @@ impl View {
             if facts.nodes.iter().all(|node| matches!(node.process, ProcessState::Running(_))) {
                 entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
             }
-            entry.facts.insert(cluster, Arc::new(Seen { at_ms: now_ms, value: facts }));
+            entry.facts.insert(cluster, Arc::new(Timed { at_ms: now_ms, value: facts }));
         }
         newer
     }
@@ -229,7 +229,7 @@ impl View {
             return;
         }
         let value = LiveCanary { host: host.clone(), epoch, status };
-        self.canaries.insert(rollout.clone(), Seen { at_ms: now_ms, value });
+        self.canaries.insert(rollout.clone(), Timed { at_ms: now_ms, value });
     }
 
     /// Takes a passing progress report (position 0, [`Happened::Progress`]);
@@ -249,7 +249,7 @@ impl View {
     /// Remembers that a host agent cannot start a node yet. A failure that ends its step is durable, and no trouble.
     pub fn trouble(&mut self, report: &Report, now_ms: u64) {
         if report.position == 0 && matches!(report.happened, Happened::Failed { .. }) {
-            let seen = Seen { at_ms: now_ms, value: report.clone() };
+            let seen = Timed { at_ms: now_ms, value: report.clone() };
             self.troubles.insert(report.host.clone(), seen);
         } else if report.position > 0 {
             self.troubles.remove(&report.host);
@@ -345,7 +345,7 @@ impl View {
     }
 
     /// Returns a host's facts about a cluster.
-    pub fn facts(&self, host: &HostId, cluster: &ClusterId) -> Option<&Seen<HostFacts>> {
+    pub fn facts(&self, host: &HostId, cluster: &ClusterId) -> Option<&Timed<HostFacts>> {
         self.hosts.get(host)?.facts.get(cluster).map(AsRef::as_ref)
     }
 
@@ -395,7 +395,7 @@ impl View {
         let mut held = BTreeMap::new();
         for lock in state.locks.values() {
             let Some(rollout) = state.rollouts.get(&lock.rollout) else { continue };
-            let now = Seen { at_ms: now_ms, value: (lock.token, rollout.state) };
+            let now = Timed { at_ms: now_ms, value: (lock.token, rollout.state) };
             let before = self.held.remove(&rollout.id).filter(|seen| seen.value == now.value);
             held.insert(rollout.id.clone(), before.unwrap_or(now));
         }
@@ -417,13 +417,13 @@ impl View {
 
 /// Notes since when something of a rollout has been as it is.
 fn note<T: PartialEq>(
-    known: &mut BTreeMap<RolloutId, Seen<T>>,
+    known: &mut BTreeMap<RolloutId, Timed<T>>,
     id: &RolloutId,
     value: T,
     now_ms: u64,
 ) {
     if known.get(id).is_none_or(|seen| seen.value != value) {
-        known.insert(id.clone(), Seen { at_ms: now_ms, value });
+        known.insert(id.clone(), Timed { at_ms: now_ms, value });
     }
 }
 

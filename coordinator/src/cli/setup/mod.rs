@@ -111,7 +111,7 @@ fn ensure_meant(agent: &Path) -> Result<(), Error> {
     let question = format!(
         "This server has joined the coordinators at {others}. Make a new group here, which does not know them?"
     );
-    let answer = command_line::open(&question, "no");
+    let answer = command_line::ask_openly(&question, "no");
     let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
     if ["y", "yes"].iter().any(|yes| answer.eq_ignore_ascii_case(yes)) {
         return Ok(());
@@ -164,7 +164,7 @@ fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Mad
     let first = others(first)?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let token = command_line::token(token_file).map_err(|e| Error::usage(e.to_string()))?;
+    let token = command_line::read_token(token_file).map_err(|e| Error::usage(e.to_string()))?;
     let runtime = runtime()?;
     let send = |trial: bool, one: CoordinatorJoins| -> Result<JoinAnswer, Error> {
         let request = JoinRequest {
@@ -213,7 +213,7 @@ fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Mad
 /// Reads where the others are.
 fn others(typed: &str) -> Result<String, Error> {
     ensure_no_token(typed)?;
-    calling::read(typed).map_err(|e| Error::usage(e.to_string()))
+    calling::read_address(typed).map_err(|e| Error::usage(e.to_string()))
 }
 
 /// Somebody may have typed the token itself into the command line. Then it is no secret any more.
@@ -509,7 +509,7 @@ fn not_done(asked: &Setup, config: &Config, answers: bool) -> Option<String> {
                 .to_owned(),
         );
     }
-    let wanted = calling::read(asked.address.as_deref()?).ok()?;
+    let wanted = calling::read_address(asked.address.as_deref()?).ok()?;
     (wanted != config.advertise).then(|| {
         format!(
             "Its address is not {wanted}. To change that, correct `advertise` in {}, restart the coordinator, then type `grayfin setup` again.",

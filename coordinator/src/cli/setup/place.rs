@@ -18,7 +18,7 @@ use grayfin_types::{
 
 use crate::{
     cli::{
-        client::{Person, SERVICE, write},
+        client::{Person, SERVICE, write_whole},
         output::{Error, Exit, Output},
         setup::own_agent,
     },
@@ -150,7 +150,7 @@ impl Place {
         text: &str,
         owner: Option<&Person>,
     ) -> Result<(), Error> {
-        let made = write(path, text, 0o600);
+        let made = write_whole(path, text, 0o600);
         let made = made.and_then(|()| owner.map_or(Ok(()), |owner| owner.own(path)));
         made.map_err(|e| at(path, &e))
     }
@@ -191,7 +191,7 @@ impl Place {
         for (key, path) in tls {
             lines.push_str(&format!("{key} = {}\n", text(&path)));
         }
-        let written = write(&self.config, &lines, 0o644);
+        let written = write_whole(&self.config, &lines, 0o644);
         written.map_err(|e| at(&self.config, &e))
     }
 
@@ -289,7 +289,7 @@ fn ask(take: impl Fn(&str) -> Result<String, Error>) -> Result<String, Error> {
     // A machine without a network has none.
     let first = offers.first().map(String::as_str).unwrap_or_default();
     loop {
-        let answer = command_line::open(&question(&offers), first);
+        let answer = command_line::ask_openly(&question(&offers), first);
         let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
         match take(&answer) {
             Ok(address) => return Ok(address),
@@ -330,7 +330,7 @@ fn unknown(offers: &[String]) -> Error {
 
 /// Refuses an address that nobody could use.
 fn checked(text: &str) -> Result<String, Error> {
-    let address = calling::read(text).map_err(|e| Error::usage(e.to_string()))?;
+    let address = calling::read_address(text).map_err(|e| Error::usage(e.to_string()))?;
     let found = address.to_socket_addrs().map_err(|e| {
         Error::usage(format!(
             "this machine does not know the name `{}`",

@@ -104,7 +104,7 @@ fn events() -> Vec<Event> {
 
 #[test]
 fn events_as_plain_lines() {
-    let lines: Vec<_> = events().iter().map(|e| watch::line(e, &TimeZone::UTC)).collect();
+    let lines: Vec<_> = events().iter().map(|e| watch::event_line(e, &TimeZone::UTC)).collect();
     let expected = "\
 22:13:20    1  started by ann: trade to 2.00.8.12, 3 hosts
 22:13:20    2  the rollout is running

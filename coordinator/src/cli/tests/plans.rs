@@ -248,7 +248,7 @@ fn alike_hosts_of_a_large_cluster_share_a_row() {
 fn preflight_of(findings: Vec<Finding>) -> String {
     let answer =
         PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    situation::whole(&answer, 80).paint(false)
+    situation::draw_preflight(&answer, 80).paint(false)
 }
 
 #[test]

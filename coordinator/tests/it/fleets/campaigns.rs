@@ -435,7 +435,7 @@ fn a_check_names_what_keeps_a_rollout_from_starting() {
     ];
     let answer =
         PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let answer = PlanAnswer { preflight: Some(lists::bare(&answer)), ..answer };
+    let answer = PlanAnswer { preflight: Some(lists::bare_preflight(&answer)), ..answer };
     let found = found(&answer);
     assert!(!found.supplied && !found.blocked, "{found:?}");
     assert_eq!(found.reason.map(|why| why.code), Some(Code::PackageTravels));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_coordinator::windows::openings;
 use grayfin_coordinator_core::{
     Cmd, Response, Stamped, State, View, apply,
-    fleet::{FleetDecision, Wanted, decide, status},
+    fleet::{FleetDecision, PlanToMake, decide, status},
     gates::{Gate, Input, Moment, against, ask},
     state::{
         CloseAs, Rollout, Staging,
@@ -239,7 +239,7 @@ impl World {
     }
 
     /// What the driver does: a plan, and then a rollout or a note of what stands against it.
-    fn attend(&mut self, wanted: Wanted) {
+    fn attend(&mut self, wanted: PlanToMake) {
         let campaign = self.state.fleet.active().unwrap().id.clone();
         let cluster = wanted.request.cluster.clone();
         let site = &self.sites[&cluster];

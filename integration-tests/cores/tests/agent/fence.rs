@@ -4,7 +4,7 @@ use crate::common::{CLUSTER, Driver, authority, order, plan};
 use grayfin_agent_core::{
     Body,
     entries::Task,
-    fence::{self, Promise, Standing, Verdict},
+    fence::{self, AuthorityRank, Promise, Verdict},
 };
 use grayfin_types::{
     Code, Incarnation, Token,
@@ -109,10 +109,10 @@ fn one_lock_covers_the_whole_machine() {
 #[test]
 fn authorities_only_ever_grow() {
     let mut driver = Driver::default();
-    assert_eq!(fence::authority(&driver.state, &authority(1, 1)), Ok(Standing::Higher));
+    assert_eq!(fence::authority(&driver.state, &authority(1, 1)), Ok(AuthorityRank::Higher));
     driver.write(Body::Raised { authority: authority(2, 7) });
-    assert_eq!(fence::authority(&driver.state, &authority(2, 7)), Ok(Standing::Known));
-    assert_eq!(fence::authority(&driver.state, &authority(2, 8)), Ok(Standing::Higher));
+    assert_eq!(fence::authority(&driver.state, &authority(2, 7)), Ok(AuthorityRank::Known));
+    assert_eq!(fence::authority(&driver.state, &authority(2, 8)), Ok(AuthorityRank::Higher));
     let unproven = fence::authority(&driver.state, &authority(3, 1)).unwrap_err();
     assert_eq!(unproven.code, Code::CoordinatorRefused);
     let mut stranger = authority(9, 9);
@@ -319,6 +319,6 @@ fn a_higher_incarnation_needs_the_operators_act_for_it() {
     let body = raised(&driver, Some(&act("g", 1, 2))).unwrap().unwrap();
     driver.write(body);
     assert_eq!(driver.state.membership, 0, "places in a log compare within one incarnation");
-    assert_eq!(fence::authority(&driver.state, &authority(2, 1)), Ok(Standing::Known));
+    assert_eq!(fence::authority(&driver.state, &authority(2, 1)), Ok(AuthorityRank::Known));
     assert!(fence::welcome(&driver.state, &authority(1, 99), 99, None).is_err());
 }

@@ -542,7 +542,7 @@ fn a_backup_is_reported_with_its_name_and_size() {
     driver.event(Event::Journal { step: Step::Backup, key: BACKUP_TAKEN.to_owned(), value });
     driver.finish_well();
     let host = common::HOST.parse().unwrap();
-    let reports = driver.entries.iter().filter_map(|entry| entries::of(&host, 1, "", entry));
+    let reports = driver.entries.iter().filter_map(|entry| entries::report_of(&host, 1, "", entry));
     let taken: Vec<(Step, TakenBackup)> = reports
         .filter_map(|report| {
             let Happened::Finished { backup, .. } = report.happened else { return None };

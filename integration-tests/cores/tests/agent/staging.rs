@@ -37,7 +37,8 @@ fn staging_is_begun_again_after_a_crash_and_ends_once() {
     driver.write(body(1, event.clone()));
     assert_eq!(staging::next(staged(&driver), None), Action::Rest);
     assert!(!driver.try_write(body(1, event)), "it ends once");
-    let told = entries::of(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();
+    let told =
+        entries::report_of(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();
     assert_eq!((told.step, told.token, told.position), (Step::Stage, Token(0), 4));
     assert!(told.cluster.is_some(), "a machine may serve several");
 }

@@ -1,10 +1,10 @@
 //! What DolphinDB publishes about rolling upgrade between two versions.
 
-use grayfin_coordinator_core::gates::known_problems::{LEVELS, between};
+use grayfin_coordinator_core::gates::known_problems::{LEVELS, compatibility_between};
 use grayfin_types::proofs::{Compatibility, EvidenceKind};
 
 fn of(from: &str, to: &str) -> Compatibility {
-    between(&from.parse().unwrap(), &to.parse().unwrap())
+    compatibility_between(&from.parse().unwrap(), &to.parse().unwrap())
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn nobody_is_told_to_end_nodes_that_the_cluster_cannot_do_without() {
     bench.chunks().placements[1].current_on = vec![alias("agent2")];
     assert!(!told(&bench), "the only copy of another chunk would go down");
     let mut bench = half_dead();
-    bench.moment = Moment::Go;
+    bench.moment = Moment::Permit;
     assert!(!told(&bench), "its host agent has ended them, and brings them back");
 }
 

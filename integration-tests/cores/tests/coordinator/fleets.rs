@@ -101,7 +101,7 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
     }];
     let answer =
         PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let found = found(&PlanAnswer { preflight: Some(lists::bare(&answer)), ..answer });
+    let found = found(&PlanAnswer { preflight: Some(lists::bare_preflight(&answer)), ..answer });
     let campaign = CampaignId::new("c1").unwrap();
     world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
     assert_eq!(next_stage(&mut world), None);

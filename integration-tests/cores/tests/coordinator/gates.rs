@@ -277,11 +277,11 @@ fn controller_quorum_counts_all_configured_controllers() {
     bench.hosts = vec![host(3)];
     bench.goes(Gate::ControllerQuorum);
     bench.hosts = vec![host(2)];
-    bench.moment = Moment::Go;
+    bench.moment = Moment::Permit;
     bench.holds(Gate::ControllerQuorum, Code::QuorumAtRisk, "db2");
     // Two hosts can never do it.
     let mut bench = Bench::new(2);
-    bench.moment = Moment::Go;
+    bench.moment = Moment::Permit;
     bench.stops(Gate::ControllerQuorum, Code::QuorumAtRisk, "db1");
     // Five can, with one down.
     let mut bench = Bench::new(5);

@@ -3,7 +3,7 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     situation::{hosts::explain, lists},
-    state::GoRecord,
+    state::PermitRecord,
     state::commands::{Action, Control, OrderAnswered},
 };
 use grayfin_types::{
@@ -82,7 +82,7 @@ fn a_kept_retry_counts_in_its_own_turn_only() {
     let mut world = World::started(3, CANARY);
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Refuse);
     for run in &mut world.state.rollouts.get_mut(&world.id).unwrap().hosts {
-        run.permit_answered(GoRecord { request: 1, allowed: false }, true);
+        run.permit_answered(PermitRecord { request: 1, allowed: false }, true);
         assert!(run.retry_when_up());
     }
     world.until_state(RolloutState::Halted);

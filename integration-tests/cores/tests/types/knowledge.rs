@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use grayfin_types::{
     DdbVersion,
     known_problems::{
-        Condition, Outcome, Severity, Standing, Test, controller_outlives_sigterm, has, knowledge,
+        Condition, Outcome, Severity, Test, VersionVerdict, controller_outlives_sigterm,
+        has_release, knowledge,
     },
 };
 
@@ -36,9 +37,9 @@ fn every_entry_is_whole_and_names_only_known_settings() {
         let concerns = !entry.change.is_empty() || ranges.iter().any(|range| range.is_some());
         assert!(concerns, "{id} concerns no version");
         for range in ranges.into_iter().flatten() {
-            assert_eq!(range.standing(&range.since), Standing::Affected, "{id}: {range:?}");
+            assert_eq!(range.standing(&range.since), VersionVerdict::Affected, "{id}: {range:?}");
             for fixed in &range.fixed {
-                assert_eq!(range.standing(fixed), Standing::Clear, "{id}: {fixed}");
+                assert_eq!(range.standing(fixed), VersionVerdict::Clear, "{id}: {fixed}");
             }
         }
         for condition in &entry.when {
@@ -64,16 +65,16 @@ fn a_repair_counts_from_its_fourth_number_on_and_in_later_releases() {
         ("3.00.5", true),
         ("3.00.6.1", true),
     ] {
-        assert_eq!(has(&brought, &version(text)), with, "{text}");
+        assert_eq!(has_release(&brought, &version(text)), with, "{text}");
     }
     // Lines go on side by side.
     let both = ["2.00.13", "3.00.1"].map(version);
     for (text, with) in
         [("2.00.12.9", false), ("2.00.14", true), ("3.00.0.6", false), ("3.00.2", true)]
     {
-        assert_eq!(has(&both, &version(text)), with, "{text}");
+        assert_eq!(has_release(&both, &version(text)), with, "{text}");
     }
-    assert!(!has(&[], &version("3.00.5")));
+    assert!(!has_release(&[], &version("3.00.5")));
 }
 
 #[test]

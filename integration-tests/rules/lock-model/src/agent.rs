@@ -7,7 +7,7 @@ use grayfin_agent_core::{
     Body, Entry, State,
     entries::{self, Authority, Event, Order, Task},
     fence::{self, Promise, Readmission, Verdict},
-    host_sequence::{self, Action, Checked, Failure, Outcome, Seen, Success},
+    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome, Success},
 };
 use grayfin_coordinator_core::state::OrderKind;
 use grayfin_types::{
@@ -177,7 +177,7 @@ impl Life {
         if self.state.apply(&entry).is_err() {
             return false;
         }
-        let made = entries::of(&host(self.host), self.state.position, "", &entry);
+        let made = entries::report_of(&host(self.host), self.state.position, "", &entry);
         if let Some(made) = made
             && let Happened::State { state } = &made.happened
         {
@@ -372,7 +372,7 @@ impl Agents {
         for _ in 0..TURNS_MAX {
             let boot_id = life.boot_id();
             let Some(lock) = &life.state.lock else { return };
-            let seen = Seen { boot_id: &boot_id, outcome: outcome.take() };
+            let seen = Circumstances { boot_id: &boot_id, outcome: outcome.take() };
             let down = lock.disturbed();
             match host_sequence::next(lock, &seen) {
                 Action::Rest => return,

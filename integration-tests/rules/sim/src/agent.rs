@@ -321,7 +321,7 @@ impl World {
         let mut out = Vec::new();
         for (at, entry) in agent.entries.iter().enumerate().skip(from) {
             let position = at as u64 + 1;
-            out.extend(entries::of(&agent.id, position, &agent.chain_at(position), entry));
+            out.extend(entries::report_of(&agent.id, position, &agent.chain_at(position), entry));
         }
         let upto = agent.entries.len() as u64;
         if let Some(session) = &mut self.agents[h].session {

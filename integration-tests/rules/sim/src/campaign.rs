@@ -7,7 +7,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{Wanted, decide, found},
+    fleet::{PlanToMake, decide, found},
     plan,
     state::{
         Fleet,
@@ -252,7 +252,7 @@ impl World {
     }
 
     /// Makes a plan for this cluster. Its rollout starts if nothing stands against it.
-    fn attend(&mut self, campaign: CampaignId, Wanted { request, start }: Wanted) {
+    fn attend(&mut self, campaign: CampaignId, PlanToMake { request, start }: PlanToMake) {
         let Some(r) = self.groups[0].leader else { return };
         let now_ms = self.now_ms;
         let group = &mut self.groups[0];

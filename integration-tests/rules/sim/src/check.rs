@@ -14,7 +14,7 @@ use crate::{cluster::Tree, world::World};
 pub(crate) const SEEN_MS: u64 = 900;
 
 /// A go is used at once: the guard asks again, that is all.
-const GO_FRESH_MS: u64 = 200;
+const PERMIT_FRESH_MS: u64 = 200;
 
 impl World {
     /// Judges what a host agent just made durable.
@@ -202,7 +202,7 @@ impl World {
         let now_ms = self.now_ms;
         let go = self.truth.hosts[h].go.clone();
         let fresh = go.as_ref().is_some_and(|go| {
-            !go.used && go.confirmed && go.token == token && now_ms <= go.at_ms + GO_FRESH_MS
+            !go.used && go.confirmed && go.token == token && now_ms <= go.at_ms + PERMIT_FRESH_MS
         });
         self.truth.expect("Commitment", fresh || self.thawed(h), || {
             format!("`{id}` takes nodes down without a fresh permit: {go:?}")

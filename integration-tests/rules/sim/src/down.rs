@@ -18,7 +18,7 @@ const ASK_AGAIN_MS: u64 = 250;
 const NO_GO_MS: u64 = 900;
 
 /// An older one is not used: something stood still between.
-const GO_OLD_MS: u64 = 150;
+const PERMIT_OLD_MS: u64 = 150;
 
 impl World {
     /// Records the value before anything is touched; the first one counts (S10).
@@ -108,7 +108,7 @@ impl World {
                 self.tally.note("go refused");
                 fail(Code::NoGo, "the coordinator gave no permit")
             }
-            Some(true) if self.now_ms > ask.answered_ms + GO_OLD_MS => {
+            Some(true) if self.now_ms > ask.answered_ms + PERMIT_OLD_MS => {
                 self.tally.note("go too old when it was to be used");
                 fail(Code::NoGo, "the permit is too old")
             }

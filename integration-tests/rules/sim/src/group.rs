@@ -24,7 +24,7 @@ use crate::{
 /// The same request is not sent again sooner.
 const AGAIN_MS: u64 = 150;
 /// A request for a permit waits so long for facts.
-const GO_WAITS_MS: u64 = 400;
+const PERMIT_WAITS_MS: u64 = 400;
 
 /// One coordinator.
 #[derive(Debug, Default)]
@@ -388,7 +388,7 @@ impl World {
     /// A request for a permit reached the leader.
     pub(crate) fn go_asked(&mut self, g: usize, r: usize, h: usize, ask: permit::Request) {
         self.abort_at_a_bad_moment();
-        let until = self.now_ms + GO_WAITS_MS;
+        let until = self.now_ms + PERMIT_WAITS_MS;
         self.groups[g].replicas[r].gos.push((ask, h, until));
         self.hurry(g, r);
     }

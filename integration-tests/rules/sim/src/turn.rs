@@ -3,7 +3,7 @@
 use grayfin_agent_core::{
     Body,
     entries::Event,
-    host_sequence::{self, Action, Seen},
+    host_sequence::{self, Action, Circumstances},
     staging,
     state::CanaryTask,
 };
@@ -118,7 +118,7 @@ impl World {
         let outcome = agent.outcome.take();
         let Some(lock) = agent.state.lock.as_ref() else { return };
         let token = lock.token;
-        let action = host_sequence::next(lock, &Seen { boot_id: &boot, outcome });
+        let action = host_sequence::next(lock, &Circumstances { boot_id: &boot, outcome });
         match action {
             Action::Rest => {}
             Action::Write(event) => {

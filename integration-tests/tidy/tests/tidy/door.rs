@@ -25,7 +25,11 @@ const BEHIND_THE_DOOR: [&str; 14] = [
 /// Functions there that touch no such folder, and why.
 const NO_DOOR: [(&str, &[&str], &str); 10] = [
     ("checks/stop_script.rs", &["line_of", "lines"], "they read /proc"),
-    ("host_sequence/staging.rs", &["remove", "sweep"], "folders of locks are in the state folder"),
+    (
+        "host_sequence/staging.rs",
+        &["remove_folder", "sweep_folders"],
+        "folders of locks are in the state folder",
+    ),
     (
         "joining/files.rs",
         &["beside", "drop", "public", "take_room", "write"],
@@ -39,7 +43,7 @@ const NO_DOOR: [(&str, &[&str], &str); 10] = [
             "ensure_idle",
             "ensure_nobody_works",
             "ensure_nothing_open",
-            "run",
+            "renew",
             "set_aside",
             "set_aside_before",
         ],

@@ -4,7 +4,7 @@ use grayfin_agent_core::{
     Body, Entry, State,
     entries::{Authority, Event, Order, Task},
     fence::{self, Verdict},
-    host_sequence::{self, Action, Checked, Failure, Outcome, Seen, Success},
+    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome, Success},
 };
 use grayfin_types::{
     Code, Incarnation, OrderNumber, Term, Token,
@@ -158,7 +158,7 @@ impl Driver {
     /// What comes next now.
     pub(crate) fn next(&self) -> Action {
         let boot_id = self.boot_id();
-        let seen = Seen { boot_id: &boot_id, outcome: self.outcome.clone() };
+        let seen = Circumstances { boot_id: &boot_id, outcome: self.outcome.clone() };
         self.state.lock.as_ref().map_or(Action::Rest, |lock| host_sequence::next(lock, &seen))
     }
 
