@@ -517,7 +517,7 @@ fn read(pattern: &str, form: Form) -> Option<Vec<Vec<Option<char>>>> {
 
 #[cfg(test)]
 mod tests {
-    use std::process::{Child, Command, Stdio};
+    use std::process::{Child, Command};
 
     use grayfin_types::plan::UpgradeMode;
 
@@ -552,17 +552,7 @@ mod tests {
 
     /// Something that waits, and has this word among its arguments.
     fn waits(program: &Path, word: &str) -> Child {
-        let child = Command::new(program)
-            .args(["-c", "read x", word])
-            .stdin(Stdio::piped())
-            .spawn()
-            .unwrap();
-        // The kernel lets its maker go on a moment before the arguments can be seen.
-        let seen = format!("/proc/{}/cmdline", child.id());
-        while !String::from_utf8_lossy(&fs::read(&seen).unwrap()).contains(word) {
-            std::thread::yield_now();
-        }
-        child
+        process::waiting(Command::new(program).args(["-c", "read x", word]))
     }
 
     #[test]

@@ -1,8 +1,4 @@
-use std::{
-    fs::File,
-    io::Cursor,
-    process::{Command, Stdio},
-};
+use std::{fs::File, io::Cursor, process::Command};
 
 use super::*;
 use crate::{
@@ -164,21 +160,17 @@ fn what_was_closed_to_a_node_when_it_started_does_not_keep_it_from_starting() {
 
 #[test]
 fn a_start_script_that_only_root_can_run_is_named() {
-    use std::{
-        os::unix::process::CommandExt,
-        process::{Command, Stdio},
-    };
+    use std::os::unix::process::CommandExt;
     let mut place = Place::new();
     let installation = crate::testing::installation(place.folder.path());
     fs::create_dir_all(&installation.work_dir).unwrap();
     let script = installation.work_dir.join("startController.sh");
     fs::write(script, "su - ddb -c 'sh /opt/ddb/start.sh'\n").unwrap();
     let mut node = Command::new("cat");
-    node.stdin(Stdio::piped());
     if rustix::process::geteuid().is_root() {
         node.uid(4321).gid(4321);
     }
-    let mut node = node.spawn().unwrap();
+    let mut node = process::waiting(&mut node);
     place.node.process = process::identify(node.id()).unwrap().unwrap();
     let found = start_command(&installation, &place.node);
     drop(node.stdin.take());
@@ -188,14 +180,7 @@ fn a_start_script_that_only_root_can_run_is_named() {
 
 /// A process that waits for the end of its input, as somebody typed it in the work folder.
 fn typed(program: &str, arguments: &[String], folder: &Path) -> std::process::Child {
-    let mut typed = Command::new(program);
-    let typed = typed.args(arguments).current_dir(folder).stdin(Stdio::piped());
-    let typed = typed.spawn().unwrap();
-    // For a moment a new program has no arguments yet.
-    while process::arguments(typed.id()).unwrap().is_empty() {
-        std::thread::yield_now();
-    }
-    typed
+    process::waiting(Command::new(program).args(arguments).current_dir(folder))
 }
 
 #[test]
@@ -418,8 +403,7 @@ fn a_port_that_another_program_took_is_found() {
     let look = |node: &Running| ports(node, &all_listeners(std::slice::from_ref(node)));
     assert_eq!(look(&place.node), None);
     // And if a child of ours "is" it, the socket is a stranger's.
-    let mut child = Command::new("cat");
-    let mut child = child.stdin(Stdio::piped()).spawn().unwrap();
+    let mut child = process::waiting(&mut Command::new("cat"));
     place.node.process = process::identify(child.id()).unwrap().unwrap();
     let found = look(&place.node);
     drop(child.stdin.take());
@@ -537,13 +521,7 @@ fn a_node_whose_agent_would_give_it_another_home_is_found() {
 #[test]
 fn what_the_manual_calls_the_default_stands_against_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let mut sh = Command::new("sh");
-    let sh = sh.args(["-c", "read line", "-home", "data"]).stdin(Stdio::piped());
-    let mut sh = sh.spawn().unwrap();
-    // For a moment a new program has no arguments yet.
-    while process::arguments(sh.id()).unwrap().is_empty() {
-        std::thread::yield_now();
-    }
+    let mut sh = process::waiting(Command::new("sh").args(["-c", "read line", "-home", "data"]));
     let running = |source, pid| {
         let process = process::identify(pid).unwrap().unwrap();
         Running { source, process, unit: None }

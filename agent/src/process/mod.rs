@@ -626,9 +626,27 @@ pub fn machine_life() -> io::Result<String> {
     Ok(format!("{}-{start}", boot_id()?))
 }
 
+/// Starts a program that waits for the end of its input.
+#[cfg(test)]
+pub(crate) fn waiting(command: &mut std::process::Command) -> std::process::Child {
+    started(command.stdin(std::process::Stdio::piped()))
+}
+
+/// Starts a program, and returns when `/proc` shows it: the kernel lets its maker go on a moment before.
+#[cfg(test)]
+pub(crate) fn started(command: &mut std::process::Command) -> std::process::Child {
+    let child = command.spawn().unwrap();
+    let own = arguments(std::process::id()).unwrap();
+    while arguments(child.id()).is_ok_and(|seen| seen.is_empty() || seen == own) {
+        assert!(!matches!(identify(child.id()), Ok(None)), "{command:?} has ended");
+        std::thread::yield_now();
+    }
+    child
+}
+
 #[cfg(test)]
 mod tests {
-    use std::process::{Command, Stdio};
+    use std::process::Command;
 
     use super::*;
 
@@ -671,7 +689,7 @@ mod tests {
 
     #[test]
     fn a_zombie_is_gone() {
-        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let mut child = waiting(&mut Command::new("cat"));
         let seen = identify(child.id()).unwrap().unwrap();
         child.kill().unwrap();
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
@@ -685,7 +703,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_is_ended_and_its_end_is_noticed() {
-        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let mut child = waiting(&mut Command::new("cat"));
         let seen = identify(child.id()).unwrap().unwrap();
         let gone = gone(&seen);
         assert!(send_signal(&seen, Ending::Terminate).unwrap());
@@ -696,7 +714,7 @@ mod tests {
 
     #[test]
     fn a_reused_pid_is_spared() {
-        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let mut child = waiting(&mut Command::new("cat"));
         let seen = identify(child.id()).unwrap().unwrap();
         // What the ledger would hold if the pid had belonged to an earlier process.
         let earlier = ProcessIdentity { start_ticks: seen.start_ticks - 5, ..seen.clone() };

@@ -438,7 +438,7 @@ mod tests {
     /// The clock runs ahead as soon as everybody waits.
     #[tokio::test(start_paused = true)]
     async fn who_takes_long_to_stop_is_named_with_the_time_that_is_left() {
-        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let mut child = process::waiting(&mut Command::new("cat"));
         let identity = identify(child.id()).unwrap().unwrap();
         let double = Arc::new(testing::PlayedSurroundings::default());
         let ctx = double.context(testing::work(), Step::Quiesce);

@@ -64,7 +64,7 @@ impl Place {
         if rustix::process::geteuid().is_root() {
             command.uid(uid).gid(uid);
         }
-        let child = command.spawn().unwrap();
+        let child = process::started(&mut command);
         let process = process::identify(child.id()).unwrap().unwrap();
         let spec = Site::parse("127.0.0.1:1:c1").unwrap().spec(NodeRole::Controller);
         let source = NodeSource { spec, home: work.join("data"), config: BTreeMap::new() };
@@ -200,7 +200,7 @@ fn only_files_of_a_disk_that_are_open_for_writing_count() {
     let output = &found[&place.at("controller.nohup").canonicalize().unwrap()];
     assert!(output.is_output, "{output:?}");
     assert_eq!(found.len(), 2, "{found:?}");
-    let mut cat = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    let mut cat = process::waiting(Command::new("cat").stdout(Stdio::null()));
     let none: Vec<_> = open_files(cat.id()).into_keys().collect();
     drop(cat.stdin.take());
     cat.wait().unwrap();
@@ -230,7 +230,7 @@ fn a_process_may_read_what_its_user_may() {
     let secret = dir.path().join("secret");
     fs::write(&secret, "").unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o700)).unwrap();
-    let mut cat = Command::new("cat").stdin(Stdio::piped()).uid(4321).gid(4321).spawn().unwrap();
+    let mut cat = process::waiting(Command::new("cat").uid(4321).gid(4321));
     let may = readable_by(cat.id());
     let found = (may(&secret), may(Path::new("/etc/passwd")), may(Path::new("/none")));
     cat.kill().unwrap();
