@@ -7,17 +7,18 @@ use std::{
 };
 
 use grayfin_types::{
-    ClusterId, DdbVersion, HostId, LedgerId, NodeAlias, Token,
+    ClusterId, DdbVersion, HostId, NodeAlias, Token,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},
     host::{
-        AgentStanding, BackupClass, BackupPart, HostFacts, LicenceFacts, NodeFacts, NodeSpec,
-        PackageFacts, ProcessIdentity, ProcessState,
+        AgentStanding, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
+        ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
     known_problems::{SettingValue, SettingsFacts},
     temporary_settings::{TemporaryFacts, TemporarySettings},
     why::Probe,
 };
+pub use played::ledger;
 
 use crate::common::CLUSTER;
 
@@ -132,9 +133,6 @@ impl World {
             problem: None,
         };
         HostFacts {
-            cluster: self.cluster.clone(),
-            host: host.clone(),
-            boot_id: "boot".to_owned(),
             look: machine.look,
             asked_ms: Some(machine.weighed.0),
             standing: AgentStanding {
@@ -145,12 +143,9 @@ impl World {
                 floor: machine.floor,
                 open_lock: machine.open_lock,
             },
-            server_dir: "/ddb/server".to_owned(),
             installed: Probe::Known(machine.version.clone()),
-            upgrade_mode: "native".to_owned(),
             nodes: specs(host).into_iter().map(|s| node(s, &machine, leader.as_ref())).collect(),
             configured: self.hosts().iter().flat_map(specs).collect(),
-            nodes_digest: Probe::Known("digest".to_owned()),
             volumes: volumes(),
             packages: vec![package()],
             backup: vec![BackupPart {
@@ -160,18 +155,9 @@ impl World {
                 path: "/ddb/server".to_owned(),
                 bytes: Probe::Known(Some(machine.weighed.1)),
             }],
-            licence: Probe::Known(LicenceFacts {
-                expires: Probe::Known("2099.01.01".to_owned()),
-                days_left: Probe::Known(9_999),
-                version_cap: Probe::Known(None),
-                product: String::new(),
-            }),
-            plugins: Probe::Known(Vec::new()),
-            memory: Probe::Known(Vec::new()),
             settings: Probe::Known(SettingsFacts::of(machine.settings)),
-            problems: Vec::new(),
-            notes: Vec::new(),
             temporary: Some(temporary),
+            ..played::host(&self.cluster, host)
         }
     }
 
@@ -200,32 +186,19 @@ impl World {
             .collect();
         let votes = nodes.iter().filter(|n| n.spec.role == NodeRole::Controller && n.up);
         ClusterFacts {
-            cluster: self.cluster.clone(),
-            seen_from: seen_from.clone(),
             look,
-            asked_ms: None,
             leader_votes: votes
                 .filter_map(|n| Some((n.spec.alias.clone(), leader.clone()?)))
                 .collect(),
             leader: leader.map_or_else(|| Probe::Unknown("none".to_owned()), Probe::Known),
             nodes: Probe::Known(nodes),
-            replication_factor: Probe::Known(2),
-            zones: Vec::new(),
             reliability_level: Probe::Known(0),
-            recovery_wait_ms: Probe::Known(0),
-            restart_interval_s: Probe::Known(0),
-            election_tick: Probe::Known(800),
             chunks: if chunks {
                 Probe::Known(chunk_facts(data))
             } else {
                 Probe::Unknown("not asked for".to_owned())
             },
-            recovery_tasks: Probe::Known(0),
-            copies_to: Vec::new(),
-            raft_groups: Probe::Known(Vec::new()),
-            group_progress: None,
-            settings: Probe::Known(SettingsFacts::of(Vec::new())),
-            uses: Probe::Known(grayfin_types::proofs::Uses::default()),
+            ..played::cluster(&self.cluster, seen_from)
         }
     }
 }
@@ -248,10 +221,6 @@ fn chunk_facts(current_on: Vec<NodeAlias>) -> ChunkFacts {
         age_ms: 0,
         ..ChunkFacts::default()
     }
-}
-
-pub fn ledger(host: &HostId) -> LedgerId {
-    LedgerId::new(format!("ledger-{host}")).unwrap()
 }
 
 pub fn alias(kind: &str, host: &HostId) -> NodeAlias {
@@ -300,10 +269,7 @@ fn node(spec: NodeSpec, machine: &Machine, leader: Option<&NodeAlias>) -> NodeFa
         leader: controller
             .then(|| leader.cloned().map_or_else(|| Probe::Unknown(unknown()), Probe::Known)),
         start_marker: controller.then_some(Probe::Known(!down)),
-        unit: String::new(),
-        lan_cluster: None,
-        last_words: String::new(),
-        spec,
+        ..played::node(spec)
     }
 }
 

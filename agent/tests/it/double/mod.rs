@@ -215,28 +215,17 @@ impl Look for Looker {
         }
         let unknown = || "the double does not look".to_owned();
         HostFacts {
-            cluster: cluster.clone(),
-            host: HOST.parse().unwrap(),
             boot_id: String::new(),
             look: 0,
-            asked_ms: None,
             standing,
             server_dir: package.unwrap_or_default().to_owned(),
             installed: Probe::Unknown(unknown()),
-            upgrade_mode: "native".to_owned(),
-            nodes: Vec::new(),
-            configured: Vec::new(),
             nodes_digest: Probe::Unknown(unknown()),
-            volumes: Vec::new(),
-            packages: Vec::new(),
-            backup: Vec::new(),
             licence: Probe::Unknown(unknown()),
             plugins: Probe::Unknown(unknown()),
             memory: Probe::Unknown(unknown()),
             settings: Probe::Unknown(unknown()),
-            problems: Vec::new(),
-            notes: Vec::new(),
-            temporary: None,
+            ..played::host(cluster, &HOST.parse().unwrap())
         }
     }
 
@@ -272,26 +261,20 @@ impl Look for Looker {
         let beside = list.map_or_else(String::new, |list| format!(" beside {}", list.rollout));
         let unknown = || format!("chunks {chunks}{beside}");
         ClusterFacts {
-            cluster: cluster.clone(),
-            seen_from: HOST.parse().unwrap(),
             look: 0,
-            asked_ms: None,
             leader: Probe::Unknown(unknown()),
-            leader_votes: Vec::new(),
             nodes: Probe::Unknown(unknown()),
             replication_factor: Probe::Unknown(unknown()),
-            zones: Vec::new(),
             reliability_level: Probe::Unknown(unknown()),
             recovery_wait_ms: Probe::Unknown(unknown()),
             restart_interval_s: Probe::Unknown(unknown()),
             election_tick: Probe::Unknown(unknown()),
             chunks: Probe::Unknown(unknown()),
             recovery_tasks: Probe::Unknown(unknown()),
-            copies_to: Vec::new(),
             raft_groups: Probe::Unknown(unknown()),
-            group_progress: None,
             settings: Probe::Unknown(unknown()),
             uses: Probe::Unknown(unknown()),
+            ..played::cluster(cluster, &HOST.parse().unwrap())
         }
     }
 }

@@ -8,7 +8,6 @@ use grayfin_types::{
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, RaftGroup, ZoneFacts},
     host::NodeSpec,
     ids::NodeRole,
-    known_problems::SettingsFacts,
     why::Probe,
 };
 
@@ -43,19 +42,8 @@ fn facts() -> ClusterFacts {
         example: format!("/db/{}", on.join("-")),
     };
     ClusterFacts {
-        cluster: "trade".parse().unwrap(),
-        seen_from: "host1".parse().unwrap(),
-        look: 1,
-        asked_ms: None,
         leader: Probe::Known(alias("c2")),
-        leader_votes: Vec::new(),
         nodes: Probe::Known(nodes.collect()),
-        replication_factor: Probe::Known(2),
-        zones: Vec::new(),
-        reliability_level: Probe::Known(1),
-        recovery_wait_ms: Probe::Known(0),
-        restart_interval_s: Probe::Known(0),
-        election_tick: Probe::Known(800),
         chunks: Probe::Known(ChunkFacts {
             total: 15,
             placements: vec![
@@ -69,16 +57,12 @@ fn facts() -> ClusterFacts {
             age_ms: 100,
             ..ChunkFacts::default()
         }),
-        recovery_tasks: Probe::Known(0),
-        copies_to: Vec::new(),
-        settings: Probe::Known(SettingsFacts::of(Vec::new())),
-        uses: Probe::Known(grayfin_types::proofs::Uses::default()),
         raft_groups: Probe::Known(vec![RaftGroup {
             kind: "streaming".to_owned(),
             id: "7".to_owned(),
             members: ["d1", "d2", "d3"].map(alias).to_vec(),
         }]),
-        group_progress: None,
+        ..played::cluster(&"trade".parse().unwrap(), &"host1".parse().unwrap())
     }
 }
 

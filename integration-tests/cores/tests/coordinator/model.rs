@@ -6,11 +6,10 @@ use grayfin_types::{
     ClusterId, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, ShortChunks, UnsettledChunk},
     host::{
-        AgentStanding, BackupClass, BackupPart, HostFacts, LicenceFacts, NodeFacts, NodeSpec,
-        PackageFacts, ProcessIdentity, ProcessState, VolumeFacts,
+        AgentStanding, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
+        ProcessIdentity, ProcessState, VolumeFacts,
     },
     ids::NodeRole,
-    known_problems::SettingsFacts,
     proofs::Uses,
     why::Probe,
 };
@@ -276,26 +275,17 @@ impl Model {
             ),
         };
         ClusterFacts {
-            cluster: cluster(),
-            seen_from: from.clone(),
             look,
-            asked_ms: None,
             leader,
             leader_votes,
             nodes,
             replication_factor: Probe::Known(self.factor),
-            zones: Vec::new(),
-            reliability_level: Probe::Known(1),
-            recovery_wait_ms: Probe::Known(0),
             restart_interval_s: self.restart_interval_s.clone(),
-            election_tick: Probe::Known(800),
             chunks: Probe::Known(self.chunk_facts(now_ms)),
             recovery_tasks: Probe::Known(self.recovery_tasks),
             copies_to: self.copies_to.clone(),
-            raft_groups: Probe::Known(Vec::new()),
-            group_progress: None,
-            settings: Probe::Known(SettingsFacts::of(Vec::new())),
             uses: self.uses.clone(),
+            ..played::cluster(&cluster(), from)
         }
     }
 
@@ -309,18 +299,12 @@ impl Model {
             self.of_host(host).map(|node| node_facts(node, self.leader.as_ref())).collect();
         let on_disk = self.of_host(host).next().map_or_else(|| version(OLD), |n| n.version.clone());
         HostFacts {
-            cluster: cluster(),
-            host: host.clone(),
             boot_id: self.boot.clone(),
             look,
-            asked_ms: None,
             standing,
-            server_dir: "/ddb/server".to_owned(),
             installed: Probe::Known(on_disk),
-            upgrade_mode: "native".to_owned(),
             nodes,
             configured: self.nodes.iter().map(|n| n.spec.clone()).collect(),
-            nodes_digest: Probe::Known("digest".to_owned()),
             volumes: ["backup", "package", "installation", "ledger", VolumeFacts::DATA]
                 .into_iter()
                 .filter(|purpose| *purpose != VolumeFacts::DATA || self.crowded)
@@ -348,18 +332,7 @@ impl Model {
                 path: "/ddb/raft".to_owned(),
                 bytes: Probe::Known(Some(1 << 20)),
             }],
-            licence: Probe::Known(LicenceFacts {
-                expires: Probe::Known("2099.12.31".to_owned()),
-                days_left: Probe::Known(1_000),
-                version_cap: Probe::Known(None),
-                product: String::new(),
-            }),
-            plugins: Probe::Known(Vec::new()),
-            memory: Probe::Known(Vec::new()),
-            settings: Probe::Known(SettingsFacts::of(Vec::new())),
-            problems: Vec::new(),
-            notes: Vec::new(),
-            temporary: None,
+            ..played::host(&cluster(), host)
         }
     }
 }
@@ -379,7 +352,6 @@ fn node_facts(node: &Node, leader: Option<&NodeAlias>) -> NodeFacts {
         ProcessState::Absent
     };
     NodeFacts {
-        spec: node.spec.clone(),
         process,
         version: if node.up {
             Probe::Known(node.version.clone())
@@ -391,9 +363,7 @@ fn node_facts(node: &Node, leader: Option<&NodeAlias>) -> NodeFacts {
             leader.map_or_else(|| Probe::Unknown(unknown()), |leader| Probe::Known(leader.clone()))
         }),
         start_marker: controller.then_some(Probe::Known(node.up)),
-        unit: String::new(),
-        lan_cluster: None,
-        last_words: String::new(),
+        ..played::node(node.spec.clone())
     }
 }
 

@@ -8,11 +8,10 @@ use grayfin_types::{
         ChunkFacts, ClusterFacts, ClusterNode, Placement, RaftGroup, ShortChunks, UnsettledChunk,
     },
     host::{
-        AgentStanding, BackupClass, BackupPart, HostFacts, LicenceFacts, MemoryObject, NodeFacts,
-        PackageFacts, ProcessIdentity, ProcessState, VolumeFacts,
+        AgentStanding, BackupClass, BackupPart, HostFacts, MemoryObject, NodeFacts, PackageFacts,
+        ProcessIdentity, ProcessState, VolumeFacts,
     },
     ids::NodeRole,
-    known_problems::SettingsFacts,
     why::Probe,
 };
 
@@ -67,26 +66,16 @@ pub fn cluster_facts(cluster: &Cluster, from: &HostId, look: u64, blur: Blur) ->
     let nodes = leader.map(|_| cluster.nodes.iter().map(|n| cluster_node(n, blur)).collect());
     let chunks = leader.filter(|_| blur != Blur::NoChunks).map(|_| chunk_facts(cluster));
     ClusterFacts {
-        cluster: cluster.id.clone(),
-        seen_from: from.clone(),
         look,
-        asked_ms: None,
         leader: named.clone().map_or_else(|| Probe::Unknown(unknown()), Probe::Known),
         leader_votes: votes.collect(),
         nodes: nodes.map_or_else(|| Probe::Unknown(unknown()), Probe::Known),
         replication_factor: Probe::Known(cluster.factor),
-        zones: Vec::new(),
-        reliability_level: Probe::Known(1),
         recovery_wait_ms: Probe::Known(if cluster.crowded { 60_000 } else { 0 }),
-        restart_interval_s: Probe::Known(0),
-        election_tick: Probe::Known(800),
         recovery_tasks: Probe::Known(
             cluster.chunks.iter().filter(|c| recovering(cluster, c)).count() as u64,
         ),
-        copies_to: Vec::new(),
         chunks: chunks.map_or_else(|| Probe::Unknown(unknown()), Probe::Known),
-        settings: Probe::Known(SettingsFacts::of(Vec::new())),
-        uses: Probe::Known(grayfin_types::proofs::Uses::default()),
         raft_groups: Probe::Known(vec![RaftGroup {
             id: "1".to_owned(),
             kind: "streaming".to_owned(),
@@ -96,7 +85,7 @@ pub fn cluster_facts(cluster: &Cluster, from: &HostId, look: u64, blur: Blur) ->
                 .map(|n| cluster.nodes[*n].spec.alias.clone())
                 .collect(),
         }]),
-        group_progress: None,
+        ..played::cluster(&cluster.id, from)
     }
 }
 
@@ -198,18 +187,12 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStanding, look:
     let data = VolumeFacts { device: 2, free_bytes: 1 << 30, ..volume(VolumeFacts::DATA) };
     let volumes = ["backup", "package", "installation", "ledger"].map(volume).into_iter();
     HostFacts {
-        cluster: cluster.id.clone(),
-        host: machine.id.clone(),
         boot_id: format!("boot{}", machine.boot),
         look,
-        asked_ms: None,
         standing,
-        server_dir: "/ddb/server".to_owned(),
         installed,
-        upgrade_mode: "native".to_owned(),
         nodes: cluster.of_host(host).map(|n| node_facts(cluster, n)).collect(),
         configured: cluster.nodes.iter().map(|n| n.spec.clone()).collect(),
-        nodes_digest: Probe::Known("digest".to_owned()),
         volumes: volumes.chain(cluster.crowded.then_some(data)).collect(),
         packages: vec![PackageFacts {
             file: format!("DolphinDB_Linux64_V{NEW}.zip"),
@@ -227,18 +210,8 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStanding, look:
             path: "/ddb/raft".to_owned(),
             bytes: Probe::Known(Some(1 << 20)),
         }],
-        licence: Probe::Known(LicenceFacts {
-            expires: Probe::Known("2099.12.31".to_owned()),
-            days_left: Probe::Known(1_000),
-            version_cap: Probe::Known(None),
-            product: String::new(),
-        }),
-        plugins: Probe::Known(Vec::new()),
         memory: Probe::Known(memory(cluster, host)),
-        settings: Probe::Known(SettingsFacts::of(Vec::new())),
-        problems: Vec::new(),
-        notes: Vec::new(),
-        temporary: None,
+        ..played::host(&cluster.id, &machine.id)
     }
 }
 
@@ -262,7 +235,6 @@ fn node_facts(cluster: &Cluster, node: usize) -> NodeFacts {
     let unknown = || "it has no process".to_owned();
     let leader = cluster.leader.map(|n| cluster.nodes[n].spec.alias.clone());
     NodeFacts {
-        spec: one.spec.clone(),
         process: if one.up {
             ProcessState::Running(ProcessIdentity {
                 pid: u32::try_from(100 + node).unwrap_or(u32::MAX),
@@ -278,9 +250,7 @@ fn node_facts(cluster: &Cluster, node: usize) -> NodeFacts {
         ready: if one.up { Probe::Known(true) } else { Probe::Unknown(unknown()) },
         leader: controller.then(|| leader.map_or_else(|| Probe::Unknown(unknown()), Probe::Known)),
         start_marker: controller.then_some(Probe::Known(one.up)),
-        unit: String::new(),
-        lan_cluster: None,
-        last_words: String::new(),
+        ..played::node(one.spec.clone())
     }
 }
 

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
-use super::facts::{Cluster, ledger};
+use super::facts::Cluster;
 use super::site::Site;
 use crate::bench::table::Figure;
 use crate::wait;
@@ -235,7 +235,7 @@ impl Played {
             wire: WIRE,
             host: self.host.to_string(),
             clusters: vec![cluster.clone()],
-            ledger_id: ledger(&self.host).to_string(),
+            ledger_id: played::ledger(&self.host).to_string(),
             ledger_position: 1,
             boot_id: "boot".to_owned(),
             fences: vec![FenceState { cluster, ..FenceState::default() }],

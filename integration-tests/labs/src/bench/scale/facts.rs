@@ -1,14 +1,13 @@
 //! What played host agents say of clusters that are well.
 
 use grayfin_types::{
-    ClusterId, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
+    ClusterId, DdbVersion, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Others, Placement, Spread},
     host::{
-        AgentStanding, BackupClass, BackupPart, HostFacts, LicenceFacts, NodeFacts, NodeSpec,
-        PackageFacts, ProcessIdentity, ProcessState, VolumeFacts,
+        BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts, ProcessIdentity,
+        ProcessState, VolumeFacts,
     },
     ids::NodeRole,
-    known_problems::SettingsFacts,
     why::Probe,
 };
 
@@ -108,22 +107,10 @@ impl Cluster {
     /// What a host agent says of its host. It came after this request.
     pub(super) fn host_facts(&self, at: usize, host: &HostId, asked_ms: u64) -> HostFacts {
         HostFacts {
-            cluster: self.id.clone(),
-            host: host.clone(),
             boot_id: "b1f7c0de-0000-4000-8000-000000000000".to_owned(),
-            look: 1,
             asked_ms: Some(asked_ms),
-            standing: AgentStanding {
-                version: "0.1.0".to_owned(),
-                generation: Generation(1),
-                ledger_id: ledger(host),
-                ledger_position: 1,
-                floor: Token(0),
-                open_lock: None,
-            },
             server_dir: "/opt/ddb/server".to_owned(),
             installed: version(FROM),
-            upgrade_mode: "native".to_owned(),
             nodes: self.specs(at, host).into_iter().map(|spec| self.node(spec)).collect(),
             // Only controllers read it.
             configured: if at < CONTROLLERS { self.all() } else { Vec::new() },
@@ -131,18 +118,7 @@ impl Cluster {
             volumes: volumes(),
             packages: package().into_iter().collect(),
             backup: backup(host),
-            licence: Probe::Known(LicenceFacts {
-                expires: Probe::Known("2099.01.01".to_owned()),
-                days_left: Probe::Known(9_999),
-                version_cap: Probe::Known(None),
-                product: String::new(),
-            }),
-            plugins: Probe::Known(Vec::new()),
-            memory: Probe::Known(Vec::new()),
-            settings: Probe::Known(SettingsFacts::of(Vec::new())),
-            problems: Vec::new(),
-            notes: Vec::new(),
-            temporary: None,
+            ..played::host(&self.id, host)
         }
     }
 
@@ -160,10 +136,8 @@ impl Cluster {
             ready: Probe::Known(true),
             leader: controller.then(|| self.leader()),
             start_marker: controller.then_some(Probe::Known(true)),
-            unit: String::new(),
             lan_cluster: controller.then_some(false),
-            last_words: String::new(),
-            spec,
+            ..played::node(spec)
         }
     }
 
@@ -178,41 +152,22 @@ impl Cluster {
         let controllers = self.hosts.iter().take(CONTROLLERS).map(|host| alias("ctl", host));
         let votes = controllers.filter_map(|it| Some((it, self.leader().known()?.clone())));
         ClusterFacts {
-            cluster: self.id.clone(),
-            seen_from: from.clone(),
-            look: 1,
             asked_ms: Some(asked_ms),
             leader: self.leader(),
             leader_votes: votes.collect(),
             nodes: Probe::Known(nodes.collect()),
-            // Three hosts could make no new partition with one of them down if it were 3.
-            replication_factor: Probe::Known(2),
-            zones: Vec::new(),
-            reliability_level: Probe::Known(1),
-            recovery_wait_ms: Probe::Known(0),
-            restart_interval_s: Probe::Known(0),
-            election_tick: Probe::Known(800),
             chunks: if known == self.chunks.scan {
                 Probe::Unknown("it is known".to_owned())
             } else {
                 Probe::Known(self.chunks.clone())
             },
-            recovery_tasks: Probe::Known(0),
-            copies_to: Vec::new(),
-            raft_groups: Probe::Known(Vec::new()),
-            group_progress: None,
-            settings: Probe::Known(SettingsFacts::of(Vec::new())),
-            uses: Probe::Known(grayfin_types::proofs::Uses::default()),
+            ..played::cluster(&self.id, from)
         }
     }
 }
 
 fn alias(kind: &str, host: &HostId) -> NodeAlias {
     NodeAlias::new(format!("{kind}-{host}")).expect("a host's name is part of a good alias")
-}
-
-pub(super) fn ledger(host: &HostId) -> LedgerId {
-    LedgerId::new(format!("ledger-{host}")).expect("a host's name is part of a good id")
 }
 
 fn version(text: &str) -> Probe<DdbVersion> {
