@@ -2,6 +2,7 @@
 
 mod door;
 mod manual;
+mod order;
 mod source;
 
 use std::{
