@@ -1,6 +1,10 @@
 //! Power lost at every operation with which a step changes the disk, and lives that end there while
 //! the machine goes on: what an ended life did must be durable before it counts. And what a host backed up
 //! is all there.
+//!
+//! It runs the steps `stage`, `backup` and `upgrade`, the copy before the backup, their undo and a restore in place.
+//! Afterwards the software must be wholly old or wholly new, a backup that has a name must be whole, nothing may start
+//! while files are half changed, and the site's own files must be as they were.
 
 use std::{
     cell::Cell,

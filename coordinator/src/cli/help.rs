@@ -14,12 +14,14 @@ use crate::cli::{
 
 /// Pages of the manual by name.
 const PAGES: &[(&str, &str)] = &[
+    ("approval", include_str!("../../../docs/operate/approval.md")),
     ("assess", include_str!("../../../docs/operate/assess.md")),
     ("backups", include_str!("../../../docs/operate/backups.md")),
     ("coordinators", include_str!("../../../docs/operate/coordinators.md")),
     ("doctor", include_str!("../../../docs/operate/doctor.md")),
     ("fleets", include_str!("../../../docs/operate/fleets.md")),
     ("glossary", include_str!("../../../docs/glossary.md")),
+    ("halted", include_str!("../../../docs/operate/halted.md")),
     ("install", include_str!("../../../docs/operate/install.md")),
     ("notify", include_str!("../../../docs/operate/notify.md")),
     ("packages", include_str!("../../../docs/operate/packages.md")),

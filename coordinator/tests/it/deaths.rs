@@ -208,7 +208,7 @@ async fn everything(operator: &Operator, fakes: &[std::sync::Arc<Fake>]) {
     operator.until(&again, RolloutState::Succeeded).await;
 }
 
-/// What `docs/develop/crash-matrix.md` shows.
+/// What the crash matrix shows.
 fn table() -> String {
     let mut text = "| place | sides | it ends so |\n|---|---|---|\n".to_owned();
     for kind in Cmd::KINDS {
@@ -221,8 +221,8 @@ fn table() -> String {
 
 #[test]
 fn the_documented_kinds_are_the_codes_own() {
-    let page = include_str!("../../../docs/develop/crash-matrix.md");
-    assert!(page.contains(&table()), "this table belongs into the page:\n{}", table());
+    let page = include_str!("../../../integration-tests/labs/tests/labs/crash-matrix.txt");
+    assert!(page.contains(&table()), "this table belongs into crash-matrix.txt:\n{}", table());
 }
 
 #[test]

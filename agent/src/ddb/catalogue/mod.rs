@@ -4,7 +4,7 @@
 //! what it answers, and what a rollout needs it for. A [`Script`] is a text that runs on a node, a
 //! [`Partial`] a function whose first arguments are in its text; both name the functions in them.
 //! Connections take nothing else, and only this folder can make them: a call that is not listed does
-//! not compile. The table of account rights in `docs/operate/install.md` is checked against the list,
+//! not compile. The table of account rights in `docs/operate/security.md` is checked against the list,
 //! and so are the answers of the stand-in.
 //!
 //! What is said here follows the vendor's manual. Where that is silent, `since` is none and the right

@@ -26,7 +26,7 @@ const LANGUAGE: [&str; 14] = [
     "table",
 ];
 
-const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/install.md");
+const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/security.md");
 
 fn scripts() -> Vec<(String, Vec<&'static str>)> {
     let short = Short { factor: 2, down: vec!["a".parse().unwrap()] };
@@ -156,24 +156,14 @@ fn an_answer_of_another_form_is_told_by_what_it_lacks() {
     }
 }
 
-/// The table of the manual: one row for all functions that need the same and cost the same.
+/// The table of the manual: one row for all functions that need the same.
 fn rights() -> String {
-    type Key = (Account, Right, &'static str);
-    let mut rows: Vec<(Key, Vec<&str>)> = Vec::new();
+    let mut rows: BTreeMap<(Account, Right), BTreeSet<&str>> = BTreeMap::new();
     for function in functions() {
-        let key = (function.account, function.right, function.without);
-        let at = rows.iter().position(|(known, _)| *known == key);
-        let at = at.unwrap_or_else(|| {
-            rows.push((key, Vec::new()));
-            rows.len() - 1
-        });
-        if !rows[at].1.contains(&function.name) {
-            rows[at].1.push(function.name);
-        }
+        rows.entry((function.account, function.right)).or_default().insert(function.name);
     }
-    rows.sort_by_key(|((account, right, _), _)| (*account, *right));
-    let mut text = "| account | right | functions | without them |\n|---|---|---|---|\n".to_owned();
-    for ((account, right, without), names) in rows {
+    let mut text = "| account | right | functions |\n|---|---|---|\n".to_owned();
+    for ((account, right), names) in rows {
         let right = match right {
             Right::Guest => "none".to_owned(),
             Right::User => "a login".to_owned(),
@@ -181,7 +171,7 @@ fn rights() -> String {
             Right::Administrator => "administrator".to_owned(),
         };
         let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
-        text.push_str(&format!("| {account} | {right} | {} | {without} |\n", names.join(", ")));
+        text.push_str(&format!("| {account} | {right} | {} |\n", names.join(", ")));
     }
     text
 }

@@ -105,9 +105,6 @@ fn what_is_declared_and_what_follows_from_it() {
     let trade: Vec<&ClusterLine> =
         shown.clusters.iter().filter(|line| line.cluster.as_str() == "trade").collect();
     shows("window next trade", &windows::draw_windows(&trade, shown.at_ms, &zone(), WIDTH));
-    let mut freezes = Text::default();
-    windows::freezes(&mut freezes, &shown.freezes, shown.at_ms, &zone(), WIDTH);
-    shows("freeze list", &freezes);
     // One that was misspelt has no host.
     (shown.clusters[2].hosts, shown.clusters[2].connected) = (0, 0);
     let text = windows::shown(&shown, &zone(), WIDTH).paint(false);

@@ -2,7 +2,7 @@
 //! place, and how each cell must end.
 //!
 //! The list is `grayfin-agent fail-points`, which the host agent makes from the core's list of steps.
-//! [`table`] is what `docs/develop/crash-matrix.md` shows; a test compares the two, so that a new step
+//! [`table`] is what `tests/labs/crash-matrix.txt` shows; a test compares the two, so that a new step
 //! or a new kind of ledger entry cannot be forgotten: [`passed`] does not know it, and says so.
 
 mod awaited;
@@ -193,7 +193,7 @@ pub fn is_torn(place: &str) -> bool {
     place.ends_with(".torn")
 }
 
-/// The generated part of `docs/develop/crash-matrix.md`.
+/// The generated part of `tests/labs/crash-matrix.txt`.
 ///
 /// # Errors
 /// If a place is of no known kind.

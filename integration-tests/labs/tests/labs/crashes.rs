@@ -26,7 +26,7 @@ const EVERY_LOSS: &str = "GRAYFIN_EVERY_POWER_LOSS";
 /// So many rollouts share these places, for only so many attempts at a step are allowed.
 const ROLLOUTS: usize = 5;
 /// In front of the generated table.
-const TABLE_BEGINS: &str = "<!-- generated: `docs/develop/testing.md` says how -->";
+const TABLE_BEGINS: &str = "Generated, by the command above.";
 
 fn options() -> Options {
     let controller_cfg = suite::restart_interval();
@@ -66,11 +66,11 @@ async fn end_well(lab: &Lab, run: Run, victim: Victim) -> anyhow::Result<()> {
     lab.ensure_restarts(&seen, &others)
 }
 
-/// The matrix in the documentation is the one that is tested.
+/// The matrix beside this file is the one that is tested.
 #[tokio::test]
 async fn the_documented_matrix_is_the_codes_own() {
     let table = matrix::table(&fail_points().await.unwrap()).unwrap();
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/develop/crash-matrix.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/labs/crash-matrix.txt");
     let text = std::fs::read_to_string(&file).unwrap();
     let (head, _) = text.split_once(TABLE_BEGINS).unwrap();
     let expected = format!("{head}{TABLE_BEGINS}\n\n{table}");
@@ -80,7 +80,7 @@ async fn the_documented_matrix_is_the_codes_own() {
     }
     assert!(
         text == expected,
-        "docs/develop/crash-matrix.md is not what the code's list of places makes: \
+        "crash-matrix.txt is not what the code's list of places makes: \
          `GRAYFIN_WRITE_MATRIX=1 cargo test --workspace --test labs documented` writes it"
     );
 }

@@ -1,7 +1,7 @@
 //! S1 to S3 hold in every reachable state within small bounds, and a rule that is left out is missed.
 //!
 //! The bounds here take a minute of processor time together; larger ones are one command each, see
-//! `docs/develop/lock-model.md`.
+//! `bounds.txt`.
 
 use lock_model::{
     model::Protocol,

@@ -1,5 +1,10 @@
 //! What must be true between the clusters of a fleet: commands about one change nothing of another, partners take
 //! turns, and no host goes down outside of its cluster's windows.
+//!
+//! - A command about one cluster changes no lock, state or event of another.
+//! - No host is locked outside of its cluster's window. One that is down by then is brought up all the same.
+//! - No rollout starts while a partner is upgraded. If both had begun when they were declared, the later one locks no
+//!   further host before the other has ended.
 
 use grayfin_coordinator_core::{
     Cmd, Decision, Response,

@@ -4,6 +4,24 @@
 //!
 //! Seeds draw their deaths; here none is left out. A place is counted from the beginning of the run, or
 //! from the place before it, so that a run with the same places is the same run.
+//!
+//! There are five undisturbed runs: with one coordinator, with three, with an upgrade that fails and is undone, and two
+//! with settings of the cluster changed.
+//!
+//! | name | what strikes |
+//! | --- | --- |
+//! | `agent` | the host agent dies; in the middle of a copy its helper lives on |
+//! | `agent+` | the leading coordinator dies with it |
+//! | `machine` | the host loses its power and what was not on disk; it boots with its units |
+//! | `stopped` | the host agent stands still, its lock is broken, the rollout goes on, and then so does the host agent |
+//! | `wiped` | the host agent dies, and its ledger is gone |
+//! | `put-back` | the host agent dies, and an older copy of its ledger is there |
+//! | `coordinator`, `coordinator+` | at commits: the leading coordinator dies, alone or with the locked host's agent |
+//!
+//! After each such place somebody dies in the recovery too, at the next three writes and commits and at one later one.
+//! Every run must keep every rule and end. `--first` and `--second` take a share of the places; the tests take one in 31.
+//! All first places of all five runs are 12,861, and take four minutes in a release build with `--second 100000`. A run
+//! that fails prints the command that replays it (`--scenario undo --at machine:12:within --at coordinator:2:after`).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

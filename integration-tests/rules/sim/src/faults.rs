@@ -1,4 +1,23 @@
 //! What goes wrong, and when: drawn from the seed, until the last fault clears.
+//!
+//! - **Messages** are lost with their connection, late or doubled, or come after a release, a break, a pause or a restart.
+//!   Links are cut or slow.
+//! - **Host agents** die before and after any write to the ledger and in the middle of any step, while their helper
+//!   processes live on, or stand still for seconds. Ledgers are full, lost, or replaced by an older copy.
+//! - **Coordinators** die before and after any commit, lose the lead without knowing it, and join or leave the group while
+//!   a rollout runs. Their state is restored from a backup, or copied without anybody's word. The group is an abstract
+//!   replicated log: only the leader of the newest confirmed term commits, but one that lost the lead goes on sending.
+//! - **Machines** restart, with their systemd units enabled or not, or die for good.
+//! - **Nodes** are stopped or started by hand, also just before Grayfin stops them. They do not start, ignore a stop, take
+//!   long to stop, or answer with the old version. A service of the site restarts them when a package is unpacked beside
+//!   them.
+//! - **Steps** fail, hang or lie. Disks are full, clocks jump, startup scripts fail, and the cluster loses rows.
+//! - **Sites** (`site.rs`): a host could not start again, and nobody sees that while it runs. Starts take very long. Hosts
+//!   that stay away would have their replicas copied to volumes without room. Somebody saves a setting between two hosts.
+//!   The last old host dies, and the new ones refuse it until it is upgraded too.
+//! - **Settings of the cluster** (`temporary.rs`, `late.rs`): recovery is suspended and `datanodeRestartInterval` changed.
+//!   Controllers forget both when they restart, and carry calls out late.
+//! - **Operators** pause, resume, retry, abort, skip, roll back and break at bad moments, also with an old token.
 
 use grayfin_coordinator_core::State;
 use grayfin_types::{host_sequence::Step, ids::NodeRole};

@@ -3,6 +3,11 @@
 //! Each cluster is a [`World`] of its own: its own machines, host agents, faults, operator and truth. They share the
 //! coordinators, so whatever strikes those strikes all clusters. One thing happens at a time, in the cluster in which
 //! it is due first, and that one has the coordinators meanwhile.
+//!
+//! Clusters have three, four and five hosts, and are upgraded by an operator each or by a campaign that takes two at once.
+//! In one fleet of four nothing goes wrong. In the middle of many runs a freeze closes the window of one cluster, or of
+//! all, or two clusters are declared to be partners. A run goes on until the campaign has ended; copies of the
+//! coordinators go on with rollouts, but with no campaign.
 
 use std::mem::take;
 

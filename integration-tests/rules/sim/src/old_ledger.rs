@@ -1,4 +1,17 @@
 //! S8: what follows from a ledger that is old, and from a host that is readmitted.
+//!
+//! If a ledger is believed that has forgotten a promise or a lock, two hosts can be down at once: the lock
+//! model shows how. The coordinators know each ledger by its id, its
+//! length and a running hash. So they notice one that is lost, shorter than it was, or restored from an older copy and
+//! grown since.
+//!
+//! If the coordinators' state was restored as well, two things still show it: the other host agents remember for which host
+//! they promised a token, and there is a mark in the folder of backups (`agent/src/ledger/outside_copy.rs`).
+//!
+//! An old ledger that none of these can notice does no harm: nothing goes down under a lock from before the coordinators'
+//! state was restored (`apply::restore`), nor while another host agent says that it has a lock open or knows a later
+//! token (`locks::outdated`). The simulator counts such ledgers. It excuses what they repeat, but never that a node was
+//! stopped.
 
 use grayfin_types::{HostId, LedgerId, Token, lost_state::Readmit};
 

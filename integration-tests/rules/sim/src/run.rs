@@ -47,9 +47,16 @@ pub fn replay_command(seed: u64, mutation: Option<&str>) -> String {
     format!("cargo sim run --seed {seed}{mutation}")
 }
 
-/// Divides so many seeds evenly among the ranges: below [`PLAYED_FROM`] controllers need no temporary settings,
-/// below [`AGENT_FIRST_FROM`] data nodes go before their DolphinDB agent, below [`SITES_FROM`] every host can
-/// start again, and below [`FLEETS_FROM`] there is one cluster.
+/// Divides so many seeds evenly among the ranges. What a seed can draw depends on its range:
+///
+/// | seeds from | drawn in addition |
+/// |---|---|
+/// | 0 | |
+/// | 10^12 | changes to settings of the cluster |
+/// | 1.1 · 10^12 | calls that come late; in every fourth thousand, steps take the time that they say |
+/// | 5 · 10^12 | a host's DolphinDB agent goes down before its data nodes; a service that restarts nodes while hosts are prepared |
+/// | 10^13 | what goes wrong at sites |
+/// | 2 · 10^13 | fleets, with all of that |
 pub fn everywhere(seeds: u64) -> Vec<Range<u64>> {
     let firsts = [0, PLAYED_FROM, LATE_FROM, AGENT_FIRST_FROM, SITES_FROM, FLEETS_FROM];
     let ranges = firsts.len() as u64;

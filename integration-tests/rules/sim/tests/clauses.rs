@@ -1,4 +1,4 @@
-//! The table "Clause by clause" in `docs/develop/simulation.md` says how each clause of the safety
+//! The table in `clauses.txt` says how each clause of the safety
 //! rules is found broken. It names what exists, and all of it.
 
 use std::collections::BTreeSet;
@@ -7,11 +7,7 @@ use grayfin_sim::mutations;
 use lock_model::rules::Rule;
 use mutation_tests::JUDGED;
 
-/// Where the table is.
-const PAGE: &str = include_str!("../../../../docs/develop/simulation.md");
-
-/// Between these words.
-const HEADING: &str = "## Clause by clause";
+const TABLE: &str = include_str!("clauses.txt");
 
 /// The rules, as the table names them.
 fn rules() -> BTreeSet<String> {
@@ -20,9 +16,7 @@ fn rules() -> BTreeSet<String> {
 
 /// Rule, clause, and what finds it broken.
 fn rows() -> Vec<[&'static str; 3]> {
-    let (_, after) = PAGE.split_once(HEADING).expect("the page has the heading");
-    let table = after.split("\n## ").next().unwrap_or(after);
-    let lines = table.lines().filter(|line| line.starts_with('|')).skip(2);
+    let lines = TABLE.lines().filter(|line| line.starts_with('|')).skip(2);
     lines
         .map(|line| {
             let cells: Vec<&str> = line.trim_matches('|').splitn(3, " | ").map(str::trim).collect();

@@ -164,12 +164,10 @@ fn every_file_that_the_page_about_adding_names_is_there() {
     assert!(gone.is_empty(), "docs/develop/adding.md names {gone:?}");
 }
 
-/// Of each row in the table of what `security.md` says.
+/// Of each row in `security.txt`.
 #[test]
 fn the_tests_behind_the_page_about_security_are_there() {
-    let text = fs::read_to_string(root().join("docs/develop/testing.md")).expect("it is readable");
-    let part = text.split("\n## ").find(|part| part.starts_with("Who can do what"));
-    let rows = part.expect("the part is there").lines().filter(|line| line.starts_with("| "));
+    let rows = include_str!("security.txt").lines().filter(|line| line.starts_with("| "));
     let sources = every_source();
     let mut named = 0;
     for row in rows.skip(1) {

@@ -1,6 +1,10 @@
 //! Three coordinators' stores under cut and frozen links and sudden ends: every history of lock
 //! operations, the hosts' real times down among it, is one that a single coordinator could have made,
 //! and every event is there once and in order, for whoever followed it from wherever.
+//!
+//! Two drivers that do not know of each other, three host agents, an operator and a reader use them. The reference is
+//! written from S1 to S3 alone (`src/history.rs`, with stateright's `LinearizabilityTester`). Planted violations must be
+//! found.
 
 #![expect(
     clippy::unwrap_used,
