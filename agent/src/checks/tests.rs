@@ -1,3 +1,5 @@
+//! Nodes that could not start again, one reason at a time.
+
 use std::{fs::File, io::Cursor, process::Command};
 
 use super::*;

@@ -1,3 +1,5 @@
+//! `agent.toml`: what is read, and what is refused with which words.
+
 use super::*;
 
 const GOOD: &str = r#"

@@ -1,3 +1,5 @@
+//! The ledger through crashes, damage and full disks.
+
 use std::collections::BTreeSet;
 
 use grayfin_agent_core::entries::Authority;

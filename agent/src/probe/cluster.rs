@@ -556,7 +556,7 @@ impl Prober {
         let call = Call::urgent(self.0.options.probe);
         let file = &configured.controller_cfg;
         let configured_nodes = nodes;
-        let listed = crate::probe::cluster::nodes(&mut lease, &call).await;
+        let listed = self::nodes(&mut lease, &call).await;
         let nodes = perf(&mut lease, &call).await;
         let plain = setting(&mut lease, &call, FACTOR, file, DEFAULT_FACTOR).await;
         let rows = nodes.as_deref().unwrap_or_default();

@@ -7,7 +7,7 @@
 //!   start command, or anything of it, still lives.
 //! - [`how`]: how a node runs, captured before it is stopped. [`rights`]: what its account may do with a file.
 //! - [`launch`]: a small program of our own that starts a node outside our session, limits and cgroup.
-//! - [`helper`]: the site's scripts, each in a session of its own under a supervisor that empties it.
+//! - `helper`: the site's scripts, each in a session of its own under a supervisor that empties it.
 //! - [`units`] speaks to systemd.
 
 mod helper;

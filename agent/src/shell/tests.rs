@@ -1,3 +1,5 @@
+//! Scripts, and the commands that are found in them.
+
 use super::*;
 
 /// Each command as its words, with what only a shell knows in brackets.

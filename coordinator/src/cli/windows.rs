@@ -103,7 +103,7 @@ fn to_apply(file: &Path, settings: &Settings) -> Result<FleetSettings, Error> {
 /// `fleet show`.
 pub(super) async fn show(client: &Client, output: Output) -> Result<Exit, Error> {
     let shown = look(client).await?;
-    output.view(&shown, |width| crate::cli::windows::shown(&shown, &TimeZone::system(), width))?;
+    output.view(&shown, |width| self::shown(&shown, &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
 

@@ -407,7 +407,7 @@ impl Link {
         for wanted in temporary {
             let key = Key::Temporary(wanted.cluster.clone(), wanted.asked.version);
             if self.due(&key, now, RESEND_AFTER) {
-                out.push(crate::shared::host_agents::temporary(wanted, authority));
+                out.push(self::temporary(wanted, authority));
             }
             kept.insert(key);
         }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{ClusterId, DdbVersion, HostId, NodeAlias, ids::NodeRole, proofs::Compatibility};
 
 /// What some nodes are configured with: of all settings exactly those that
-/// [`knowledge`](crate::known_problems) names, so that an upgrade path can be judged.
+/// a release note names, so that an upgrade path can be judged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsFacts {
     /// The settings that were looked for. One that is not among the values is not set.

@@ -1,3 +1,5 @@
+//! Server folders as sites have them.
+
 use super::*;
 
 /// Writes a folder and reads it.

@@ -1,3 +1,5 @@
+//! Links that would lead elsewhere, names, and what belongs to a file.
+
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use rustix::thread::CapabilitySet;

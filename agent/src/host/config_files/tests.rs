@@ -1,3 +1,5 @@
+//! DolphinDB's configuration files as people write and copy them.
+
 use super::*;
 use crate::host::config_files::testing::{NODES, written};
 

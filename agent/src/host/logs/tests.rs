@@ -1,3 +1,5 @@
+//! Last words and start markers in logs that grow, rotate and are cut.
+
 use std::io::Write;
 
 use super::*;

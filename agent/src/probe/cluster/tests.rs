@@ -1,3 +1,5 @@
+//! What is made of the answers of controllers.
+
 use standin_lang::value::{Type, Value as Answer, Vector as Answers};
 
 use super::*;

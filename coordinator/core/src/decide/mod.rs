@@ -21,11 +21,11 @@
 //!
 //! In this order:
 //!
-//! 1. Send what is [`wanted`] to the host agents, again and again until they answer. It
+//! 1. Send what is [`wanted`](Decision::wanted) to the host agents, again and again until they answer. It
 //!    follows from what is committed already, so it needs no further commit.
-//! 2. Propose the [`commands`], in their order. Nothing that follows from them may be
+//! 2. Propose the [`commands`](Decision::commands), in their order. Nothing that follows from them may be
 //!    sent before they are committed and applied.
-//! 3. Decide again, on the new state. [`waiting`] is for people, and says how soon to look.
+//! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for people, and says how soon to look.
 
 mod follow;
 pub mod next_host;

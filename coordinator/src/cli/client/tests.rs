@@ -1,3 +1,5 @@
+//! The caller's access, and what it makes of the coordinators' answers.
+
 use tonic::metadata::MetadataValue;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Options and exit codes of plans; assessments as people see them.
+
 use grayfin_types::{known_problems::Evidence, why::Reason};
 
 use super::*;
