@@ -138,7 +138,10 @@ fn missing(
         nodes.extend(planned.into_iter().flat_map(|host| &host.nodes));
     }
     let controller = nodes.iter().find(|node| node.role == NodeRole::Controller);
-    let none_there = controller.is_none() && !nodes.is_empty();
+    // A host agent may miss its controller for a while, and still know what it has changed there.
+    let last_said = seen.and_then(|seen| seen.value.temporary.as_ref());
+    let has_changed = last_said.is_some_and(|said| !said.changed.is_empty());
+    let none_there = controller.is_none() && !nodes.is_empty() && !has_changed;
     if none_there || stays_down || said.is_some_and(confirms) {
         return None;
     }
