@@ -11,6 +11,7 @@ pub mod config;
 pub mod coordinators;
 pub mod ddb;
 pub mod doctor;
+pub mod file_work;
 pub mod files;
 pub mod host;
 pub mod host_sequence;

@@ -51,7 +51,6 @@ impl Error {
             Self::Boot(_) => Code::FactUnknown,
             Self::Ledger(e) | Self::Fatal(Fatal::Ledger(e)) => e.code(),
             Self::Fatal(Fatal::Folder { .. }) => Code::DiskTooSmall,
-            Self::Fatal(Fatal::Stuck { .. }) => Code::StepTimeout,
             Self::Fatal(Fatal::Unconfigured { .. }) => Code::ConfigUnreadable,
             Self::Fatal(Fatal::Panic(_)) => Code::Internal,
         }
@@ -103,7 +102,7 @@ where
 {
     may_block(|| create_dirs_durably(&RealDisk, &settings.state_dir, 0o700))
         .map_err(|e| Error::StateDir { folder: settings.state_dir.clone(), source: e.into() })?;
-    let _locks = take_locks(&settings).await?;
+    let locks = Arc::new(take_locks(&settings).await?);
     let boot_id = crate::process::machine_life().map_err(Error::Boot)?;
     let marks = settings.installations.iter().map(|i| i.backup_dir.clone());
     let ledger = may_block(|| Ledger::open(&settings.state_dir, &settings.host))?;
@@ -128,6 +127,7 @@ where
     let canary = Arc::new((hands.canary)(&ledger, link.canary()));
     let parts = Parts {
         executor: hands.executor,
+        locks,
         ledger,
         settings,
         boot_id,
@@ -136,10 +136,16 @@ where
         wish: link.wish(),
     };
     let runner = Runner::new(parts, Arc::clone(&link) as Arc<dyn Coordination>)?;
-    let canary = CanaryLoop::new(canary, link);
+    // In a task of its own: it waits for its journals, and the link must not.
+    let mut apart = tokio::task::JoinSet::new();
+    apart.spawn(CanaryLoop::new(canary, link).run());
     tokio::select! {
         ended = runner.run() => ended.map_err(Error::from),
         ended = link_loop.run(hands.look) => ended.map_err(Error::from),
-        ended = canary.run() => ended.map_err(Error::from),
+        Some(ended) = apart.join_next() => match ended {
+            Ok(ended) => ended.map_err(Error::from),
+            Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
+            Err(_) => Ok(()),
+        },
     }
 }

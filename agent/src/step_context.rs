@@ -22,7 +22,11 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{sync::watch, time::Instant};
 
-use crate::{config::Installation, process};
+use crate::{
+    config::Installation,
+    file_work::{Access, Accessing, FileWork},
+    process,
+};
 
 pub(crate) fn process_error(error: &process::Error, doing: &str) -> StepError {
     StepError::new(error.code(), format!("{doing}: {}", chain(error)))
@@ -145,6 +149,7 @@ pub struct Context {
     coordination: Arc<dyn Coordination>,
     reporting: Arc<dyn Reporting>,
     busy: Arc<watch::Sender<usize>>,
+    files: FileWork,
     attempt: u32,
 }
 
@@ -181,6 +186,7 @@ impl Context {
             coordination,
             reporting,
             busy: Arc::new(watch::Sender::new(0)),
+            files: FileWork::default(),
             attempt: 1,
         }
     }
@@ -189,6 +195,28 @@ impl Context {
     #[must_use]
     pub fn for_step(&self, step: Step, undo: bool, limit: Duration, stop: Stop) -> Self {
         Self { step, undo, stop, deadline: Instant::now() + limit, ..self.clone() }
+    }
+
+    /// Derives that of the next call, which has nothing to do with what an earlier one has left behind. For the runner.
+    #[must_use]
+    pub fn for_call(&self, files: &FileWork) -> Self {
+        Self { busy: Arc::default(), files: files.next(), ..self.clone() }
+    }
+
+    /// Gives it a limit that may have passed.
+    #[cfg(test)]
+    pub(crate) fn ending_at(self, deadline: Instant) -> Self {
+        Self { deadline, ..self }
+    }
+
+    /// Returns what this call does with files.
+    pub fn files(&self) -> &FileWork {
+        &self.files
+    }
+
+    /// Begins a change of the host that does not go through a disk's port, if this call still counts.
+    pub fn change(&self, path: &Path) -> Result<Accessing, StepError> {
+        self.files.change(path).map_err(|_| self.stopped(Why::Deadline))
     }
 
     /// Says which attempt at the step it is. For the runner.
@@ -288,7 +316,9 @@ impl Context {
     pub fn check(&self) -> Result<(), StepError> {
         match self.stop.asked() {
             Some(why) => Err(self.stopped(why)),
-            None if self.remaining().is_zero() => Err(self.stopped(Why::Deadline)),
+            None if self.remaining().is_zero() || self.files.is_over() => {
+                Err(self.stopped(Why::Deadline))
+            }
             None => Ok(()),
         }
     }
@@ -304,8 +334,8 @@ impl Context {
     }
 
     /// Runs work that blocks a thread (copying, hashing, unzipping). The work must call
-    /// [`Self::check`] often (at least every 100 ms or 4 MiB). It is never abandoned: even if the
-    /// returned future is dropped, the runner waits for the work's end before it judges anything.
+    /// [`Self::check`] often (at least every 100 ms or 4 MiB). Even if the returned future is dropped, the
+    /// runner waits for the work's end, unless it hangs: see [`crate::file_work`].
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, StepError> + Send + 'static,
@@ -319,12 +349,6 @@ impl Context {
         joined.await.unwrap_or_else(|e| {
             Err(StepError::new(Code::Internal, format!("step `{}` broke off: {e}", self.step)))
         })
-    }
-
-    /// Counts as blocking work until it is dropped. For tests.
-    #[cfg(test)]
-    pub(crate) fn keep_busy(&self) -> impl Drop + use<> {
-        Busy::new(&self.busy)
     }
 
     /// Waits until no work of [`Self::blocking`] runs any more. For the runner.
@@ -347,18 +371,18 @@ impl Context {
         Ok(StopPermit { nodes: nodes.to_vec(), asked_at: Instant::now() })
     }
 
-    /// Makes durable that the nodes of `go` go down now. Act at once after `Ok`.
-    pub fn going_down(&self, permit: StopPermit) -> Result<(), StepError> {
+    /// Makes durable that the nodes of the permit go down now, and captures `marks` with the same entry. Act at once
+    /// after `Ok`. The permit may grow too old while the entry is written.
+    pub fn going_down(&self, permit: StopPermit, marks: Vec<String>) -> Result<(), StepError> {
         self.check()?;
-        if !rule("go-fresh", permit.age() <= PERMIT_FRESH_MAX) {
-            let message = format!(
-                "the permit is {} old, more than {}: looking at the cluster took too long",
-                duration(millis(permit.age())),
-                duration(millis(PERMIT_FRESH_MAX))
-            );
-            return Err(StepError::new(Code::NoGo, message));
-        }
-        self.records.append(Event::GoingDown { nodes: permit.nodes })
+        permit.is_fresh("looking at the cluster took too long")?;
+        self.append(Event::GoingDown { nodes: permit.nodes.clone(), marks })?;
+        permit.is_fresh("the disk of the ledger is too slow")
+    }
+
+    fn append(&self, event: Event) -> Result<(), StepError> {
+        let _changing = self.change(&self.work.state_dir)?;
+        self.records.append(event)
     }
 
     /// Records an original value unless one is recorded under `key`; returns the one that counts.
@@ -369,7 +393,7 @@ impl Context {
     ) -> Result<T, StepError> {
         if self.records.captured(key).is_none() {
             let value = json(key, value)?;
-            self.records.append(Event::Captured { key: key.to_owned(), value })?;
+            self.append(Event::Captured { key: key.to_owned(), value })?;
         }
         self.captured(key)?
             .ok_or_else(|| StepError::new(Code::Internal, format!("`{key}` was not recorded")))
@@ -383,7 +407,7 @@ impl Context {
     /// Appends a line to this step's journal. Blocks for the time of an fsync.
     pub fn journal<T: Serialize>(&self, key: &str, value: &T) -> Result<(), StepError> {
         let value = json(key, value)?;
-        self.records.append(Event::Journal { step: self.step, key: key.to_owned(), value })
+        self.append(Event::Journal { step: self.step, key: key.to_owned(), value })
     }
 
     /// Reads a step's journal lines of one kind, in order.
@@ -423,6 +447,23 @@ impl Context {
         let left = duration(millis(left));
         let message = format!("`{alias}` does not start, and is tried again for {left}: {why}");
         let happened = Happened::Failed { code: Code::StartFailed, message };
+        self.reporting.passing(self.step, self.undo, happened);
+    }
+
+    /// Tells that a volume keeps this call waiting. For the runner.
+    pub fn hangs(&self, access: &Access) {
+        let mut message = format!(
+            "the volume of `{}` has not answered for {}",
+            access.path.display(),
+            duration(millis(access.lasts()))
+        );
+        if self.files.is_over() {
+            message.push_str(
+                ". The step is given up, but this change may still happen: nothing is undone or started on this host \
+                 until it has returned, or the machine was restarted",
+            );
+        }
+        let happened = Happened::Failed { code: Code::VolumeSilent, message };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
@@ -575,6 +616,15 @@ impl StopPermit {
     /// Tells how long ago it was given.
     pub(crate) fn age(&self) -> Duration {
         self.asked_at.elapsed()
+    }
+
+    /// Fails if it is too old, which is because of `why`.
+    fn is_fresh(&self, why: &str) -> Result<(), StepError> {
+        if rule("go-fresh", self.age() <= PERMIT_FRESH_MAX) {
+            return Ok(());
+        }
+        let (age, max) = (duration(millis(self.age())), duration(millis(PERMIT_FRESH_MAX)));
+        Err(StepError::new(Code::NoGo, format!("the permit is {age} old, more than {max}: {why}")))
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
+        mpsc,
     },
     time::Duration,
 };
@@ -439,10 +440,14 @@ struct Content {
     seen: Vec<u8>,
     /// Writes since the last sync: offset and bytes.
     pending: Vec<(usize, Vec<u8>)>,
+    /// Those of them whose sync has failed: as in Linux, the next one takes them for written.
+    forgiven: Vec<(usize, Vec<u8>)>,
     /// Bytes that the file may grow to.
     room: Option<usize>,
     /// The next sync fails.
     sync_fails: bool,
+    /// The next sync says that it hangs, and waits.
+    sync_hangs: Option<(mpsc::Sender<()>, mpsc::Receiver<()>)>,
     /// Reads fail.
     unreadable: bool,
 }
@@ -453,6 +458,7 @@ impl ForgetfulFile {
         let mut content = self.content();
         content.seen = content.durable.clone();
         content.pending.clear();
+        content.forgiven.clear();
     }
 
     /// Power is lost while the last write was on its way: only the bytes that `kept` says, by
@@ -472,6 +478,7 @@ impl ForgetfulFile {
                 }
             }
         }
+        content.forgiven.clear();
         content.seen.clone_from(&durable);
         content.durable = durable;
     }
@@ -484,6 +491,13 @@ impl ForgetfulFile {
     /// Makes the next sync fail.
     pub fn fail_sync(&self) {
         self.content().sync_fails = true;
+    }
+
+    /// Makes the next sync hang. It tells the first channel when it does, and returns when the second one is dropped.
+    pub fn hang_sync(&self) -> (mpsc::Receiver<()>, mpsc::Sender<()>) {
+        let ((hangs, hanging), (end, ended)) = (mpsc::channel(), mpsc::channel());
+        self.content().sync_hangs = Some((hangs, ended));
+        (hanging, end)
     }
 
     /// Makes reads fail, or succeed again.
@@ -545,7 +559,9 @@ impl Storage for ForgetfulFile {
 
     fn truncate(&mut self, length: u64) -> io::Result<()> {
         let length = index(length)?;
-        self.content().seen.truncate(length);
+        let mut content = self.content();
+        content.seen.truncate(length);
+        content.pending.retain(|(offset, _)| *offset < length);
         Ok(())
     }
 
@@ -555,12 +571,25 @@ impl Storage for ForgetfulFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let mut content = self.content();
+        let hangs = self.content().sync_hangs.take();
+        if let Some((hangs, ended)) = hangs {
+            hangs.send(()).and_then(|()| ended.recv().or(Ok(()))).map_err(io::Error::other)?;
+        }
+        let content = &mut *self.content();
         if std::mem::take(&mut content.sync_fails) {
+            content.forgiven.append(&mut content.pending.clone());
             return Err(io::Error::other("the disk lost a write"));
         }
-        content.durable = content.seen.clone();
-        content.pending.clear();
+        for forgiven in std::mem::take(&mut content.forgiven) {
+            if let Some(at) = content.pending.iter().position(|write| *write == forgiven) {
+                content.pending.remove(at);
+            }
+        }
+        content.durable.resize(content.seen.len(), 0);
+        for (offset, bytes) in std::mem::take(&mut content.pending) {
+            let places = content.durable.iter_mut().skip(offset);
+            places.zip(bytes).for_each(|(place, byte)| *place = byte);
+        }
         Ok(())
     }
 }
@@ -632,6 +661,16 @@ struct Inner {
     denied: Option<Denied>,
     broken: Option<StepError>,
     package: Option<Vec<u8>>,
+    meanwhile: Option<Meanwhile>,
+}
+
+#[derive(Clone)]
+struct Meanwhile(Arc<dyn Fn(&Event) + Send + Sync>);
+
+impl std::fmt::Debug for Meanwhile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Meanwhile")
+    }
 }
 
 impl PlayedSurroundings {
@@ -669,6 +708,11 @@ impl PlayedSurroundings {
     /// Fails every durable write from now on, as a full disk does; `None` mends it.
     pub fn break_ledger(&self, error: Option<StepError>) {
         self.with(|inner| inner.broken = error);
+    }
+
+    /// Has this done while each entry is written.
+    pub fn while_writing(&self, act: impl Fn(&Event) + Send + Sync + 'static) {
+        self.with(|inner| inner.meanwhile = Some(Meanwhile(Arc::new(act))));
     }
 
     /// Says whether the first-start intent is durable.
@@ -710,6 +754,9 @@ impl PlayedSurroundings {
 
 impl Records for PlayedSurroundings {
     fn append(&self, event: Event) -> Result<(), StepError> {
+        if let Some(meanwhile) = self.with(|inner| inner.meanwhile.clone()) {
+            meanwhile.0(&event);
+        }
         self.with(|inner| match &inner.broken {
             Some(error) => Err(error.clone()),
             None => {
@@ -722,6 +769,9 @@ impl Records for PlayedSurroundings {
     fn captured(&self, wanted: &str) -> Option<Value> {
         self.with(|inner| {
             inner.records.iter().find_map(|event| {
+                if let Event::GoingDown { marks, .. } = event {
+                    return marks.iter().any(|mark| mark == wanted).then_some(Value::Bool(true));
+                }
                 let Event::Captured { key, value } = event else { return None };
                 (key == wanted).then(|| value.clone())
             })

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    fs, io,
+    io,
     path::Path,
     sync::Arc,
     time::Duration,
@@ -100,8 +100,8 @@ fn refused_with(code: Code, why: impl Into<String>) -> JoinAnswer {
 }
 
 /// Reads a file of the CA.
-fn read(file: &Path) -> Result<String, No> {
-    fs::read_to_string(file).map_err(|e| {
+async fn read(file: &Path) -> Result<String, No> {
+    tokio::fs::read_to_string(file).await.map_err(|e| {
         tracing::error!(error = %e, file = %file.display(), "the CA cannot be read");
         refused("the coordinator cannot read its CA: its log says why").into()
     })
@@ -164,7 +164,7 @@ impl JoiningService {
             .into());
         };
         // Or a token would be used up for nothing.
-        self.issuer_file("ca.key")?;
+        self.issuer_file("ca.key").await?;
         match request.who {
             Some(Who::Host(host)) if request.trial => {
                 self.try_host(&state, known, &request.token, &host)
@@ -290,7 +290,7 @@ impl JoiningService {
             host: name.to_string(),
             coordinators: self.addresses(),
             clusters: self.clusters(&state),
-            ca: self.ca()?,
+            ca: self.ca().await?,
             certificate,
             ..JoinAnswer::default()
         })
@@ -325,11 +325,11 @@ impl JoiningService {
             accepted: true,
             id,
             coordinators: self.addresses(),
-            ca: self.ca()?,
+            ca: self.ca().await?,
             certificate,
             operator_certificate,
-            issuer_certificate: self.issuer_file("ca.pem")?,
-            issuer_key: self.issuer_file("ca.key")?,
+            issuer_certificate: self.issuer_file("ca.pem").await?,
+            issuer_key: self.issuer_file("ca.key").await?,
             ..JoinAnswer::default()
         })
     }
@@ -385,12 +385,13 @@ impl JoiningService {
         dir.ok_or_else(|| refused("this coordinator issues no certificates (`issuer_dir`)").into())
     }
 
-    fn ca(&self) -> Result<String, No> {
-        read(&self.shared.config.tls.ca)
+    async fn ca(&self) -> Result<String, No> {
+        read(&self.shared.config.tls.ca).await
     }
 
-    fn issuer_file(&self, name: &str) -> Result<String, No> {
-        read(&self.issuer_dir()?.join(name))
+    async fn issuer_file(&self, name: &str) -> Result<String, No> {
+        let file = self.issuer_dir()?.join(name);
+        read(&file).await
     }
 
     fn addresses(&self) -> Vec<String> {

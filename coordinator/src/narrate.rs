@@ -7,7 +7,7 @@ use grayfin_coordinator_core::{
     situation::{canary, doing, waits},
 };
 use grayfin_types::{
-    RolloutId, Seq,
+    Code, RolloutId, Seq,
     events::{Body, Event},
     host_sequence::{Happened, Report, SequenceState},
     proofs::EvidenceKind,
@@ -74,6 +74,9 @@ pub(crate) fn words(event: &Event) -> String {
     match &event.body {
         Body::Started { plan } => {
             let who = &event.by;
+            if let Some(turn) = &plan.turn {
+                return format!("started by {who}: {}, {turn}", plan.cluster);
+            }
             let hosts = some(plan.hosts.len(), "host");
             let evidence = plan.compatibility.evidence.as_ref();
             let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
@@ -100,7 +103,7 @@ pub(crate) fn words(event: &Event) -> String {
         }
         Body::Promised { host, token } => format!("{host} agrees, token {token}"),
         Body::Granted { host, token, reason } => {
-            format!("{host}: upgrade begins, token {token}; {reason}")
+            format!("{host}: its turn begins, token {token}; {reason}")
         }
         Body::Go { host, action, allowed: true, .. } => format!("{host}: may stop {action}"),
         Body::Go { host, action, allowed: false, reasons, .. } => {
@@ -169,13 +172,17 @@ fn reported(report: &Report) -> String {
         Happened::Finished { took_ms, .. } => {
             format!("{host}: {step} took {}{seen}", duration(*took_ms))
         }
+        Happened::Failed { code: Code::VolumeSilent, message } => {
+            format!("{host}: {step}, {message}")
+        }
         Happened::Failed { code, message } => {
             format!("{host}: failed while {step}: {message} ({code}){seen}")
         }
         Happened::Node { alias, state } => format!("{host}: {alias} {state}{seen}"),
         Happened::State { state } => match state {
             SequenceState::Running { step } => format!("{host}: goes on with {}", doing(*step)),
-            SequenceState::Up => format!("{host}: is up on the new version"),
+            SequenceState::Lent => format!("{host}: is lent to the tool"),
+            SequenceState::Up => format!("{host}: is up"),
             SequenceState::Refused { code, message, .. } => {
                 format!("{host}: failed a check, nothing was changed: {message} ({code})")
             }

@@ -147,14 +147,13 @@ impl OperatorService {
             | Action::Retry
             | Action::Skip { .. }
             | Action::RollbackHost
+            | Action::GiveBack
             | Action::BreakLock { .. } => {
                 let name = RolloutName { id: wish.rollout, cluster: String::new() };
                 find(&state, &name)?.id.clone()
             }
         };
         tracing::info!(%rollout, action = action.word(), by = by.name, "operator's request");
-        // Applying changes the state in place if nobody else holds it, and copies it otherwise.
-        drop(state);
         let readmitted =
             if let Action::Readmit { host, .. } = &action { Some(host.clone()) } else { None };
         let command = Cmd::Control(Control {
@@ -303,6 +302,7 @@ fn plain(wish: &ControlRequest) -> Result<Action, Status> {
         ControlAction::Skip if wish.host.is_empty() => Action::Skip { host: None },
         ControlAction::Skip => Action::Skip { host: Some(host()?) },
         ControlAction::RollbackHost => Action::RollbackHost,
+        ControlAction::GiveBack => Action::GiveBack,
         ControlAction::BreakHold if wish.token == 0 || wish.reason.trim().is_empty() => {
             return Err(bad_request("breaking a lock needs its token and a reason"));
         }

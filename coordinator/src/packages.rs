@@ -437,6 +437,9 @@ fn wanted(shared: &Shared, host: &HostId) -> PackagesWanted {
 /// For one piece; its sender may let it wait in line.
 const PIECE_MAX: Duration = Duration::from_secs(30);
 
+/// For all pieces from one coordinator. Then the next one is asked for the rest.
+const FETCH_MAX: Duration = Duration::from_mins(10);
+
 /// Between two tries, and between two looks whether a file was taken away.
 const AGAIN: Duration = Duration::from_secs(10);
 
@@ -453,9 +456,10 @@ pub async fn keep_packages(shared: Arc<Shared>) {
 
 async fn keep(shared: &Arc<Shared>) {
     let mut changes = shared.store.changes();
-    let mut before = BTreeMap::new();
+    let (mut before, mut fetches) = (BTreeMap::new(), Fetches::default());
     loop {
         let now = shared.store.state().packages.clone();
+        fetches.keep_only(|file| now.get(file) == before.get(file));
         let shelf = Arc::clone(&shared.shelf);
         let (old, new) = (before, now.clone());
         let removed = tokio::task::spawn_blocking(move || shelf.tidy(&old, &new)).await;
@@ -465,14 +469,36 @@ async fn keep(shared: &Arc<Shared>) {
         for (file, added) in &now {
             let package = file_of(file, added);
             if !shared.shelf.has(&package) {
-                let fetched = fetch_from_others(shared, &package).await;
-                shared.shelf.trouble(file, fetched.err());
+                let shared = Arc::clone(shared);
+                fetches.begin(file, async move {
+                    let fetched = fetch_from_others(&shared, &package).await;
+                    shared.shelf.trouble(&package.file, fetched.err());
+                });
             }
         }
         // Each command wakes this up; hardly one is about packages.
         let other = changes.wait_for(|_| shared.store.state().packages != now);
         drop(tokio::time::timeout(AGAIN, other).await);
         before = now;
+    }
+}
+
+/// The packages that are being fetched, side by side: one that does not come keeps no other one waiting.
+#[derive(Default)]
+struct Fetches(BTreeMap<String, JoinSet<()>>);
+
+impl Fetches {
+    /// Begins one, unless it is under way.
+    fn begin(&mut self, file: &str, fetch: impl Future<Output = ()> + Send + 'static) {
+        let work = self.0.entry(file.to_owned()).or_default();
+        if work.try_join_next().is_some() || work.is_empty() {
+            work.spawn(fetch);
+        }
+    }
+
+    /// Ends the others.
+    fn keep_only(&mut self, wanted: impl Fn(&str) -> bool) {
+        self.0.retain(|file, _| wanted(file));
     }
 }
 
@@ -490,7 +516,7 @@ async fn fetch_from_others(shared: &Shared, package: &PackageFile) -> Result<(),
     let mut whys = Vec::new();
     for member in shared.store.members().into_iter().filter(|member| member.id != own) {
         let fetched = match channel_to(shared, &member.address) {
-            Ok(channel) => from(&shared.shelf, package, channel).await,
+            Ok(channel) => in_time(from(&shared.shelf, package, channel)).await,
             Err(why) => Err(Ended::There(why)),
         };
         match fetched {
@@ -539,6 +565,11 @@ impl From<Status> for Ended {
         }
         Self::There(calls::status_words(&refused))
     }
+}
+
+async fn in_time(fetch: impl Future<Output = Result<(), Ended>>) -> Result<(), Ended> {
+    let late = |_| Ended::There("it sends too slowly; the rest is fetched later".to_owned());
+    tokio::time::timeout(FETCH_MAX, fetch).await.map_err(late)?
 }
 
 async fn from(shelf: &Arc<Shelf>, package: &PackageFile, channel: Channel) -> Result<(), Ended> {
@@ -669,4 +700,22 @@ fn read_piece(mut file: fs::File, mut digest: Sha256) -> io::Result<(fs::File, S
     data.truncate(count);
     digest.update(&data);
     Ok((file, digest, data))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_package_that_does_not_come_is_given_up_and_keeps_no_other_one_waiting() {
+        let (mut fetches, (say, mut said)) = (Fetches::default(), mpsc::channel(4));
+        for (file, comes) in [("a", false), ("a", true), ("b", true)] {
+            let say = say.clone();
+            let fetch = async move { if comes { Ok(()) } else { std::future::pending().await } };
+            fetches.begin(file, async move {
+                say.send((file, in_time(fetch).await.is_ok())).await.unwrap();
+            });
+        }
+        assert_eq!((said.recv().await, said.recv().await), (Some(("b", true)), Some(("a", false))));
+    }
 }

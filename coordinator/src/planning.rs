@@ -39,7 +39,8 @@ pub(crate) async fn plan(
     request.by = by;
     must_lead(shared).await?;
     // A text that is no version is refused without looking at the cluster.
-    if let Ok(target) = request.target.parse::<DdbVersion>() {
+    let state = shared.store.state();
+    if let Ok(target) = shared.view.read(|view| plan::target_of(&state, view, &request)) {
         look_closely(shared, &request, &target).await;
     }
     // Looking took a while. The lead may be lost, and the state is another one.

@@ -152,7 +152,7 @@ impl Webhook {
 
     /// Posts a document. Whoever calls this sets a limit.
     async fn post(&self, document: String) -> Result<(), String> {
-        let request = self.request(document)?;
+        let request = self.off_thread(|hook| hook.request(document)).await?;
         let stream = outgoing::connect((self.host.as_str(), self.port)).await;
         self.post_over(stream.map_err(|e| format!("it cannot be reached: {e}"))?, request).await
     }
@@ -164,7 +164,7 @@ impl Webhook {
         request: Request<String>,
     ) -> Result<(), String> {
         let status = if self.secure {
-            let connector = TlsConnector::from(Arc::new(self.trust()?));
+            let connector = TlsConnector::from(Arc::new(self.off_thread(Self::trust).await?));
             let name = ServerName::try_from(self.host.clone()).map_err(|e| e.to_string())?;
             let stream = connector.connect(name, stream).await;
             send(stream.map_err(|e| format!("no TLS with it: {e}"))?, request).await?
@@ -176,6 +176,15 @@ impl Webhook {
         }
         let hint = if status.is_redirection() { ": give the address that it leads to" } else { "" };
         Err(format!("it answered {}{hint}", status.as_u16()))
+    }
+
+    /// For what reads a file.
+    async fn off_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let hook = self.clone();
+        tokio::task::spawn_blocking(move || work(&hook)).await.map_err(|e| e.to_string())?
     }
 
     fn request(&self, document: String) -> Result<Request<String>, String> {

@@ -16,11 +16,14 @@ use serde_json::Value;
 /// The key under which the step `backup` notes a backup that is taken and proven: a [`TakenBackup`] and more.
 pub const BACKUP_TAKEN: &str = "taken";
 
+/// The key under which a step notes the units that went down with a node and do not run again.
+pub const UNITS_DOWN: &str = "units-down";
+
 /// The newest form of entries that this build knows; it reads this one and older ones. Each entry is
 /// written in the oldest form that has it ([`Body::version`]).
 ///
-/// 6: a start that changed nothing is taken back.
-pub const VERSION: u8 = 6;
+/// 6: a start that changed nothing is taken back. 7: another tool takes the host's turn.
+pub const VERSION: u8 = 7;
 
 /// One entry. Its position in the ledger is its number, from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,8 +131,11 @@ pub enum Body {
 
 impl Body {
     /// Returns the oldest form that has it.
-    pub const fn version(&self) -> u8 {
+    pub fn version(&self) -> u8 {
         match self {
+            Self::Ordered { order, .. } if matches!(&order.task, Task::Run { plan } if plan.turn.is_some()) => {
+                7
+            }
             // The first entry about it.
             Self::Sequence { event: Event::UndoStarted { step: Step::Start, .. }, .. } => 6,
             Self::Temporary { .. } => 5,
@@ -332,6 +338,9 @@ pub enum Event {
         /// The backup that was taken, where that was the step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         backup: Option<TakenBackup>,
+        /// What it noted under [`UNITS_DOWN`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        units_down: Vec<String>,
     },
     /// The step refused or failed.
     Failed {
@@ -393,6 +402,9 @@ pub enum Event {
     GoingDown {
         /// The nodes that are stopped next.
         nodes: Vec<NodeAlias>,
+        /// Keys that are captured with it, as `true`: no other entry may stand between the last check and the signal.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        marks: Vec<String>,
     },
     /// The machine was restarted since the last entry that knew the boot id.
     HostRestarted {
@@ -447,8 +459,9 @@ fn sequence(token: Token, event: &Event) -> Option<Told> {
             let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
             (token, *step, false, Happened::Started, seen)
         }
-        Event::Finished { step, seen, took_ms, backup } => {
-            let happened = Happened::Finished { took_ms: *took_ms, backup: backup.clone() };
+        Event::Finished { step, seen, took_ms, backup, units_down } => {
+            let (backup, units_down) = (backup.clone(), units_down.clone());
+            let happened = Happened::Finished { took_ms: *took_ms, backup, units_down };
             (token, *step, false, happened, seen.clone())
         }
         Event::Failed { step, code, message } => {
@@ -472,13 +485,9 @@ fn sequence(token: Token, event: &Event) -> Option<Told> {
             let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
             (token, *step, true, Happened::Started, seen)
         }
-        Event::Undone { step, seen, took_ms } => (
-            token,
-            *step,
-            true,
-            Happened::Finished { took_ms: *took_ms, backup: None },
-            seen.clone(),
-        ),
+        Event::Undone { step, seen, took_ms } => {
+            (token, *step, true, Happened::finished(*took_ms), seen.clone())
+        }
         Event::UndoFailed { step, code, message } => {
             let happened = Happened::Failed { code: *code, message: message.clone() };
             (token, *step, true, happened, nothing())
@@ -497,9 +506,7 @@ fn sequence(token: Token, event: &Event) -> Option<Told> {
 fn staging(event: &StagingEvent) -> Told {
     let (happened, seen) = match event {
         StagingEvent::Started { .. } => (Happened::Started, String::new()),
-        StagingEvent::Finished { seen, took_ms } => {
-            (Happened::Finished { took_ms: *took_ms, backup: None }, seen.clone())
-        }
+        StagingEvent::Finished { seen, took_ms } => (Happened::finished(*took_ms), seen.clone()),
         StagingEvent::Failed { code, message } => {
             (Happened::Failed { code: *code, message: message.clone() }, String::new())
         }
@@ -514,6 +521,7 @@ const fn step_of(state: &SequenceState) -> Step {
         | SequenceState::Refused { step, .. }
         | SequenceState::Undone { step, .. }
         | SequenceState::Failed { step, .. } => *step,
+        SequenceState::Lent => Step::Stop,
         SequenceState::Up | SequenceState::Closed => Step::Join,
     }
 }

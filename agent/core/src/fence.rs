@@ -304,6 +304,9 @@ fn run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> Answer
         return Answer::no(Code::TokenStale, why);
     }
     match plan_fits(state, order, plan) {
+        Ok(()) if plan.turn.is_some() => {
+            Answer::yes(Some(SequenceState::Running { step: Step::Guard }))
+        }
         Ok(()) => Answer::yes(Some(SequenceState::Running { step: Step::Stage })),
         Err(answer) => answer,
     }
@@ -323,7 +326,8 @@ fn on_lock(state: &State, order: &Order, evaluate: impl Fn(&HostLock) -> Answer)
 fn retry(lock: &HostLock) -> Answer {
     match &lock.phase {
         Phase::Ended(
-            SequenceState::Refused { .. }
+            SequenceState::Lent
+            | SequenceState::Refused { .. }
             | SequenceState::Undone { .. }
             | SequenceState::Failed { .. },
         ) => after(lock, HostLock::retry),
@@ -377,7 +381,8 @@ fn close(state: &State, order: &Order, boot_id: &str) -> Answer {
 pub fn words(state: &SequenceState) -> String {
     match state {
         SequenceState::Running { step } => format!("running, at step `{step}`"),
-        SequenceState::Up => "up on the new version".to_owned(),
+        SequenceState::Lent => "lent to another tool".to_owned(),
+        SequenceState::Up => "up".to_owned(),
         SequenceState::Refused { step, code, .. } => format!("refused by step `{step}`, {code}"),
         SequenceState::Undone { step, code, .. } => {
             format!("undone because step `{step}` failed, {code}")

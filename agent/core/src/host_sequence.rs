@@ -1,4 +1,7 @@
 //! The states of a host at work: its lock, the next step, undo, and what follows a crash.
+//!
+//! The turn that another tool takes has three of the steps: `guard`; `stop`, which the tool does while the host is lent
+//! to it; and `join`, which waits for the nodes. Nothing of it is undone.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +14,7 @@ use grayfin_types::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::entries::{BACKUP_TAKEN, Event};
+use crate::entries::{BACKUP_TAKEN, Event, UNITS_DOWN};
 
 /// An open lock: the right, and the duty, to bring this host through.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -158,12 +161,32 @@ impl HostLock {
     /// Returns the first step, in order, that is not done.
     pub fn current(&self) -> Option<Step> {
         let left_out = |step: Step| step == Step::Backup && broken("backup-before-upgrade");
-        Step::ALL.into_iter().find(|step| !self.done(*step) && !left_out(*step))
+        let steps: &[Step] = if self.is_turn() { &TURN } else { &Step::ALL };
+        steps.iter().copied().find(|step| !self.done(*step) && !left_out(*step))
+    }
+
+    /// Tells whether another tool takes the host down under this lock.
+    pub fn is_turn(&self) -> bool {
+        self.plan.turn.is_some()
+    }
+
+    /// Tells whether that tool has had the host.
+    fn is_given_back(&self) -> bool {
+        self.is_turn() && self.done(Step::Stop)
+    }
+
+    fn lends_next(&self) -> bool {
+        self.is_turn() && self.current() == Some(Step::Stop)
+    }
+
+    fn is_lent(&self) -> bool {
+        self.phase == Phase::Ended(SequenceState::Lent)
     }
 
     /// Tells whether an operator's wish makes the sequence turn round now (Commitment).
     pub fn must_turn_round(&self) -> bool {
         self.phase == Phase::Forward
+            && !self.is_given_back()
             && match self.wanted {
                 OperatorsWish::Nothing => false,
                 OperatorsWish::Abort if broken("abort-turns-round") => false,
@@ -214,6 +237,7 @@ impl HostLock {
             ) => true,
             Phase::Ended(
                 SequenceState::Failed { .. }
+                | SequenceState::Lent
                 | SequenceState::Running { .. }
                 | SequenceState::Closed,
             )
@@ -226,7 +250,10 @@ impl HostLock {
     pub(crate) fn retry(&mut self) {
         // All before the start is as it was, and held.
         let taken_back = self.steps.get(&Step::Start) == Some(&Progress::Undone);
-        if self.first_start || taken_back {
+        if self.is_lent() || self.is_given_back() {
+            self.steps.insert(Step::Stop, Progress::Done);
+            self.steps.remove(&Step::Join);
+        } else if self.first_start || taken_back {
             self.start_again();
             self.start_failures = 0;
         } else {
@@ -262,6 +289,7 @@ impl HostLock {
 
     pub(crate) fn undo(&mut self) {
         match &self.phase {
+            _ if self.is_turn() => self.abort(),
             Phase::Forward => self.wanted = OperatorsWish::Undo,
             Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
@@ -271,7 +299,9 @@ impl HostLock {
     pub(crate) fn abort(&mut self) {
         match &self.phase {
             Phase::Forward => self.wanted = self.wanted.max(OperatorsWish::Abort),
-            Phase::Ended(SequenceState::Failed { .. }) if self.first_start => self.retry(),
+            Phase::Ended(SequenceState::Failed { .. }) if self.first_start || self.is_turn() => {
+                self.retry();
+            }
             Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
         }
@@ -376,7 +406,7 @@ impl HostLock {
             Event::Journal { step, key, value } => {
                 self.journal.push((*step, key.clone(), value.clone()));
             }
-            Event::GoingDown { nodes } => self.going_down(nodes)?,
+            Event::GoingDown { nodes, marks } => self.going_down(nodes, marks)?,
             Event::HostRestarted { boot_id } => self.host_restarted(boot_id),
             Event::Ended { state } => self.ended(state)?,
         }
@@ -434,7 +464,7 @@ impl HostLock {
             }
         }
         self.failure = Some(Failure { step, code, message: message.to_owned() });
-        let back = rule("no-undo-after-first-start", !self.first_start);
+        let back = rule("no-undo-after-first-start", !self.first_start) && !self.is_given_back();
         self.phase = if back { Phase::Undoing } else { Phase::Stuck };
         Ok(())
     }
@@ -463,7 +493,7 @@ impl HostLock {
         });
     }
 
-    fn going_down(&mut self, nodes: &[NodeAlias]) -> Result<(), String> {
+    fn going_down(&mut self, nodes: &[NodeAlias], marks: &[String]) -> Result<(), String> {
         let stopping = self.phase == Phase::Forward
             && self.done(Step::Guard)
             && matches!(self.current(), Some(Step::Quiesce | Step::Stop));
@@ -476,12 +506,17 @@ impl HostLock {
                 self.down.push(node.clone());
             }
         }
+        for mark in marks {
+            self.captured.entry(mark.clone()).or_insert(Value::Bool(true));
+        }
         Ok(())
     }
 
     fn host_restarted(&mut self, boot_id: &str) {
         boot_id.clone_into(&mut self.boot_id);
         match &self.phase {
+            // The tool is gone, and so are the nodes that were seen since.
+            _ if self.is_lent() || self.is_given_back() => self.retry(),
             // Processes of the new version are gone: they are started again.
             Phase::Forward | Phase::Ended(SequenceState::Up) if self.first_start => {
                 self.start_again();
@@ -511,6 +546,9 @@ impl HostLock {
     fn ended(&mut self, state: &SequenceState) -> Result<(), String> {
         let fits = match state {
             SequenceState::Up => self.phase == Phase::Forward && self.current().is_none(),
+            SequenceState::Lent => {
+                self.phase == Phase::Forward && self.lends_next() && !self.must_turn_round()
+            }
             SequenceState::Refused { .. } => self.phase == Phase::Undoing && !self.disturbed(),
             SequenceState::Undone { .. } => self.phase == Phase::Undoing,
             SequenceState::Failed { .. } => self.phase == Phase::Stuck,
@@ -533,6 +571,9 @@ impl HostLock {
 
 /// Steps with effects that are undone, in the order of undoing.
 pub const UNDOABLE: [Step; 4] = [Step::Upgrade, Step::Backup, Step::Stop, Step::Quiesce];
+
+/// The steps of a turn that another tool takes.
+const TURN: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];
 
 /// How often a step, or its undoing, is begun before it counts as failed. Each death of the host agent in
 /// the middle costs one attempt. So a step that kills the host agent, for example by taking all memory, is
@@ -650,6 +691,9 @@ fn forward(lock: &HostLock, outcome: Option<&Outcome>) -> Action {
     if lock.must_turn_round() {
         return fail(step, Code::Aborted, format!("an operator asked for it before step `{step}`"));
     }
+    if lock.lends_next() {
+        return Action::Write(Event::Ended { state: SequenceState::Lent });
+    }
     Action::Check(step)
 }
 
@@ -658,7 +702,10 @@ fn ended(lock: &HostLock, step: Step, result: &Result<Success, Failure>) -> Acti
         Ok(success) => {
             let taken = lock.journal(step, BACKUP_TAKEN).last();
             let backup = taken.and_then(|it| TakenBackup::deserialize(it).ok());
-            Event::Finished { step, seen: success.seen.clone(), took_ms: success.took_ms, backup }
+            let down = lock.journal(step, UNITS_DOWN).last();
+            let units_down = down.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
+            let Success { seen, took_ms } = success.clone();
+            Event::Finished { step, seen, took_ms, backup, units_down }
         }
         Err(failure) => {
             Event::Failed { step, code: failure.code, message: failure.message.clone() }

@@ -217,10 +217,13 @@ impl State {
             }
             Body::Raised { authority } => self.raise(authority)?,
             Body::Welcomed { authority, membership } => {
-                self.raise(authority)?;
-                if !rule("membership-not-older", *membership >= self.membership) {
+                // Places in a log compare only within one incarnation.
+                let known = self.authority.as_ref();
+                let anew = known.is_some_and(|it| authority.incarnation > it.incarnation);
+                if !rule("membership-not-older", anew || *membership >= self.membership) {
                     return Err("an older membership after a newer one".to_owned());
                 }
+                self.raise(authority)?;
                 self.membership = *membership;
             }
             Body::Promised { token, authority, held, .. } => {
@@ -255,11 +258,12 @@ impl State {
         asked: &TemporarySettings,
         changed: &[Effect],
     ) -> Result<(), String> {
-        let known = &mut self.clusters.entry(cluster.clone()).or_default().temporary;
-        if asked.version < known.asked.version {
-            return Err(format!("settings {} after {}", asked.version, known.asked.version));
+        let known = self.temporary(cluster).asked.version;
+        if asked.version < known {
+            return Err(format!("settings {} after {known}", asked.version));
         }
-        *known = Temporary { asked: asked.clone(), changed: changed.to_vec() };
+        self.clusters.entry(cluster.clone()).or_default().temporary =
+            Temporary { asked: asked.clone(), changed: changed.to_vec() };
         Ok(())
     }
 
@@ -275,7 +279,6 @@ impl State {
             return Err("an older authority after a newer one".to_owned());
         }
         if to.incarnation > now.incarnation {
-            // Places in a log compare only within one incarnation.
             self.membership = 0;
         }
         if to.term > now.term && broken("newer-term-aborts-nothing") {

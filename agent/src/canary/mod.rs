@@ -44,6 +44,7 @@ use self::{
 use crate::{
     coordinators,
     probe::{OLAP, Prober},
+    threads::may_block,
 };
 
 /// The writer reports this often: well below the age at which facts count as old.
@@ -203,7 +204,7 @@ impl coordinators::Canary for Canaries {
         if let Some(run) = run {
             self.end(cluster, run).await;
         }
-        self.kept(cluster, order)
+        may_block(|| self.kept(cluster, order))
     }
 
     /// Reads back all rows of the rollout that journals of this host call acknowledged, whether a
@@ -221,16 +222,17 @@ impl coordinators::Canary for Canaries {
         };
         "ended".clone_into(&mut sum.state);
         let until = Instant::now() + site.limits.check;
-        let journals = self.journals(cluster, &order.rollout).unwrap_or_else(|error| {
-            sum.problem = Some(format!("the canary's journals cannot be listed: {error}"));
-            vec![]
-        });
+        let journals =
+            may_block(|| self.journals(cluster, &order.rollout)).unwrap_or_else(|error| {
+                sum.problem = Some(format!("the canary's journals cannot be listed: {error}"));
+                vec![]
+            });
         for (_, path) in journals {
             // A writer that runs knows more than its journal.
             if live.as_ref().is_some_and(|(_, _, journals)| journals.contains(&path)) {
                 continue;
             }
-            match journal::read(&path) {
+            match may_block(|| journal::read(&path)) {
                 Ok(Some(told)) => {
                     let status = said(&told);
                     let what = (&told.order, name_of(&told.order, &told.engine));
@@ -277,9 +279,9 @@ impl Canaries {
         let mut wanted = writer::wanted(site, &order.spec).await;
         if matches!(order.spec, CanarySpec::New { .. }) {
             // Whoever began with an engine goes on with it after a restart, also if nobody can be asked now.
-            let begun = self.journals(cluster, &order.rollout).unwrap_or_default();
+            let begun = may_block(|| self.journals(cluster, &order.rollout)).unwrap_or_default();
             for (_, path) in begun.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
-                let told = journal::read(&path).map_err(|error| chain(&error))?;
+                let told = may_block(|| journal::read(&path)).map_err(|error| chain(&error))?;
                 let engine = told.map(|told| name_of(order, &told.engine).to_owned());
                 wanted.extend(engine.filter(|engine| !wanted.contains(engine)));
             }

@@ -5,6 +5,7 @@
 //! are answered from the ledger, a step that waits for a permit asks again.
 
 mod canary;
+mod desk;
 mod looks;
 mod orders;
 mod packages;
@@ -126,6 +127,7 @@ struct Queues {
     passing: mpsc::Receiver<Report>,
     canary: mpsc::Receiver<v1::CanaryReport>,
     looks: mpsc::Receiver<v1::from_host::Message>,
+    desk: desk::Desk,
 }
 
 /// Keeps the link up; made together with [`Link`].
@@ -166,7 +168,12 @@ impl Link {
             travels: packages::Travels::default(),
             answers: Mutex::default(),
         });
-        let queues = Queues { passing: passing_queue, canary: canary_queue, looks: looks_queue };
+        let queues = Queues {
+            passing: passing_queue,
+            canary: canary_queue,
+            looks: looks_queue,
+            desk: desk::Desk::default(),
+        };
         (Arc::clone(&link), LinkLoop { link, queues })
     }
 

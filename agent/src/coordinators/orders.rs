@@ -164,7 +164,7 @@ fn read(wire: &v1::Order) -> Result<Order, String> {
     })?;
     let task = match kind {
         v1::OrderKind::Stage => Task::Stage { plan: plan()? },
-        v1::OrderKind::Run => Task::Run { plan: plan()? },
+        v1::OrderKind::Run | v1::OrderKind::Lend => Task::Run { plan: plan()? },
         v1::OrderKind::Retry => Task::Retry,
         v1::OrderKind::Undo => Task::Undo,
         v1::OrderKind::Abort => Task::Abort,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use grayfin_agent_core::{entries::Authority, fence};
+use grayfin_agent_core::{State, entries::Authority, fence};
 use grayfin_proto::{
     MESSAGE_MAX, WIRE,
     calling::Trouble,
@@ -24,6 +24,7 @@ use tonic::{Status, Streaming};
 use crate::{
     coordinators::{
         Connected, Link, Queues,
+        desk::{Done, Job},
         looks::{Ask, Looks},
         orders,
     },
@@ -156,6 +157,7 @@ impl<'a, L: Look> Session<'a, L> {
     }
 
     async fn whole(&mut self, address: &str) -> Result<std::convert::Infallible, Ended> {
+        self.queues.desk.session_begins();
         let revoked = self.link.revoked.names().map_err(|e| self.broken(e))?;
         let channel = self.link.settings.tls.channel_without(address, revoked);
         let channel = channel.map_err(|e| self.broken(e))?;
@@ -244,12 +246,20 @@ impl<'a, L: Look> Session<'a, L> {
             state.authority.as_ref().is_some_and(|known| known.incarnation < by.incarnation)
         });
         let recovery_act = if raises { self.recovery_act(welcome) } else { None };
-        let (position, known) = self.link.ledger.decide(|state| {
-            match fence::welcome(state, &by, welcome.membership, recovery_act.as_ref()) {
-                Ok(news) => (news, Ok(state.position)),
-                Err(refusal) => (None, Err(refusal)),
-            }
-        })?;
+        let judge = |state: &State| match fence::welcome(
+            state,
+            &by,
+            welcome.membership,
+            recovery_act.as_ref(),
+        ) {
+            Ok(news) => (news, Ok(state.position)),
+            Err(refusal) => (None, Err(refusal)),
+        };
+        // Only a new leader waits for the disk: nobody is followed before that is durable.
+        let (position, known) = match self.link.ledger.state(judge) {
+            (None, known) => (self.link.ledger.position(), known),
+            (Some(_), _) => self.link.ledger.decide(judge)?,
+        };
         let before = known.map_err(|refusal| {
             let code = refusal.code.to_string();
             Refused::Coordinator(v1::Refusal { code, why: refusal.why })
@@ -267,9 +277,12 @@ impl<'a, L: Look> Session<'a, L> {
             );
         }
         self.wish(welcome, &by);
-        if let Err(error) = self.link.revoked.learn(&welcome.revoked) {
-            tracing::warn!(%error, "cannot save which certificates were revoked; after a restart, the coordinators send the list again");
-        }
+        let (link, revoked) = (Arc::clone(self.link), welcome.revoked.clone());
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = link.revoked.learn(&revoked) {
+                tracing::warn!(%error, "cannot save which certificates were revoked; after a restart, the coordinators send the list again");
+            }
+        });
         self.link.trust.send_replace(trust);
         self.worked = true;
         self.reported = welcome.committed_position;
@@ -351,6 +364,7 @@ impl<'a, L: Look> Session<'a, L> {
                         .ok_or_else(|| self.broken("the coordinator ended the session"))?;
                     self.receive(&to, message).await?;
                 }
+                done = self.queues.desk.done() => self.done(&to, done?).await?,
                 changed = changed.changed() => {
                     changed.map_err(|_| self.broken("the ledger is gone"))?;
                     self.readmitted()?;
@@ -382,15 +396,43 @@ impl<'a, L: Look> Session<'a, L> {
         send(to, message).await.map_err(|why| self.broken(why))
     }
 
-    /// Sends what the ledger has to report beyond what was sent.
+    /// Sends what the ledger has to report beyond what was sent. The answer to an order goes before what follows from it.
     async fn report(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), Ended> {
-        while !self.stale_ledger && self.reported < self.link.ledger.position() {
-            let (reports, upto) = self.link.ledger.reports_after(self.reported, REPORTS_MAX)?;
-            for report in reports {
-                self.send(to, from_host::Message::Report(documents::wrap(&report))).await?;
+        let ledger = &self.link.ledger;
+        while !self.stale_ledger && self.reported < ledger.position() && self.queues.desk.is_idle()
+        {
+            match ledger.recent_reports(self.reported, REPORTS_MAX) {
+                Some(reports) => self.send_reports(to, reports).await?,
+                None => self.hand_in(Job::Reports { after: self.reported, max: REPORTS_MAX }),
             }
-            self.reported = upto;
         }
+        Ok(())
+    }
+
+    async fn send_reports(
+        &mut self,
+        to: &mpsc::Sender<v1::FromHost>,
+        (reports, upto): ledger::Reports,
+    ) -> Result<(), Ended> {
+        for report in reports {
+            self.send(to, from_host::Message::Report(documents::wrap(&report))).await?;
+        }
+        self.reported = upto;
+        Ok(())
+    }
+
+    fn hand_in(&mut self, job: Job) {
+        self.queues.desk.hand_in(self.link, self.stale_ledger, job);
+    }
+
+    async fn done(&mut self, to: &mpsc::Sender<v1::FromHost>, done: Done) -> Result<(), Ended> {
+        match done {
+            Done::Answer(answer) => self.send(to, *answer).await?,
+            Done::Reports(reports) => self.send_reports(to, reports).await?,
+            Done::Late => return Err(self.broken("the ledger has changed since the hello")),
+        }
+        self.report(to).await?;
+        self.queues.desk.go_on(self.link, self.stale_ledger);
         Ok(())
     }
 
@@ -410,15 +452,8 @@ impl<'a, L: Look> Session<'a, L> {
                 return Err(self.broken("the coordinator sent an unexpected message"));
             }
             to_host::Message::Observe(wanted) => self.observe(&wanted),
-            to_host::Message::Promise(asked) => {
-                let answer = orders::promise(&self.link.ledger, self.stale_ledger, asked)?;
-                self.send(to, from_host::Message::Promise(answer)).await?;
-            }
-            to_host::Message::Order(order) => {
-                let link = self.link;
-                let answer = orders::order(&link.ledger, self.stale_ledger, &link.boot_id, &order)?;
-                self.send(to, from_host::Message::Order(answer)).await?;
-            }
+            to_host::Message::Promise(asked) => self.hand_in(Job::Promise(asked)),
+            to_host::Message::Order(order) => self.hand_in(Job::Order(order)),
             to_host::Message::Temporary(settings) if !self.stale_ledger => {
                 self.link.ask_controller(&settings);
             }

@@ -4,8 +4,8 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak, mpsc},
-    time::Duration,
+    sync::{Arc, Condvar, Mutex, PoisonError, mpsc},
+    time::{Duration, Instant},
 };
 
 use grayfin_types::text::bytes;
@@ -198,24 +198,41 @@ fn in_time<T: Send + 'static>(
 
 /// For whoever asks the same place again and again: as long as something hangs there, nothing else is begun.
 #[derive(Debug, Default)]
-pub(crate) struct Patient(Mutex<Weak<()>>);
+pub(crate) struct Patient(Arc<(Mutex<Option<Instant>>, Condvar)>);
+
+/// Stands for work that has begun, until it is dropped.
+struct Begun(Arc<(Mutex<Option<Instant>>, Condvar)>);
+
+impl Drop for Begun {
+    fn drop(&mut self) {
+        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.0.1.notify_all();
+    }
+}
+
+/// Work that has not returned after so long hangs, as far as others are concerned. Until then they wait for their turn.
+const HANGS: Duration = Duration::from_secs(1);
 
 impl Patient {
-    /// The same as [`in_time`]. None at once while something that was begun earlier still hangs.
+    /// The same as [`in_time`]. None at once while something that was begun earlier hangs.
     pub(crate) fn in_time<T: Send + 'static>(
         &self,
         limit: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.strong_count() > 0 {
-            return None;
+        blocks();
+        let (since, ended) = &*self.0;
+        let mut since = since.lock().unwrap_or_else(PoisonError::into_inner);
+        while let Some(begun) = *since {
+            let left = HANGS.checked_sub(begun.elapsed())?;
+            since = ended.wait_timeout(since, left).unwrap_or_else(PoisonError::into_inner).0;
         }
-        let hangs = Arc::new(());
-        *last = Arc::downgrade(&hangs);
+        *since = Some(Instant::now());
+        drop(since);
+        let begun = Begun(Arc::clone(&self.0));
         in_time(limit, move || {
             let done = work();
-            drop(hangs);
+            drop(begun);
             done
         })
     }
@@ -294,5 +311,19 @@ mod tests {
         while patient.in_time(LIMIT, || 7).is_none() {
             std::thread::yield_now();
         }
+    }
+
+    #[test]
+    fn nobody_waits_for_the_whole_limit_of_another_one() {
+        let patient = Patient::default();
+        let ((end, never), (hangs, hanging)) = (mpsc::channel::<()>(), mpsc::channel());
+        std::thread::scope(|scope| {
+            let work = move || hangs.send(()).is_ok() && never.recv().is_ok();
+            let first = scope.spawn(|| patient.in_time(LIMIT, work));
+            hanging.recv().unwrap();
+            assert_eq!(patient.in_time(LIMIT, || 7), None);
+            drop(end);
+            assert_eq!(first.join().unwrap(), Some(false), "it was still waited for");
+        });
     }
 }

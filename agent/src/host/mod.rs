@@ -4,6 +4,7 @@
 
 pub mod config_files;
 pub mod logs;
+pub(crate) mod other_tools;
 pub mod state_folders;
 
 use std::path::{Path, PathBuf};

@@ -4,6 +4,7 @@
 //! for staging. The loops keep nothing that counts: killed at any place, the next life reads the
 //! ledger and goes on. Stopping the host agent stops neither a DolphinDB node nor releases anything.
 
+mod call;
 pub(crate) mod lost_state;
 mod staging;
 
@@ -25,7 +26,7 @@ use grayfin_proto::running;
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
     host_sequence::{Happened, Report, SequenceState, Step},
-    plan::{self, Plan},
+    plan::Plan,
     rule::broken,
     text::millis,
 };
@@ -38,12 +39,12 @@ use tokio::{
 
 use crate::{
     config::{Installation, Settings},
-    ledger::{self, Ledger},
+    file_work::FileWork,
+    ledger::{self, Ledger, Locks},
     step_context::{
-        Context, Coordination, Records, Reporting, Seen as Words, StepError, Stop, Why, Work,
+        Context, Coordination, Records, Reporting, Seen as Words, StepError, Stop, Work,
     },
     steps::{Executor, Precheck},
-    threads::may_block_in,
 };
 
 pub use lost_state::{ReadmissionRequest, Trust};
@@ -62,12 +63,6 @@ pub enum Fatal {
         /// What the operating system says.
         #[source]
         source: io::Error,
-    },
-    /// Work that blocks a thread does not end although it was told to.
-    #[error("step `{step}` does not end: the host agent exits, and its service starts it again")]
-    Stuck {
-        /// Which step.
-        step: Step,
     },
     /// The configuration does not have the installation that a lock is open for.
     #[error(
@@ -89,6 +84,8 @@ pub enum Fatal {
 pub struct Parts<E> {
     /// Carries out steps.
     pub executor: Arc<E>,
+    /// Keep every other host agent away.
+    pub locks: Arc<Locks>,
     /// What this host agent has promised, begun and done.
     pub ledger: Arc<Ledger>,
     /// This host's configuration.
@@ -155,7 +152,7 @@ impl<E> Parts<E> {
         let passing = Passing::new(settings.host.clone(), token, staged, self.passing.clone());
         let coordination = Arc::clone(coordination);
         let ctx = Context::new(Arc::new(work), Arc::new(records), coordination, Arc::new(passing));
-        Ok(Some(ctx))
+        Ok(Some(ctx.for_call(&FileWork::under(&self.locks))))
     }
 }
 
@@ -286,7 +283,7 @@ impl<E: Executor> Runner<E> {
                 None
             }
             Action::Check(step) => {
-                let checked = self.check(now, step).await?;
+                let checked = self.check(now, step).await;
                 Some(Outcome::Checked(step, checked))
             }
             Action::Run { intents, step, already, attempt } => {
@@ -295,13 +292,13 @@ impl<E: Executor> Runner<E> {
                         return Ok(Turn::Went(None));
                     }
                 }
-                Some(Outcome::Ran(step, self.run_step(now, step, already, attempt).await?))
+                Some(Outcome::Ran(step, self.run_step(now, step, already, attempt).await))
             }
             Action::Undo { intent, step, attempt } => {
                 if !self.write(now, intent)? {
                     return Ok(Turn::Went(None));
                 }
-                Some(Outcome::Undid(step, self.undo_step(now, step, attempt).await?))
+                Some(Outcome::Undid(step, self.undo_step(now, step, attempt).await))
             }
         };
         Ok(Turn::Went(outcome))
@@ -321,19 +318,19 @@ impl<E: Executor> Runner<E> {
         }
     }
 
-    async fn check(&self, now: &Context, step: Step) -> Result<Checked, Fatal> {
+    async fn check(&self, now: &Context, step: Step) -> Checked {
         let (ctx, stop) = step_context(now, step, false, 1);
-        if let Err(e) = self.settle(&ctx, &stop).await? {
-            return Ok(Checked::Refused(failure(step, e)));
+        if let Err(e) = self.settle(&ctx, &stop).await {
+            return Checked::Refused(failure(step, e));
         }
         let found = self.act("check", &ctx, &stop, move |executor, ctx| async move {
             Ok(executor.precheck(step, &ctx).await)
         });
-        Ok(match found.await? {
+        match found.await {
             Ok(Precheck::AlreadyDone) => Checked::AlreadyDone,
             Ok(Precheck::Ready) => Checked::Ready,
             Ok(Precheck::Refused(e)) | Err(e) => Checked::Refused(failure(step, e)),
-        })
+        }
     }
 
     async fn run_step(
@@ -342,7 +339,7 @@ impl<E: Executor> Runner<E> {
         step: Step,
         already: bool,
         attempt: u32,
-    ) -> Result<Result<Success, Failure>, Fatal> {
+    ) -> Result<Success, Failure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, false, attempt);
         let mut words = Words::default();
@@ -353,46 +350,30 @@ impl<E: Executor> Runner<E> {
                 }
                 executor.execute(step, &ctx).await
             });
-            match done.await? {
-                Ok(seen) => words = seen,
-                Err(e) => return Ok(Err(failure(step, e))),
-            }
+            words = done.await.map_err(|e| failure(step, e))?;
         }
         let proven = self.act("verify", &ctx, &stop, move |executor, ctx| async move {
             executor.verify(step, &ctx).await
         });
-        Ok(match proven.await? {
-            Ok(proof) => {
-                if step == Step::Join {
-                    self.tidy(now).await;
-                }
-                Ok(success(&[&words.0, &proof.0], begun))
-            }
-            Err(e) => Err(failure(step, e)),
-        })
+        let proof = proven.await.map_err(|e| failure(step, e))?;
+        if step == Step::Join && now.plan().turn.is_none() {
+            self.tidy(now).await;
+        }
+        Ok(success(&[&words.0, &proof.0], begun))
     }
 
-    async fn undo_step(
-        &self,
-        now: &Context,
-        step: Step,
-        attempt: u32,
-    ) -> Result<Result<Success, Failure>, Fatal> {
+    async fn undo_step(&self, now: &Context, step: Step, attempt: u32) -> Result<Success, Failure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, true, attempt);
-        if let Err(e) = self.settle(&ctx, &stop).await? {
-            return Ok(Err(failure(step, e)));
-        }
+        self.settle(&ctx, &stop).await.map_err(|e| failure(step, e))?;
         let undone = self.act("undo", &ctx, &stop, move |executor, ctx| async move {
             executor.undo(step, &ctx).await
         });
-        Ok(match undone.await? {
-            Ok(seen) => Ok(success(&[&seen.0], begun)),
-            Err(e) => Err(failure(step, e)),
-        })
+        let seen = undone.await.map_err(|e| failure(step, e))?;
+        Ok(success(&[&seen.0], begun))
     }
 
-    async fn settle(&self, ctx: &Context, stop: &Stop) -> Result<Result<(), StepError>, Fatal> {
+    async fn settle(&self, ctx: &Context, stop: &Stop) -> Result<(), StepError> {
         let settled = self.act("settle", ctx, stop, |executor, ctx| async move {
             executor.settle(&ctx.work().state_dir, ctx.installation()).await
         });
@@ -406,17 +387,20 @@ impl<E: Executor> Runner<E> {
         ctx: &Context,
         stop: &Stop,
         call: impl FnOnce(Arc<E>, Context) -> F,
-    ) -> Result<Result<T, StepError>, Fatal> {
+    ) -> Result<T, StepError> {
         let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_turn_round);
-        let call = call(Arc::clone(&self.parts.executor), ctx.clone());
-        run_call(&self.parts.ledger, what, ctx, stop, wanted, call).await
+        let call = |ctx| call(Arc::clone(&self.parts.executor), ctx);
+        running::pass_fail_point(&["act", what, ctx.step().name(), "before"]);
+        let done = call::run(&self.parts.ledger, ctx, stop, wanted, call).await;
+        running::pass_fail_point(&["act", what, ctx.step().name(), "after"]);
+        done
     }
 
     /// While the lock is open, so that no other host is down: a service that watches the installation's
     /// folder may restart nodes for it. Where nothing was upgraded, the next upgrade tidies up.
     async fn tidy(&self, now: &Context) {
         running::pass_fail_point(&["act.tidy.before"]);
-        staging::tidy(&*self.parts.executor, now).await;
+        staging::tidy(&self.parts, now).await;
         running::pass_fail_point(&["act.tidy.after"]);
     }
 }
@@ -431,7 +415,7 @@ fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context
 /// of an upgrade alone, much metadata would never be through, however often somebody retries.
 fn limit_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
     let policy = &ctx.plan().policy;
-    let own_ms = plan::step_limit_ms(step, undo, policy, ctx.host_plan().nodes.len());
+    let own_ms = ctx.plan().step_limit_ms(step, undo, ctx.host_plan().nodes.len());
     let backs_up = step == Step::Upgrade && !undo && ctx.backup_may_be_old();
     if backs_up { own_ms.saturating_add(policy.backup_timeout_ms) } else { own_ms }
 }
@@ -468,79 +452,6 @@ fn passing_report(
         chain: String::new(),
         at_ms: running::wall_ms(),
     }
-}
-
-// ----
-// One call of the executor: isolated, limited, and never evaluated before it is over.
-
-/// How long a step that was told to stop may go on until it notices. It looks often; the longest time in
-/// between is a system call on a slow disk, or one probe's own limit, which are some seconds.
-const GRACE: Duration = Duration::from_secs(20);
-
-/// How long blocking work may go on after its step was given up.
-const QUIET_MAX: Duration = Duration::from_secs(60);
-
-/// Runs a call to its end, its limit, or until `turned` says that it is not wanted any more.
-async fn run_call<T: Send + 'static>(
-    ledger: &Ledger,
-    what: &str,
-    ctx: &Context,
-    stop: &Stop,
-    turned: impl Fn(&State) -> bool,
-    call: impl Future<Output = Result<T, StepError>> + Send + 'static,
-) -> Result<Result<T, StepError>, Fatal> {
-    let step = ctx.step();
-    running::pass_fail_point(&["act", what, step.name(), "before"]);
-    let mut changed = ledger.watch();
-    // In a task of its own: a panic in a step is a failed step, not the end of the host agent.
-    // In a set, so that it ends with us should we be dropped.
-    let mut tasks = JoinSet::new();
-    tasks.spawn(may_block_in(call));
-    let mut give_up = ctx.deadline() + GRACE;
-    let mut given_up = false;
-    let ended = loop {
-        // An undo is not turned round again.
-        if !ctx.undoes() && ledger.state(&turned) && stop.asked().is_none() {
-            stop.ask(Why::Aborted);
-            give_up = give_up.min(Instant::now() + GRACE);
-        }
-        tokio::select! {
-            ended = tasks.join_next() => break ended,
-            () = tokio::time::sleep_until(ctx.deadline()), if stop.asked().is_none() => {
-                stop.ask(Why::Deadline);
-                give_up = give_up.min(Instant::now() + GRACE);
-            }
-            () = tokio::time::sleep_until(give_up) => {
-                given_up = true;
-                tasks.abort_all();
-                break tasks.join_next().await;
-            }
-            more = changed.changed() => {
-                if more.is_err() {
-                    break tasks.join_next().await;
-                }
-            }
-        }
-    };
-    if matches!(&ended, Some(Err(e)) if e.is_cancelled()) && !given_up {
-        // The step was not given up. This process was told to end, and its runtime takes no more tasks.
-        // That says nothing about the step: the next start of the host agent finds out.
-        std::future::pending::<()>().await;
-    }
-    if tokio::time::timeout(QUIET_MAX, ctx.quiet()).await.is_err() {
-        return Err(Fatal::Stuck { step });
-    }
-    running::pass_fail_point(&["act", what, step.name(), "after"]);
-    Ok(match ended {
-        Some(Ok(result)) => result,
-        Some(Err(e)) if e.is_panic() => {
-            Err(StepError::new(Code::Internal, format!("step `{step}` broke off: {e}")))
-        }
-        Some(Err(_)) | None => {
-            let why = format!("step `{step}` did not end when it was told to, and was given up");
-            Err(StepError::new(Code::StepTimeout, why))
-        }
-    })
 }
 
 // ----
@@ -688,13 +599,8 @@ fn log_change(token: Token, event: &Event) {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
-    use crate::{
-        step_context::Seen,
-        testing::{ForgetfulFile, PlayedSurroundings, work},
-    };
+    use crate::testing::{PlayedSurroundings, work};
 
     #[tokio::test]
     async fn an_upgrade_that_backs_up_first_has_the_time_for_both() {
@@ -704,138 +610,6 @@ mod tests {
         let (there, back) = both();
         double.set_backup_may_be_old(true);
         assert_eq!(both(), (there + ctx.plan().policy.backup_timeout_ms, back));
-    }
-
-    const LIMIT: Duration = Duration::from_secs(100);
-
-    fn ledger() -> Ledger {
-        let file = Box::new(ForgetfulFile::default());
-        Ledger::open_on(file, Path::new("/s/ledger"), &"h".parse().unwrap()).unwrap()
-    }
-
-    fn context() -> (Context, Stop) {
-        let stop = Stop::default();
-        let whole = Arc::new(PlayedSurroundings::default()).context(work(), Step::Stop);
-        (whole.for_step(Step::Stop, false, LIMIT, stop.clone()), stop)
-    }
-
-    async fn act(
-        ctx: &Context,
-        stop: &Stop,
-        turned: bool,
-        call: impl Future<Output = Result<Seen, StepError>> + Send + 'static,
-    ) -> Result<Result<Seen, Code>, Fatal> {
-        let done = run_call(&ledger(), "execute", ctx, stop, |_| turned, call).await?;
-        Ok(done.map_err(|e| e.code))
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_step_is_told_to_stop_at_its_limit_and_given_up_after_the_grace() {
-        let begun = Instant::now();
-        let (ctx, stop) = context();
-        let mine = ctx.clone();
-        let obeys = async move { mine.until(std::future::pending::<Seen>()).await };
-        assert_eq!(act(&ctx, &stop, false, obeys).await.unwrap(), Err(Code::StepTimeout));
-        assert_eq!(begun.elapsed().as_secs(), LIMIT.as_secs());
-
-        let begun = Instant::now();
-        let (ctx, stop) = context();
-        let deaf = std::future::pending();
-        assert_eq!(act(&ctx, &stop, false, deaf).await.unwrap(), Err(Code::StepTimeout));
-        assert_eq!(begun.elapsed().as_secs(), (LIMIT + GRACE).as_secs());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_step_that_is_not_wanted_any_more_ends_at_once() {
-        let begun = Instant::now();
-        let (ctx, stop) = context();
-        let mine = ctx.clone();
-        let obeys = async move { mine.until(std::future::pending::<Seen>()).await };
-        assert_eq!(act(&ctx, &stop, true, obeys).await.unwrap(), Err(Code::Aborted));
-        assert!(begun.elapsed() < Duration::from_secs(1));
-        // But its undoing is not turned round again.
-        let undo = ctx.for_step(Step::Stop, true, LIMIT, Stop::default());
-        let done = async { Ok(Seen::default()) };
-        assert_eq!(act(&undo, &Stop::default(), true, done).await.unwrap(), Ok(Seen::default()));
-    }
-
-    #[tokio::test]
-    async fn a_panic_is_a_failed_step() {
-        let (ctx, stop) = context();
-        let panics = async { panic!("because the test wants it") };
-        assert_eq!(act(&ctx, &stop, false, panics).await.unwrap(), Err(Code::Internal));
-    }
-
-    #[tokio::test]
-    async fn nothing_is_judged_while_blocking_work_goes_on() {
-        let (ctx, stop) = context();
-        let (end, ended) = std::sync::mpsc::channel::<()>();
-        let (begun, has_begun) = tokio::sync::oneshot::channel();
-        let mine = ctx.clone();
-        // The step leaves its work behind, as a dropped future does.
-        let leaves = async move {
-            let working = tokio::spawn(async move {
-                let work = mine.blocking(move |_| {
-                    begun.send(()).unwrap();
-                    let Err(_) = ended.recv() else { return Ok(()) };
-                    Ok(())
-                });
-                drop(work.await);
-            });
-            drop(has_begun.await);
-            drop(working);
-            Ok(Seen::default())
-        };
-        let acting = act(&ctx, &stop, false, leaves);
-        tokio::pin!(acting);
-        tokio::select! {
-            biased;
-            done = &mut acting => panic!("judged while the work goes on: {done:?}"),
-            () = tokio::task::yield_now() => {}
-        }
-        drop(end);
-        assert!(acting.await.unwrap().is_ok());
-    }
-
-    /// The host agent is told to end just as a step begins: nothing may be written about the step then.
-    #[test]
-    fn a_step_that_the_end_of_the_process_cuts_off_is_not_judged() {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .unwrap();
-        let (begin, begun) = std::sync::mpsc::channel();
-        let (go_on, goes_on) = std::sync::mpsc::channel();
-        let (say, said) = std::sync::mpsc::channel();
-        runtime.spawn(async move {
-            begin.send(()).unwrap();
-            goes_on.recv().unwrap();
-            let (ctx, stop) = context();
-            let done = async { Ok(Seen::default()) };
-            say.send(act(&ctx, &stop, false, done).await.unwrap()).unwrap();
-        });
-        let (alive, dropped) = std::sync::mpsc::channel::<()>();
-        runtime.spawn(async move {
-            let _alive = alive;
-            std::future::pending::<()>().await;
-        });
-        begun.recv().unwrap();
-        runtime.shutdown_background();
-        // The other worker has closed the runtime when it drops what waits there.
-        assert!(dropped.recv().is_err());
-        go_on.send(()).unwrap();
-        assert_eq!(said.recv().ok(), None, "a step that never ran was judged");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn work_that_never_ends_ends_the_host_agent() {
-        let (ctx, stop) = context();
-        let keeps_busy = ctx.keep_busy();
-        let done = async { Ok(Seen::default()) };
-        let ended = act(&ctx, &stop, false, done).await;
-        assert!(matches!(ended, Err(Fatal::Stuck { step: Step::Stop })), "{ended:?}");
-        drop(keeps_busy);
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use grayfin_agent_core::{
     staging::{self, Action},
     state,
 };
+use grayfin_proto::running;
 use grayfin_types::{Code, OrderNumber, Token, host_sequence::Step, plan};
 use tokio::sync::{Mutex, watch};
 
@@ -19,11 +20,11 @@ use crate::{
     backup::remove_early,
     config::{Installation, Settings},
     files::{RealDisk, create_dirs_durably},
-    host_sequence::{self, Fatal, Parts, failure, lost_state, success},
+    host_sequence::{Fatal, Parts, call, failure, lost_state, success},
     ledger::{self, Ledger},
     step_context::{Context, Coordination, Seen as Words, StepError, Stop},
     steps::{Executor, Precheck},
-    threads::{may_block, may_block_in},
+    threads::may_block,
 };
 
 /// The loop of one installation.
@@ -114,15 +115,14 @@ impl<E: Executor> Staging<E> {
             newest.is_none_or(|newest| newest.number != number)
         };
         let executor = Arc::clone(&self.parts.executor);
-        let mine = ctx.clone();
-        let all = async move { stage_all(&*executor, &mine).await };
-        let ended =
-            host_sequence::run_call(&self.parts.ledger, "execute", &ctx, &stop, replaced, all)
-                .await?;
+        let all = |ctx| async move { stage_all(&*executor, &ctx).await };
+        running::pass_fail_point(&["act.execute.stage.before"]);
+        let ended = call::run(&self.parts.ledger, &ctx, &stop, replaced, all).await;
+        running::pass_fail_point(&["act.execute.stage.after"]);
         Ok(match ended {
             Ok(words) => Ok(success(&[&words.0], begun)),
             Err(e) => {
-                tidy(&*self.parts.executor, &ctx).await;
+                tidy(&self.parts, &ctx).await;
                 remove_folder(ctx.work_dir());
                 Err(failure(Step::Stage, e))
             }
@@ -160,13 +160,12 @@ const LOCK_FOLDER: &str = "hold-";
 const TIDY_MAX: Duration = Duration::from_secs(120);
 
 /// Cleans up after an upgrade, or a staging that failed; what fails is only logged.
-pub(super) async fn tidy<E: Executor>(executor: &E, ctx: &Context) {
-    let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, Stop::default());
-    let tidied = tokio::time::timeout(TIDY_MAX, may_block_in(executor.tidy(&ctx))).await;
-    match tidied {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(%error, "cannot tidy up"),
-        Err(_) => tracing::warn!("tidying up takes too long"),
+pub(super) async fn tidy<E: Executor>(parts: &Parts<E>, ctx: &Context) {
+    let (executor, stop) = (Arc::clone(&parts.executor), Stop::default());
+    let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, stop.clone());
+    let tidy = |ctx| async move { executor.tidy(&ctx).await };
+    if let Err(error) = call::run(&parts.ledger, &ctx, &stop, |_| false, tidy).await {
+        tracing::warn!(%error, "cannot tidy up");
     }
 }
 

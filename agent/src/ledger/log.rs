@@ -48,7 +48,24 @@ const PAYLOAD_MAX: usize = 80 << 20;
 const AHEAD: u64 = 1 << 20;
 
 /// The running hash over all payloads up to one.
-type Chain = [u8; 16];
+type Sum = [u8; 16];
+
+/// The running hash at each record; they are as many as the ledger is long.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Chain(Vec<Sum>);
+
+impl Chain {
+    /// Returns the one at a position in hex; empty where there is none.
+    pub(super) fn at(&self, position: u64) -> String {
+        let at = usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
+        at.and_then(|at| self.0.get(at)).map(|sum| HEXLOWER.encode(sum)).unwrap_or_default()
+    }
+
+    /// Takes what a longer one has beyond.
+    pub(super) fn catch_up(&mut self, longer: &Self) {
+        self.0.extend(longer.0.iter().skip(self.0.len()));
+    }
+}
 
 /// What opening found.
 #[derive(Debug)]
@@ -68,8 +85,7 @@ pub(super) struct Log {
     end: u64,
     /// Up to where room is allocated.
     allocated: u64,
-    /// The running hash at each record so far; they are as many as the ledger is long.
-    chain: Vec<Chain>,
+    pub(super) chain: Chain,
     /// A sync failed: what is on the disk is unknown until it is read again.
     poisoned: bool,
 }
@@ -95,8 +111,11 @@ impl Log {
         let end = read.end as u64;
         if read.torn {
             storage.truncate(end).map_err(io("truncate"))?;
-            storage.sync().map_err(io("sync"))?;
         }
+        // Its sync may have failed. Linux then shows it from memory and takes it for written, until it is written again.
+        let last = bytes.get(read.last..read.end.min(bytes.len())).unwrap_or_default();
+        storage.write_at(read.last as u64, last).map_err(io("write"))?;
+        storage.sync().map_err(io("sync"))?;
         let allocated = if read.torn { end } else { bytes.len() as u64 };
         Ok(Opened {
             log: Self::at(storage, file, end, allocated, read.chain),
@@ -110,21 +129,14 @@ impl Log {
         file: &Path,
         end: u64,
         allocated: u64,
-        chain: Vec<Chain>,
+        sums: Vec<Sum>,
     ) -> Self {
-        Self { storage, file: file.to_owned(), end, allocated, chain, poisoned: false }
+        Self { storage, file: file.to_owned(), end, allocated, chain: Chain(sums), poisoned: false }
     }
 
     /// Returns the number of records that count.
     pub(super) fn position(&self) -> u64 {
-        self.chain.len() as u64
-    }
-
-    /// Returns the running hash at a position in hex; empty where there is none.
-    pub(super) fn chain_at(&self, position: u64) -> String {
-        let at = usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
-        let found = at.and_then(|at| self.chain.get(at));
-        found.map(|sum| HEXLOWER.encode(sum)).unwrap_or_default()
+        self.chain.0.len() as u64
     }
 
     /// Reads everything again, for entries that are not in memory any more.
@@ -153,7 +165,7 @@ impl Log {
             return Err(Error::Poisoned { file: self.file.clone() });
         }
         let position = self.position().saturating_add(1);
-        let (record, sum) = encode(entry, position, self.chain.last())
+        let (record, sum) = encode(entry, position, self.chain.0.last())
             .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let length = record.len() as u64;
         if self.end.saturating_add(length) > self.allocated {
@@ -164,7 +176,7 @@ impl Log {
         self.storage.sync().map_err(|source| self.io("sync", source))?;
         self.poisoned = false;
         self.end = self.end.saturating_add(length);
-        self.chain.push(sum);
+        self.chain.0.push(sum);
         Ok(position)
     }
 
@@ -192,7 +204,7 @@ pub(super) fn read(file: &Path, bytes: &[u8]) -> Result<Vec<Entry>, Error> {
 }
 
 /// Makes a record, and the running hash at it from the one before.
-fn encode(entry: &Entry, position: u64, before: Option<&Chain>) -> Option<(Vec<u8>, Chain)> {
+fn encode(entry: &Entry, position: u64, before: Option<&Sum>) -> Option<(Vec<u8>, Sum)> {
     let mut payload = vec![entry.body.version()];
     serde_json::to_writer(&mut payload, entry).ok()?;
     if payload.len() > PAYLOAD_MAX {
@@ -209,11 +221,11 @@ fn encode(entry: &Entry, position: u64, before: Option<&Chain>) -> Option<(Vec<u
 }
 
 /// Returns the running hash after one more payload.
-fn follow(before: Option<&Chain>, payload: &[u8]) -> Chain {
+fn follow(before: Option<&Sum>, payload: &[u8]) -> Sum {
     let mut hash = Sha256::new();
     hash.update(before.copied().unwrap_or_default());
     hash.update(payload);
-    let mut sum = Chain::default();
+    let mut sum = Sum::default();
     sum.iter_mut().zip(hash.finalize()).for_each(|(to, from)| *to = from);
     sum
 }
@@ -222,7 +234,9 @@ fn follow(before: Option<&Chain>, payload: &[u8]) -> Chain {
 #[derive(Debug)]
 struct Read {
     entries: Vec<Entry>,
-    chain: Vec<Chain>,
+    chain: Vec<Sum>,
+    /// Where the last record begins.
+    last: usize,
     /// Where the next record goes.
     end: usize,
     /// An incomplete record stands there.
@@ -254,7 +268,8 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<Read, Error> {
         Some(_) | None => return Err(damaged(8, 0, "its format number is not one")),
     }
     let torn = |read: Read| Ok(Read { torn: true, ..read });
-    let mut read = Read { entries: Vec::new(), chain: Vec::new(), end: ALIGN, torn: false };
+    let mut read =
+        Read { entries: Vec::new(), chain: Vec::new(), last: 0, end: ALIGN, torn: false };
     loop {
         let (end, at) = (read.end, read.entries.len() + 1);
         let rest = bytes.get(end..).unwrap_or_default();
@@ -289,7 +304,7 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<Read, Error> {
             .map_err(|e| e.unwrap_or_else(|| damaged(end, at, "its content is not an entry")))?;
         read.entries.push(entry);
         read.chain.push(follow(read.chain.last(), payload));
-        read.end = next;
+        (read.last, read.end) = (end, next);
     }
 }
 

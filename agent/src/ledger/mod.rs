@@ -2,6 +2,8 @@
 //!
 //! One ledger for all installations of a host, in `STATE_DIR/ledger`. An entry that [`Ledger::append`]
 //! returned `Ok` for survives a power loss. Entries that the core calls illegal are never written.
+//!
+//! Who reads never waits for a disk: readers have a fold of their own, which takes an entry once it is durable.
 
 mod log;
 mod outside_copy;
@@ -31,7 +33,10 @@ use grayfin_types::{
 use rustix::fs::FlockOperation;
 use tokio::sync::watch;
 
-use self::{log::Log, outside_copy::Marks};
+use self::{
+    log::{Chain, Log},
+    outside_copy::Marks,
+};
 use crate::threads::may_block;
 
 pub use log::{RealFile, Storage};
@@ -165,16 +170,27 @@ impl Error {
 
 /// The open ledger. Shared by everything that runs in a host agent.
 pub struct Ledger {
-    inner: Mutex<Inner>,
+    writer: Mutex<Writer>,
+    written: Mutex<Written>,
     position: watch::Sender<u64>,
     host: HostId,
     id: LedgerId,
 }
 
-struct Inner {
+/// Held for as long as the disks take.
+struct Writer {
     log: Log,
     marks: Marks,
+    /// With the entry that is being written.
     state: State,
+}
+
+/// What is durable. Never held while a disk is asked.
+struct Written {
+    state: State,
+    chain: Chain,
+    /// Why a mark says that this is an old ledger.
+    lost: Option<String>,
     recent: VecDeque<Report>,
     /// Entries up to this one may have reports that are not in `recent`.
     forgotten: u64,
@@ -225,14 +241,23 @@ impl Ledger {
             let (file, found) = (file.to_owned(), found.to_string());
             return Err(Error::Stranger { file, found, own: host.clone() });
         }
-        let (marks, recent) = (Marks::default(), VecDeque::new());
-        let mut inner = Inner { log: opened.log, marks, state, recent, forgotten: 0 };
+        let mut written = Written {
+            state: state.clone(),
+            chain: opened.log.chain.clone(),
+            lost: None,
+            recent: VecDeque::new(),
+            forgotten: 0,
+        };
         for (position, entry) in (1u64..).zip(&opened.entries) {
-            let chain = inner.log.chain_at(position);
-            inner.remember(host, position, &chain, entry);
+            written.remember(host, position, entry);
         }
-        let position = watch::Sender::new(inner.state.position);
-        Ok(Self { inner: Mutex::new(inner), position, host: host.clone(), id })
+        Ok(Self {
+            position: watch::Sender::new(state.position),
+            writer: Mutex::new(Writer { log: opened.log, marks: Marks::default(), state }),
+            written: Mutex::new(written),
+            host: host.clone(),
+            id,
+        })
     }
 
     /// Has its length marked in these folders too, and compares it with what is marked there (S8).
@@ -242,17 +267,16 @@ impl Ledger {
         folders: impl IntoIterator<Item = PathBuf>,
         generation: Generation,
     ) -> Self {
-        {
-            let inner = &mut *self.inner();
-            let chain_at = |position| inner.log.chain_at(position);
-            inner.marks = Marks::open(&self.host, folders, generation, self.id.as_str(), chain_at);
-        }
+        let chain_at = |position| self.written().chain.at(position);
+        let marks = Marks::open(&self.host, folders, generation, self.id.as_str(), chain_at);
+        self.written().lost.clone_from(&marks.lost);
+        self.writer().marks = marks;
         self
     }
 
     /// Says why it cannot be the newest ledger of this host, if a mark outside its folder shows that.
     pub fn lost(&self) -> Option<String> {
-        self.inner().marks.lost.clone()
+        self.written().lost.clone()
     }
 
     /// Returns the random id (S8).
@@ -272,9 +296,9 @@ impl Ledger {
 
     /// Returns what it holds now, or at an earlier position (S8).
     pub fn mark(&self, position: Option<u64>) -> LedgerMark {
-        let inner = self.inner();
-        let position = position.unwrap_or(inner.state.position);
-        LedgerMark { position, chain: inner.log.chain_at(position) }
+        let written = self.written();
+        let position = position.unwrap_or(written.state.position);
+        LedgerMark { position, chain: written.chain.at(position) }
     }
 
     /// Returns a watch on the number of entries: it changes after each append.
@@ -284,7 +308,7 @@ impl Ledger {
 
     /// Reads the state. `read` must be quick: it keeps writers waiting.
     pub fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        read(&self.inner().state)
+        read(&self.written().state)
     }
 
     /// Appends durably and returns the position. Blocks for the time of an fsync.
@@ -305,79 +329,76 @@ impl Ledger {
         &self,
         decide: impl FnOnce(&State) -> (Option<Body>, T),
     ) -> Result<(u64, T), Error> {
-        let mut inner = self.inner();
-        if inner.state.position > inner.log.position() {
-            // An entry was not written, and the disk could not be read either. Nobody may act on that entry.
-            inner.take_back()?;
-        }
-        let (body, result) = decide(&inner.state);
-        let Some(body) = body else { return Ok((inner.state.position, result)) };
+        let mut writer = self.writer();
+        let (body, result) = decide(&writer.state);
+        let Some(body) = body else { return Ok((writer.state.position, result)) };
         let entry = Entry { at_ms: running::wall_ms(), body };
-        let applied = inner.state.apply(&entry).map_err(Error::from);
-        let position = match applied.and_then(|()| append(&mut inner.log, &entry)) {
-            Ok(position) => position,
-            Err(e) => {
-                inner.take_back()?;
-                return Err(e);
-            }
-        };
-        let chain = inner.log.chain_at(position);
-        inner.marks.reached(self.id.as_str(), position, &chain, &entry.body);
-        inner.remember(&self.host, position, &chain, &entry);
-        drop(inner);
+        writer.state.apply(&entry)?;
+        // Copying the state before each write instead would make long journals slow.
+        let position = append(&mut writer.log, &entry)
+            .inspect_err(|_| writer.state = self.state(State::clone))?;
+        let chain = writer.log.chain.at(position);
+        writer.marks.reached(self.id.as_str(), position, &chain, &entry.body);
+        let mut written = self.written();
+        written.state.apply(&entry)?;
+        written.chain.catch_up(&writer.log.chain);
+        written.lost.clone_from(&writer.marks.lost);
+        written.remember(&self.host, position, &entry);
+        drop(written);
         self.position.send_replace(position);
         Ok((position, result))
     }
 
     /// Makes sure that so many bytes more find room on the disk (S5).
     pub fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        may_block(|| self.inner().log.reserve(bytes))
+        may_block(|| self.writer().log.reserve(bytes))
     }
 
-    /// Returns at most `max` reports for entries after `position`, and the position up to which
-    /// there is nothing more to report.
-    pub fn reports_after(&self, position: u64, max: usize) -> Result<(Vec<Report>, u64), Error> {
-        let mut inner = self.inner();
-        let last = inner.state.position;
-        let found: Vec<Report> = if position >= inner.forgotten {
-            let newer = inner.recent.iter().filter(|report| report.position > position);
-            newer.take(max).cloned().collect()
-        } else {
-            let entries = inner.log.read_again()?;
-            (1u64..)
-                .zip(&entries)
-                .filter(|(at, _)| *at > position)
-                .filter_map(|(at, entry)| {
-                    entries::report_of(&self.host, at, &inner.log.chain_at(at), entry)
-                })
-                .take(max)
-                .collect()
-        };
-        let upto = match found.last() {
-            Some(report) if found.len() == max => report.position,
-            Some(_) | None => last,
-        };
-        Ok((found, upto))
+    /// Returns at most `max` reports for entries after `position`, and the position up to which there is nothing more
+    /// to report. None if they are not in memory any more.
+    pub fn recent_reports(&self, position: u64, max: usize) -> Option<Reports> {
+        let written = self.written();
+        let newer = written.recent.iter().filter(|report| report.position > position);
+        (position >= written.forgotten)
+            .then(|| at_most(newer.cloned(), max, written.state.position))
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    /// The same, from the file if need be. Blocks then.
+    pub fn reports_after(&self, position: u64, max: usize) -> Result<Reports, Error> {
+        if let Some(found) = self.recent_reports(position, max) {
+            return Ok(found);
+        }
+        let mut writer = self.writer();
+        let (entries, last) = (writer.log.read_again()?, writer.log.position());
+        let newer = (1..=last).zip(&entries).filter(|(at, _)| *at > position);
+        let report =
+            |(at, entry)| entries::report_of(&self.host, at, &writer.log.chain.at(at), entry);
+        Ok(at_most(newer.filter_map(report), max, last))
+    }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn written(&self) -> MutexGuard<'_, Written> {
         // Nothing panics while it is held; if something does, the state is still that of the disk.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inner {
-    /// The last entry was not written: folds again what was. Copying the state before each write
-    /// instead would make long journals slow.
-    fn take_back(&mut self) -> Result<(), Error> {
-        let mut entries = self.log.read_again()?;
-        entries.truncate(usize::try_from(self.log.position()).unwrap_or(usize::MAX));
-        self.state = fold(&entries)?;
-        Ok(())
-    }
+/// Reports, and the position up to which there are no others.
+pub type Reports = (Vec<Report>, u64);
 
-    fn remember(&mut self, host: &HostId, position: u64, chain: &str, entry: &Entry) {
-        let Some(report) = entries::report_of(host, position, chain, entry) else { return };
+fn at_most(reports: impl Iterator<Item = Report>, max: usize, last: u64) -> Reports {
+    let found: Vec<Report> = reports.take(max).collect();
+    let upto = found.last().filter(|_| found.len() == max).map_or(last, |it| it.position);
+    (found, upto)
+}
+
+impl Written {
+    fn remember(&mut self, host: &HostId, position: u64, entry: &Entry) {
+        let chain = self.chain.at(position);
+        let Some(report) = entries::report_of(host, position, &chain, entry) else { return };
         self.recent.push_back(report);
         if self.recent.len() > RECENT
             && let Some(oldest) = self.recent.pop_front()
@@ -551,6 +572,7 @@ fn event_name(event: &Event) -> String {
 const fn end_name(state: &SequenceState) -> &'static str {
     match state {
         SequenceState::Running { .. } => "running",
+        SequenceState::Lent => "lent",
         SequenceState::Up => "up",
         SequenceState::Refused { .. } => "refused",
         SequenceState::Undone { .. } => "undone",

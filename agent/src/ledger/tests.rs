@@ -198,16 +198,48 @@ fn after_a_failed_sync_nothing_is_believed_until_it_is_read_again() {
 }
 
 #[test]
-fn nobody_decides_by_an_entry_that_was_neither_written_nor_taken_back() {
+fn an_entry_whose_sync_failed_is_on_the_disk_before_the_next_life_believes_it() {
+    let file = ForgetfulFile::default();
+    let ledger = open(&file).unwrap();
+    file.fail_sync();
+    assert!(ledger.append(long(1)).is_err());
+    let next = open(&file).unwrap();
+    assert_eq!(floor(&next), 1, "it reads what is in memory");
+    next.append(long(2)).unwrap();
+    file.lose_power();
+    assert_eq!(floor(&open(&file).unwrap()), 2);
+}
+
+#[test]
+fn nobody_sees_an_entry_that_was_not_written() {
     let file = ForgetfulFile::default();
     let ledger = open(&file).unwrap();
     file.fail_sync();
     file.set_unreadable(true);
     assert!(ledger.append(promised(1)).is_err());
-    let decide = || ledger.decide(|state| (None, state.floor.0));
-    assert!(decide().is_err());
-    file.set_unreadable(false);
-    assert_eq!(decide().unwrap(), (1, 0));
+    assert_eq!((floor(&ledger), ledger.mark(None).position), (0, 1));
+    assert_eq!(ledger.decide(|state| (None, state.floor.0)).unwrap(), (1, 0));
+}
+
+#[test]
+fn nobody_who_reads_waits_for_the_disk() {
+    let file = ForgetfulFile::default();
+    let ledger = open(&file).unwrap();
+    let (hangs, end) = file.hang_sync();
+    std::thread::scope(|scope| {
+        scope.spawn(|| ledger.append(promised(1)).unwrap());
+        hangs.recv().unwrap();
+        let (say, said) = std::sync::mpsc::channel();
+        let ledger = &ledger;
+        scope.spawn(move || {
+            let reports = ledger.recent_reports(0, 9);
+            say.send((floor(ledger), ledger.mark(None).position, ledger.lost(), reports))
+        });
+        let seen = said.recv_timeout(std::time::Duration::from_secs(60));
+        drop(end);
+        assert_eq!(seen, Ok((0, 1, None, Some((Vec::new(), 1)))));
+    });
+    assert_eq!(floor(&ledger), 1);
 }
 
 #[test]
@@ -217,6 +249,12 @@ fn illegal_entries_are_not_written_and_strangers_ledgers_not_used() {
     let second = Body::Made { ledger: "x".parse().unwrap(), host: "host43".parse().unwrap() };
     assert!(matches!(ledger.append(second).unwrap_err(), Error::Illegal(_)));
     assert_eq!(ledger.position(), 1);
+    let Body::Promised { authority, .. } = promised(1) else { unreachable!() };
+    ledger.append(Body::Welcomed { authority, membership: 5 }).unwrap();
+    let Body::Promised { authority, .. } = promised(2) else { unreachable!() };
+    assert!(ledger.append(Body::Welcomed { authority, membership: 4 }).is_err());
+    let term = ledger.decide(|state| (None, state.authority.as_ref().map(|it| it.term)));
+    assert_eq!(term.unwrap().1, Some(Term(1)), "half of it was taken");
     let other = "host44".parse().unwrap();
     let error = Ledger::open_on(Box::new(file), Path::new("/s/ledger"), &other).unwrap_err();
     assert!(matches!(error, Error::Stranger { .. }), "{error}");

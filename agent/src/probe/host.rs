@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::{calling::chain, running::wall_ms};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{
@@ -27,7 +27,7 @@ use crate::{
     host::{
         NodeProcess, Running,
         config_files::{BadLine, Configured, shared_host},
-        logs,
+        logs, other_tools,
         state_folders::{Part, weigh},
     },
     probe::{
@@ -111,6 +111,7 @@ struct Blocking {
     plugins: Plugins,
     problems: Vec<Problem>,
     notes: Vec<Problem>,
+    other_tools: Vec<Problem>,
 }
 
 impl Prober {
@@ -130,7 +131,8 @@ impl Prober {
         let licence = self.licence(&local, &topology, full).await;
         let rights = self.rights(&local, &topology, full).await;
         let next = if full {
-            self.next_start(&local, &topology, &settings).await
+            let next = self.next_start(&local, &topology, &settings).await;
+            NextStart { tied: self.tied(&next.nodes).await, ..next }
         } else {
             NextStart::default()
         };
@@ -197,6 +199,7 @@ impl Prober {
             settings: Probe::Known(surroundings::own_settings(&settings, &local.configured)),
             problems,
             notes: blocking.notes,
+            other_tools: blocking.other_tools,
             // The link adds this, too.
             temporary: None,
         }
@@ -389,6 +392,7 @@ impl Prober {
             plugins: Probe::Unknown(why.clone()),
             problems: vec![Problem { code: Code::Internal, subject, detail: why }],
             notes: vec![],
+            other_tools: vec![],
         }
     }
 }
@@ -433,6 +437,7 @@ impl Inner {
             found.extend(init_script::own_lines(&self.installation, &installed, package));
             let mut notes = checks::notes(&self.installation, &all, &next.nodes);
             notes.extend(perhaps);
+            notes.extend(next.tied.iter().cloned());
             let exposed = || surroundings::exposed_backups(&self.installation);
             notes.extend(backups_answer.then(exposed).flatten());
             self.host_cache.state().next_start = (found, notes);
@@ -443,7 +448,18 @@ impl Inner {
             parts.into_iter().map(|(part, shown)| self.weighed(&part, shown, full)).collect();
         let plugins = self.plugins(settings, full);
         problems.extend(init_script::hidden(&self.installation, settings));
-        Blocking { logs, installed, volumes, packages, backup, plugins, problems, notes }
+        let other_tools = other_tools::at_work(Path::new("/"), wall_ms());
+        Blocking {
+            logs,
+            installed,
+            volumes,
+            packages,
+            backup,
+            plugins,
+            problems,
+            notes,
+            other_tools,
+        }
     }
 
     /// Looks through nodes' folders for the parts of a backup, or takes what it found last.
@@ -536,6 +552,8 @@ pub(super) struct Obstacles {
 struct NextStart {
     pub(crate) nodes: Vec<Running>,
     pub(super) asked: Asked,
+    /// Units that stop with them.
+    tied: Vec<Problem>,
 }
 
 impl Prober {
@@ -547,7 +565,18 @@ impl Prober {
     ) -> NextStart {
         let nodes = self.running(local, settings).await;
         let asked = self.asked(&topology.all, &nodes).await;
-        NextStart { nodes, asked }
+        NextStart { nodes, asked, tied: Vec::new() }
+    }
+
+    /// Names the units that systemd stops together with these nodes. The step that stops them asks again.
+    async fn tied(&self, nodes: &[Running]) -> Vec<Problem> {
+        let units = nodes.iter().filter_map(|node| Some(node.unit.as_ref()?.name.clone()));
+        let units: Vec<String> = units.filter(|name| !name.is_empty()).collect();
+        let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
+        let tied = tokio::time::timeout(self.0.options.probe, systemctl.stopped_with(&units)).await;
+        let detail = "systemd stops it together with the nodes".to_owned();
+        let note = |subject| Problem { code: Code::UnitsStopToo, subject, detail: detail.clone() };
+        tied.into_iter().flatten().flatten().map(note).collect()
     }
 
     /// The nodes that run, each with the systemd unit that would start it.

@@ -140,7 +140,8 @@ impl Prober {
             self.each(things.collect(), |prober, (spec, leads, is_own, groups)| async move {
                 let call = Call::urgent(prober.0.options.probe);
                 let licence = prober.0.installation.licence_path();
-                let licence = Some(&*licence).filter(|file| is_own && file.exists());
+                let licence = Some(&*licence)
+                    .filter(|file| is_own && crate::threads::may_block(|| file.exists()));
                 let pool = &prober.0.pool;
                 Trial { pool, spec: &spec, call: &call, licence, groups }.all(leads).await
             });

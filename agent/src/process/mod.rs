@@ -8,13 +8,14 @@
 //! - [`how`]: how a node runs, captured before it is stopped. [`rights`]: what its account may do with a file.
 //! - [`launch`]: a small program of our own that starts a node outside our session, limits and cgroup.
 //! - `helper`: the site's scripts, each in a session of its own under a supervisor that empties it.
-//! - [`units`] speaks to systemd.
+//! - [`units`] speaks to systemd; [`scopes`] has it stop the nodes that we started at a reboot.
 
 mod helper;
 pub mod how;
 pub mod installation;
 pub mod launch;
 pub mod rights;
+pub mod scopes;
 pub mod units;
 
 use std::{
@@ -501,10 +502,14 @@ fn cgroups_of(pid: u32) -> io::Result<String> {
 
 /// Returns the innermost systemd service that a `/proc/PID/cgroup` text names.
 pub(crate) fn service_of(text: &str) -> Option<&str> {
+    systemds_group(text)?.rsplit('/').find(|part| part.ends_with(".service"))
+}
+
+/// Finds the group by which systemd knows a process in a `/proc/PID/cgroup` text.
+fn systemds_group(text: &str) -> Option<&str> {
     let line = text.lines().find(|line| line.starts_with("0::")).filter(|line| *line != "0::/");
     let line = line.or_else(|| text.lines().find(|line| line.contains(":name=systemd:")))?;
-    let path = line.splitn(3, ':').nth(2)?;
-    path.rsplit('/').find(|part| part.ends_with(".service"))
+    line.splitn(3, ':').nth(2)
 }
 
 /// Tells whether a `/proc/PID/cgroup` text names this group, or one below it.
@@ -522,12 +527,13 @@ fn ends_with_login(line: &str) -> bool {
 }
 
 /// Files to which a pid must be written so that it joins the groups of a `/proc/PID/cgroup` text;
-/// those that exist, outlast a login, and where this process is not already.
+/// those that exist, outlast a login and their node, and where this process is not already.
 fn joins(text: &str) -> Vec<PathBuf> {
     let own = cgroups_of(std::process::id()).unwrap_or_default();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     text.lines()
         .filter(|line| !own.lines().any(|mine| mine == *line) && !ends_with_login(line))
+        .filter(|line| !line.contains(scopes::PREFIX))
         .filter_map(|line| {
             let mut parts = line.splitn(3, ':').skip(1);
             let (controllers, path) = (parts.next()?, parts.next()?);

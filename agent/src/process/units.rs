@@ -34,11 +34,25 @@ const OWN_UNITS: &str = "/etc/systemd/system";
 const IN_THE_WAY: [&str; 2] = ["File exists", "already exists"];
 
 /// It exists where systemd is the first process, and nowhere else.
-const RUNS: &str = "/run/systemd/system";
+pub(super) const RUNS: &str = "/run/systemd/system";
 
 /// What runs the script of a unit, and waits for the node that the script has started.
 const WRAPPERS: [&str; 10] =
     ["ash", "bash", "busybox", "dash", "ksh", "runuser", "sh", "su", "sudo", "zsh"];
+
+/// What is asked of a unit that may stop with another one; from the third on, the units that stop with it.
+const TIES: &str = "--property=Id,ActiveState,RequiredBy,RequiredByOverridable,RequisiteOf,BoundBy,ConsistsOf,PropagatesStopTo";
+
+/// So many units are followed.
+const TIED_MAX: usize = 256;
+
+/// Reads a list of units. Newer versions put a name with an escape in quotes, and escape it once more.
+fn unit_names(list: &str) -> impl Iterator<Item = String> {
+    list.split_ascii_whitespace().map(|name| match name.strip_prefix('"') {
+        Some(quoted) => quoted.trim_end_matches('"').replace("\\\\", "\\"),
+        None => name.to_owned(),
+    })
+}
 
 /// The service manager.
 #[derive(Debug, Clone)]
@@ -273,6 +287,45 @@ impl Systemctl {
         self.call(&["stop", "--", unit]).await.map(drop)
     }
 
+    /// Lists the other units that run, and that systemd stops when these stop; each before those that need it.
+    pub async fn stopped_with(&self, units: &[String]) -> Result<Vec<String>, Error> {
+        let (mut asked, mut found) = (units.to_vec(), Vec::new());
+        let (mut own, mut at) = (Vec::new(), 0);
+        while let Some(unit) = asked.get(at).filter(|_| at < TIED_MAX).cloned() {
+            let text = self.call(&["show", TIES, "--", &unit]).await?;
+            let mut lines = text.lines().filter_map(|line| line.split_once('='));
+            let runs = lines.clone().any(|line| line == ("ActiveState", "active"));
+            if at < units.len() {
+                // People leave `.service` out.
+                own.extend(
+                    lines.clone().find(|(key, _)| *key == "Id").map(|(_, id)| id.to_owned()),
+                );
+            } else if runs && !own.contains(&unit) {
+                found.push(unit);
+            }
+            let is_tie = |key: &str| TIES.split(',').skip(2).any(|tie| tie == key);
+            for other in lines
+                .by_ref()
+                .filter(|(key, _)| is_tie(key))
+                .flat_map(|(_, names)| unit_names(names))
+            {
+                if !asked.contains(&other) {
+                    asked.push(other);
+                }
+            }
+            at += 1;
+        }
+        Ok(found)
+    }
+
+    /// Starts one of those. A target would also start what did not run.
+    pub async fn start_again(&self, unit: &str) -> Result<(), Error> {
+        if unit.ends_with(".target") {
+            return self.call(&["start", "--ignore-dependencies", "--", unit]).await.map(drop);
+        }
+        self.start(unit).await
+    }
+
     /// Starts the unit.
     pub async fn start(&self, unit: &str) -> Result<(), Error> {
         // A unit that failed too often is refused until its counter is reset.
@@ -281,7 +334,7 @@ impl Systemctl {
         self.call(&["start", "--", unit]).await.map(drop)
     }
 
-    async fn call(&self, arguments: &[&str]) -> Result<String, Error> {
+    pub(super) async fn call(&self, arguments: &[&str]) -> Result<String, Error> {
         let name = format!("{} {}", self.program, arguments.join(" "));
         let run = |source| Error::Run { program: name.clone(), source };
         let child = Command::new(&self.program)

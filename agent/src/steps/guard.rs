@@ -183,7 +183,7 @@ impl HostSteps {
 }
 
 /// Every node of this host: each down action is judged as if all of them were gone.
-fn all_nodes(ctx: &Context) -> Vec<NodeAlias> {
+pub(super) fn all_nodes(ctx: &Context) -> Vec<NodeAlias> {
     ctx.host_plan().nodes.iter().map(|node| node.alias.clone()).collect()
 }
 
@@ -238,39 +238,48 @@ struct Remembered {
 }
 
 impl HostSteps {
-    /// Remembers what is set now, once for each rollout.
-    pub(super) async fn remember_settings(&self, ctx: &Context) -> Result<(), StepError> {
+    /// Remembers what is set now, once for each rollout: when it is prepared.
+    pub async fn remember_settings(&self, ctx: &Context) -> Result<(), StepError> {
         if ctx.blocking(|ctx| Ok(remembered(ctx))).await?.is_some() {
             return Ok(());
         }
-        let (settings, _) = self.look_at_settings(ctx).await?;
+        if ctx.token() != Token(0) {
+            // Today's settings must not pass for those of then: the guard says that they are missing.
+            return Ok(());
+        }
+        let settings = self.known_settings(ctx).await?;
         let rollout = ctx.work().rollout.clone();
         Self::remember(ctx, Remembered { rollout, settings, told: None }).await
     }
 
-    /// Fails if something was set since, and names it.
-    async fn settings_are_the_same(&self, ctx: &Context) -> Result<(), StepError> {
-        let Some(before) = ctx.blocking(|ctx| Ok(remembered(ctx))).await? else {
-            return self.remember_settings(ctx).await;
-        };
+    /// Waits for the live settings: the controllers may be choosing a leader.
+    async fn known_settings(&self, ctx: &Context) -> Result<Settings, StepError> {
         let (mut pauses, until) = (Pauses::default(), ctx.now() + PATIENCE);
-        // The controllers may be choosing a leader.
-        let now = loop {
-            let (now, unknown) = self.look_at_settings(ctx).await?;
-            match unknown.filter(|_| before.settings.contains_key(LIVE)) {
-                None => break now,
-                Some(why) if ctx.now() >= until => {
-                    let text = format!("whether {LIVE} was changed is unknown: {why}");
+        loop {
+            match self.look_at_settings(ctx).await? {
+                (settings, None) => return Ok(settings),
+                (_, Some(why)) if ctx.now() >= until => {
+                    let text = format!("what {LIVE} says is unknown: {why}");
                     return Err(StepError::new(Code::FactUnknown, text));
                 }
-                Some(_) => pauses.pause(ctx).await?,
+                (_, Some(_)) => pauses.pause(ctx).await?,
             }
-        };
+        }
+    }
+
+    /// Fails if something was set since, and names it; or if nobody knows any more what was set then.
+    async fn settings_are_the_same(&self, ctx: &Context) -> Result<(), StepError> {
+        let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
+        let now = self.known_settings(ctx).await?;
+        let rollout = ctx.work().rollout.clone();
+        let before =
+            before.unwrap_or(Remembered { rollout, settings: Settings::new(), told: None });
+        let is_lost = !before.settings.contains_key(LIVE);
         let changed = changes(&before.settings, &now);
         // A retry goes on under the same lock, or under a newer one.
         let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
         let was_told = |(token, told): &&(Token, Settings)| is_later(*token) && *told == now;
-        if changed.is_empty() {
+        if changed.is_empty() && !is_lost {
             return Ok(());
         }
         if let Some((token, _)) = before.told.as_ref().filter(was_told) {
@@ -281,6 +290,14 @@ impl HostSteps {
             return Ok(());
         }
         Self::remember(ctx, Remembered { told: Some((ctx.token(), now)), ..before }).await?;
+        if is_lost {
+            let text = format!(
+                "whether settings were changed since the rollout was prepared is unknown: `{}` does not have them. See \
+                 that none was saved that only the new version knows, then retry",
+                place(ctx).display()
+            );
+            return Err(StepError::new(Code::FactUnknown, text));
+        }
         let text = format!(
             "since the rollout was prepared somebody has changed {}. Hosts of the old version may have to start \
              with that too: undo it if only the new one knows it, then retry",
@@ -311,7 +328,7 @@ impl HostSteps {
 
     async fn remember(ctx: &Context, what: Remembered) -> Result<(), StepError> {
         ctx.blocking(move |ctx| {
-            let bytes = serde_json::to_vec(&what).unwrap_or_default();
+            let bytes = serde_json::to_vec(&what).expect("plain data types always serialise");
             // Written once for a rollout, by whichever step comes first: no part of what a step has to repeat.
             write_durably(&RealDisk, &place(ctx), &bytes, 0o600)
                 .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
@@ -366,7 +383,7 @@ mod tests {
             let began = ctx.now();
             tokio::time::advance(Duration::from_secs(look_s)).await;
             let permit = renewed(&ctx, &nodes, permit, began).await.unwrap();
-            ctx.going_down(permit).unwrap();
+            ctx.going_down(permit, Vec::new()).unwrap();
             assert_eq!(double.asked().len(), asked, "{look_s} s");
         }
         let permit = ctx.ask_permit(&nodes).await.unwrap();

@@ -25,6 +25,7 @@ use crate::{
     steps::{
         HostSteps, Precheck,
         account::site_program,
+        quiesce::joined,
         start::{Still, may_be},
         works_on_data,
     },
@@ -54,6 +55,7 @@ impl HostSteps {
     pub(crate) async fn join(&self, ctx: &Context) -> Result<Seen, StepError> {
         let (mut pauses, mut still) = (Pauses::default(), Still::new(ctx, ctx.remaining()));
         let (mut ready, mut loaded) = (BTreeSet::new(), BTreeMap::new());
+        let scopes = self.give_scopes(ctx).await;
         loop {
             let mut waiting = Vec::new();
             for node in self.nodes_here(ctx, |_| true).await? {
@@ -83,14 +85,12 @@ impl HostSteps {
             }
         }
         self.same_nodes(ctx).await?;
-        // It may start what makes shared tables and subscriptions again.
-        let mut in_service = self.put_into_service(ctx).await?;
+        // Both may start what makes shared tables and subscriptions again.
+        let tied = self.start_tied(ctx).await?;
+        let in_service = self.put_into_service(ctx).await?;
         self.nothing_lost(ctx).await?;
-        if !in_service.is_empty() {
-            in_service.insert_str(0, "; ");
-        }
-        let target = &ctx.plan().target;
-        Ok(format!("{} nodes run {target} and are ready{in_service}", ready.len()).into())
+        let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
+        Ok(joined([ready, scopes, tied, in_service]))
     }
 
     pub(super) async fn verify_join(&self, ctx: &Context) -> Result<Seen, StepError> {

@@ -24,14 +24,13 @@
 //!    [`Context::journal`] for the course of one step (each rename, each process to stop). A
 //!    step's journal is empty again after its undo has finished; captured values stay.
 //! 3. **Down actions** (the DolphinDB agent, data nodes as one, each controller): `let permit =
-//!    ctx.ask_permit(&nodes).await?`, then S4 by direct probes, then `ctx.going_down(permit)?` (durable: from
-//!    here on the host counts as disturbed), then act at once.
+//!    ctx.ask_permit(&nodes).await?`, then S4 by direct probes, then `ctx.going_down(…)?` (durable: from
+//!    here on the host counts as disturbed), then act at once, with no other entry in between.
 //! 4. **Stop when told.** Call [`Context::check`] between any two effects and wait with
 //!    [`Context::until`]; both end with an error when the deadline has passed or an operator aborted.
 //!    A step may block its thread for a look or a small write; a task that it spawns needs `may_block_in` for that.
-//!    Longer work goes through [`Context::blocking`], which the runner waits for before
-//!    it judges anything. Never detach work in another way. Only the copying of a backup may be left behind, for a
-//!    silent volume would keep the host down.
+//!    Longer work goes through [`Context::blocking`]. A thread that hangs is left behind, so files are changed only
+//!    through the step's own disk, and anything else within [`Context::change`] (see [`crate::file_work`]).
 //! 5. **`verify` believes nothing that `execute` returned**; it looks again.
 //! 6. **`undo` is called for a step that began**, also if it did nothing yet, also twice. It ends with
 //!    proof that the step's effects are gone. `undo` of `Stop` starts what `Stop` and `Quiesce`
@@ -51,6 +50,8 @@ mod same_node;
 mod stage;
 mod start;
 mod stop;
+mod systemd;
+mod turn;
 mod upgrade;
 
 use std::{
@@ -66,9 +67,10 @@ use grayfin_types::{
 };
 use tokio::time::Instant;
 
-use self::{interlock::Interlock, start::with_accepted, stop::DOWN};
+use self::{interlock::Interlock, quiesce::joined, start::with_accepted, stop::DOWN};
 use crate::{
     config::Installation,
+    file_work::CallsDisk,
     files::{self, Control, Disk, RealDisk},
     packages::{self, Staged},
     probe::for_steps::{NodeHere, Nodes},
@@ -233,6 +235,13 @@ impl HostSteps {
         Self { launcher, ..self }
     }
 
+    /// The same with a disk on which nothing changes once this call is over.
+    fn for_call(&self, ctx: &Context) -> Self {
+        let (work, installation) = (ctx.files().clone(), Arc::clone(ctx.installation()));
+        let disk = Arc::new(CallsDisk { disk: Arc::clone(&self.disk), work, installation });
+        Self { disk, ..self.clone() }
+    }
+
     /// The nodes of the installation that is worked on.
     pub(crate) fn nodes(&self, ctx: &Context) -> &dyn Nodes {
         let nodes = self.nodes.get(&ctx.installation().cluster);
@@ -329,62 +338,71 @@ impl Executor for HostSteps {
     }
 
     async fn precheck(&self, step: Step, ctx: &Context) -> Precheck {
+        let this = self.for_call(ctx);
         let found = match step {
-            Step::Stage => self.check_stage(ctx).await,
-            Step::Guard => self.check_guard(ctx).await,
-            Step::Quiesce => self.check_quiesce(ctx).await,
-            Step::Stop => self.check_stop(ctx).await,
-            Step::Backup => self.check_backup(ctx).await,
-            Step::Upgrade => self.check_upgrade(ctx).await,
-            Step::Start => self.check_start(ctx).await,
-            Step::Join => self.check_join(ctx).await,
+            _ if ctx.plan().turn.is_some() => Ok(Precheck::Ready),
+            Step::Stage => this.check_stage(ctx).await,
+            Step::Guard => this.check_guard(ctx).await,
+            Step::Quiesce => this.check_quiesce(ctx).await,
+            Step::Stop => this.check_stop(ctx).await,
+            Step::Backup => this.check_backup(ctx).await,
+            Step::Upgrade => this.check_upgrade(ctx).await,
+            Step::Start => this.check_start(ctx).await,
+            Step::Join => this.check_join(ctx).await,
         };
         found.unwrap_or_else(Precheck::Refused)
     }
 
     async fn execute(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+        let this = self.for_call(ctx);
         let done = match step {
-            Step::Stage => self.stage(ctx).await,
-            Step::Guard => self.guard(ctx).await,
-            Step::Quiesce => self.quiesce(ctx).await,
-            Step::Stop => self.stop(ctx).await,
-            Step::Backup => self.back_up(ctx).await,
-            Step::Upgrade => self.upgrade(ctx).await,
-            Step::Start => self.start(ctx).await,
-            Step::Join => self.join(ctx).await,
+            _ if ctx.plan().turn.is_some() => this.step_of_turn(step, ctx).await,
+            Step::Stage => this.stage(ctx).await,
+            Step::Guard => this.guard(ctx).await,
+            Step::Quiesce => this.quiesce(ctx).await,
+            Step::Stop => this.stop(ctx).await,
+            Step::Backup => this.back_up(ctx).await,
+            Step::Upgrade => this.upgrade(ctx).await,
+            Step::Start => this.start(ctx).await,
+            Step::Join => this.join(ctx).await,
         };
         done.map_err(|error| with_accepted(ctx, error))
     }
 
     async fn verify(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+        let this = self.for_call(ctx);
         let done = match step {
-            Step::Stage => self.verify_stage(ctx).await,
-            Step::Guard => self.verify_guard(ctx).await,
-            Step::Quiesce => self.verify_quiesce(ctx).await,
-            Step::Stop => self.verify_stop(ctx).await,
-            Step::Backup => self.verify_backup(ctx).await,
-            Step::Upgrade => self.verify_upgrade(ctx).await,
-            Step::Start => self.verify_start(ctx).await,
-            Step::Join => self.verify_join(ctx).await,
+            // They only look, and the tool should not wait after the last check.
+            _ if ctx.plan().turn.is_some() => Ok(Seen::default()),
+            Step::Stage => this.verify_stage(ctx).await,
+            Step::Guard => this.verify_guard(ctx).await,
+            Step::Quiesce => this.verify_quiesce(ctx).await,
+            Step::Stop => this.verify_stop(ctx).await,
+            Step::Backup => this.verify_backup(ctx).await,
+            Step::Upgrade => this.verify_upgrade(ctx).await,
+            Step::Start => this.verify_start(ctx).await,
+            Step::Join => this.verify_join(ctx).await,
         };
         done.map_err(|error| with_accepted(ctx, error))
     }
 
     async fn undo(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+        let this = self.for_call(ctx);
         if step == Step::Start {
-            return self.take_start_back(ctx).await;
+            return this.take_start_back(ctx).await;
         }
         if ctx.first_start() {
             let text = "the new version may have been started: Grayfin cannot go back";
             return Err(StepError::new(Code::UndoImpossible, text));
         }
         match step {
-            Step::Upgrade => self.undo_upgrade(ctx).await,
-            Step::Backup => self.undo_backup(ctx).await,
-            Step::Stop => self.undo_stop(ctx).await,
+            Step::Upgrade => this.undo_upgrade(ctx).await,
+            Step::Backup => this.undo_backup(ctx).await,
+            Step::Stop => this.undo_stop(ctx).await,
             Step::Quiesce => {
-                let seen = self.undo_quiesce(ctx).await?;
-                self.back_into_service(ctx, seen).await
+                let seen = this.undo_quiesce(ctx).await?.0;
+                let seen = joined([seen, this.give_scopes(ctx).await, this.start_tied(ctx).await?]);
+                this.back_into_service(ctx, seen).await
             }
             Step::Stage | Step::Guard | Step::Start | Step::Join => {
                 Ok(format!("step `{step}` has nothing to undo").into())
@@ -393,7 +411,8 @@ impl Executor for HostSteps {
     }
 
     async fn tidy(&self, ctx: &Context) -> Result<(), StepError> {
-        self.tidy_up(ctx).await
+        let this = self.for_call(ctx);
+        this.tidy_up(ctx).await
     }
 }
 

@@ -25,7 +25,7 @@ use crate::{
         account::{account_of, not_guessed},
         fail_point, file_error, names,
         start::{environment_file, start_command},
-        stop::{self, DOWN, ROUNDS_MAX, Whom, aliases, controls},
+        stop::{DOWN, ROUNDS_MAX, Whom, controls, going_down, tell_to_end},
         works_on_data,
     },
 };
@@ -64,6 +64,7 @@ impl HostSteps {
         let mut seen = vec![self.copy_early(ctx).await?];
         self.capture_all(ctx).await?;
         let out_of_service = self.out_of_service(ctx).await?;
+        self.capture_tied(ctx).await?;
         self.keep_units_down(ctx).await?;
         fail_point("step.quiesce.kept_down");
         let running = self.running_here(ctx, goes_first).await?;
@@ -118,8 +119,8 @@ impl HostSteps {
         if working.is_empty() {
             return Ok(String::new());
         }
-        let (permit, _seen) = self.may_stop(ctx, &aliases(working)).await?;
-        self.tell_to_end(ctx, permit, working)?;
+        self.let_go(ctx, working).await?;
+        tell_to_end(ctx, working)?;
         let mut ending = Box::pin(self.see_end(ctx, working));
         let asking = Box::pin(self.follower_that_may_go(ctx));
         let follower = tokio::select! {
@@ -130,7 +131,7 @@ impl HostSteps {
         let Some((permit, follower)) = follower else { return ending.await };
         // Both are waited for, whatever becomes of one of them.
         let (ended, with_them) = tokio::join!(ending, self.end_follower(ctx, permit, follower));
-        Ok(format!("{}; {}", ended?, with_them?))
+        Ok(joined([ended?, with_them?]).0)
     }
 
     /// Finds a controller of this host that follows another one, and that may go down now.
@@ -159,7 +160,10 @@ impl HostSteps {
         follower: NodeHere,
     ) -> Result<String, StepError> {
         let follower = [follower];
-        self.tell_to_end(ctx, permit, &follower)?;
+        if going_down(ctx, permit, &follower)?.is_err() {
+            return Ok(String::new());
+        }
+        tell_to_end(ctx, &follower)?;
         let ended = self.see_end(ctx, &follower).await?;
         self.settle_units_of(ctx, |one| follower.iter().any(|node| node.spec == one.spec)).await?;
         Ok(ended)
@@ -252,18 +256,6 @@ impl HostSteps {
             self.start_working_nodes(ctx).await?;
         }
         self.old_version_answers(ctx).await
-    }
-
-    /// Writes down that these nodes go down now, also where undoing looks for it.
-    pub(super) fn going_down(
-        &self,
-        ctx: &Context,
-        permit: StopPermit,
-        nodes: &[NodeHere],
-    ) -> Result<(), StepError> {
-        ctx.going_down(permit)?;
-        ctx.capture(DOWN, &true)?;
-        stop::to_end(ctx, nodes)
     }
 
     /// Tells whether there is nothing to start again: nothing was stopped in this lock, and nothing
@@ -438,13 +430,13 @@ impl HostSteps {
 }
 
 /// What was seen, in one sentence.
-fn joined(seen: impl IntoIterator<Item = String>) -> Seen {
+pub(super) fn joined(seen: impl IntoIterator<Item = String>) -> Seen {
     let seen: Vec<String> = seen.into_iter().filter(|words| !words.is_empty()).collect();
     seen.join("; ").into()
 }
 
 /// The units of the nodes, each once.
-fn units_of(how: &[HowRun]) -> Vec<String> {
+pub(super) fn units_of(how: &[HowRun]) -> Vec<String> {
     let mut units: Vec<String> =
         how.iter().map(|one| one.unit.clone()).filter(|unit| !unit.is_empty()).collect();
     units.sort();

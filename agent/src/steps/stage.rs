@@ -385,7 +385,9 @@ const SILENT_TIMES: u64 = 4;
 
 /// Fails if the volume of the backups does not answer: whoever touches it would hang.
 pub(super) fn volume_answers(ctx: &Context) -> Result<(), StepError> {
-    if answers(&ctx.installation().backup_dir, SILENT) { Ok(()) } else { Err(silent(ctx)) }
+    let folder = &ctx.installation().backup_dir;
+    let _looking = ctx.files().look(folder);
+    if answers(folder, SILENT) { Ok(()) } else { Err(silent(ctx)) }
 }
 
 pub(super) fn silent(ctx: &Context) -> StepError {

@@ -33,6 +33,9 @@ pub(super) fn controls(role: NodeRole) -> bool {
 /// a controller's own restart of a data node takes one round; three mean that somebody fights us.
 pub(super) const ROUNDS_MAX: u32 = 4;
 
+/// How often a permit may be too old by the time at which it is to be used.
+const TOO_OLD_MAX: u32 = 3;
+
 /// For the site's stop script itself: it only sends signals and does not wait.
 const SCRIPT_LIMIT: Duration = Duration::from_secs(60);
 
@@ -144,29 +147,24 @@ impl HostSteps {
         if ctx.captured::<bool>(DOWN)?.is_none() {
             self.could_start_again(ctx).await?;
         }
-        let (permit, _seen) = self.may_stop(ctx, &aliases(nodes)).await?;
-        self.tell_to_end(ctx, permit, nodes)?;
+        self.let_go(ctx, nodes).await?;
+        tell_to_end(ctx, nodes)?;
         self.see_end(ctx, nodes).await
     }
 
-    /// The first half of a down action: the intent, and at once the act.
-    pub(super) fn tell_to_end(
-        &self,
-        ctx: &Context,
-        permit: StopPermit,
-        nodes: &[NodeHere],
-    ) -> Result<(), StepError> {
-        self.going_down(ctx, permit, nodes)?;
-        fail_point(if ctx.step() == Step::Quiesce {
-            "step.quiesce.going_down"
-        } else {
-            "step.stop.going_down"
-        });
-        nodes.iter().for_each(|node| ctx.node(&node.spec.alias, "stopping"));
-        tell(&endings(nodes))
+    /// Permit, guard and intent; again if the disk was so slow that the permit is too old by then. Act at once.
+    pub(super) async fn let_go(&self, ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
+        let mut tries = 1;
+        loop {
+            let (permit, _seen) = self.may_stop(ctx, &aliases(nodes)).await?;
+            match going_down(ctx, permit, nodes)? {
+                Err(_) if tries < TOO_OLD_MAX => tries += 1,
+                fresh => return fresh,
+            }
+        }
     }
 
-    /// The second half: waiting until they are gone. SIGKILL only where the policy allows it.
+    /// Waits until nodes that were told to end are gone. SIGKILL only where the policy allows it.
     pub(super) async fn see_end(
         &self,
         ctx: &Context,
@@ -199,8 +197,7 @@ impl HostSteps {
             controllers.filter_map(|node| Some(node.process.as_ref()?.pid)).collect();
         ends_only_ours(installation, script, owner.uid, &controllers)?;
         let program = site_program(installation, owner, script, &installation.work_dir);
-        let (permit, _seen) = self.may_stop(ctx, &aliases(running)).await?;
-        self.going_down(ctx, permit, running)?;
+        self.let_go(ctx, running).await?;
         fail_point("step.stop.going_down");
         let helper = self.helper(ctx);
         let ran = ctx.until(helper.run(&program, "", SCRIPT_LIMIT)).await?;
@@ -225,6 +222,14 @@ impl HostSteps {
         }
         Ok(())
     }
+}
+
+/// The act that follows [`going_down`].
+pub(super) fn tell_to_end(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
+    let is_first = ctx.step() == Step::Quiesce;
+    fail_point(if is_first { "step.quiesce.going_down" } else { "step.stop.going_down" });
+    nodes.iter().for_each(|node| ctx.node(&node.spec.alias, "stopping"));
+    tell(&endings(nodes))
 }
 
 /// The names of nodes.
@@ -358,6 +363,8 @@ fn names(processes: &[Ending]) -> String {
 
 /// Told to end.
 const TOLD: &str = "told-to-end";
+/// Was not told after all.
+const SPARED: &str = "spared";
 /// Told to end, and did not for as long as the policy waits.
 const OUTLIVED: &str = "outlived-its-end";
 
@@ -377,21 +384,49 @@ fn key(what: &str, process: &ProcessIdentity) -> String {
     format!("{what}/{}/{}", process.pid, process.start_ticks)
 }
 
-fn mark(ctx: &Context, what: &str, nodes: &[NodeHere]) -> Result<(), StepError> {
-    for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
-        ctx.capture(&key(what, process), &true)?;
+/// Returns the keys that say whether a process is told to end, and that it was not after all. The first value that is
+/// captured counts, so each time that it was spared there are new ones.
+fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(String, String), StepError> {
+    let (mut told, mut spared) = (key(TOLD, process), key(SPARED, process));
+    while ctx.captured::<bool>(&spared)?.is_some() {
+        told.push('+');
+        spared.push('+');
     }
-    Ok(())
+    Ok((told, spared))
 }
 
-/// Makes durable that these nodes are told to end now.
-pub(super) fn to_end(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
-    mark(ctx, TOLD, nodes)
+/// Makes durable, with one entry, that these nodes are told to end now. The inner error says that the permit is too old
+/// for that: then they are not.
+pub(super) fn going_down(
+    ctx: &Context,
+    permit: StopPermit,
+    nodes: &[NodeHere],
+) -> Result<Result<(), StepError>, StepError> {
+    let mut untold = Vec::new();
+    for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
+        let (told, spared) = keys(ctx, process)?;
+        if ctx.captured::<bool>(&told)?.is_none() {
+            untold.push((told, spared));
+        }
+    }
+    let marks = untold.iter().map(|(told, _)| told.clone()).chain([DOWN.to_owned()]);
+    match ctx.going_down(permit, marks.collect()) {
+        Err(too_old) if too_old.code == Code::NoGo => {
+            for (_, spared) in &untold {
+                ctx.capture(spared, &true)?;
+            }
+            Ok(Err(too_old))
+        }
+        written => written.map(Ok),
+    }
 }
 
 /// Makes durable that some of these nodes did not end for as long as the policy waits.
 fn outlived(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
-    mark(ctx, OUTLIVED, nodes)
+    for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
+        ctx.capture(&key(OUTLIVED, process), &true)?;
+    }
+    Ok(())
 }
 
 impl HostSteps {
@@ -406,9 +441,9 @@ impl HostSteps {
         let mut told = Vec::new();
         for node in self.nodes_here(ctx, wanted).await? {
             let Some(identity) = node.process else { continue };
-            let is =
-                |what| ctx.captured::<bool>(&key(what, &identity)).map(|found| found.is_some());
-            if is(TOLD)? && (whom == Whom::All || !is(OUTLIVED)?) {
+            let is = |key: &str| ctx.captured::<bool>(key).map(|found| found.is_some());
+            let is_told = is(&keys(ctx, &identity)?.0)?;
+            if is_told && (whom == Whom::All || !is(&key(OUTLIVED, &identity))?) {
                 ctx.node(&node.spec.alias, "watched: it was told to end");
                 told.push(Ending { node: node.spec.alias.clone(), identity });
             }

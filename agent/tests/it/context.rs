@@ -30,12 +30,12 @@ async fn a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later() {
     let go = ctx.ask_permit(&nodes()).await.unwrap();
     assert!(double.records().is_empty(), "asking alone disturbs nothing");
     tokio::time::advance(PERMIT_FRESH_MAX).await;
-    ctx.going_down(go).unwrap();
-    assert_eq!(double.records(), [Event::GoingDown { nodes: nodes() }]);
+    ctx.going_down(go, Vec::new()).unwrap();
+    assert_eq!(double.records(), [Event::GoingDown { nodes: nodes(), marks: Vec::new() }]);
 
     let go = ctx.ask_permit(&nodes()).await.unwrap();
     tokio::time::advance(PERMIT_FRESH_MAX + Duration::from_millis(1)).await;
-    assert_eq!(ctx.going_down(go).unwrap_err().code, Code::NoGo);
+    assert_eq!(ctx.going_down(go, Vec::new()).unwrap_err().code, Code::NoGo);
     assert_eq!(double.records().len(), 1);
 
     double.deny(Denied { reasons: Vec::new(), why: "no".to_owned() });
@@ -51,13 +51,13 @@ async fn nothing_goes_down_after_an_abort_or_the_limit() {
     stop.ask(Why::Aborted);
     stop.ask(Why::Deadline);
     assert_eq!(stop.asked(), Some(Why::Aborted), "the first reason stays");
-    assert_eq!(ctx.going_down(go).unwrap_err().code, Code::Aborted);
+    assert_eq!(ctx.going_down(go, Vec::new()).unwrap_err().code, Code::Aborted);
     assert_eq!(ctx.ask_permit(&nodes()).await.unwrap_err().code, Code::Aborted);
 
     let late = whole.for_step(Step::Stop, false, Duration::from_secs(3), Stop::default());
     let go = late.ask_permit(&nodes()).await.unwrap();
     tokio::time::advance(Duration::from_secs(4)).await;
-    assert_eq!(late.going_down(go).unwrap_err().code, Code::StepTimeout);
+    assert_eq!(late.going_down(go, Vec::new()).unwrap_err().code, Code::StepTimeout);
     assert!(double.records().is_empty());
 }
 

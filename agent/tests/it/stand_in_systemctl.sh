@@ -1,7 +1,8 @@
 #!/bin/sh
 # Stands in for the service manager's command in tests. A unit is a file of properties in `units`
 # beside this script; `Local=yes` marks one whose file lies where masking cannot work, and `Local=old` says so
-# in the words of CentOS 7. A unit with `ExecStart=` has that run in the background when it is started.
+# in the words of CentOS 7. A unit with `ExecStart=` has that run in the background when it is started,
+# one with `Fails=yes` fails then. Those in `RequiredBy=` stop with it.
 set -eu
 here=$(dirname "$0")
 verb=$1
@@ -45,7 +46,11 @@ case $verb in
         ;;
     enable) set_to UnitFileState enabled ;;
     disable) set_to UnitFileState disabled ;;
-    stop) set_to ActiveState inactive; set_to MainPID 0 ;;
+    stop)
+        set_to ActiveState inactive
+        set_to MainPID 0
+        for other in $(get RequiredBy); do sh "$0" stop "$other"; done
+        ;;
     reset-failed) ;;
     start)
         if [ "$(get LoadState)" = masked ]; then
@@ -56,7 +61,7 @@ case $verb in
         if [ -n "$start" ]; then
             sh -c "$start" > /dev/null 2>&1 < /dev/null &
         fi
-        set_to ActiveState active
+        if [ "$(get Fails)" = yes ]; then set_to ActiveState failed; else set_to ActiveState active; fi
         ;;
     *) echo "Unknown command verb $verb." >&2; exit 1 ;;
 esac

@@ -528,9 +528,12 @@ fn check_rollouts(state: &State, checker: &mut Checker) {
             continue;
         }
         let named: BTreeSet<&HostId> = rollout.plan.hosts.iter().map(|h| &h.host).collect();
-        checker.expect("I5", named.len() == rollout.hosts.len(), || {
-            format!("rollout `{}` names a host twice", rollout.id)
-        });
+        let runs = if rollout.plan.turn.is_some() { 1 } else { named.len() };
+        checker.expect(
+            "I5",
+            named.len() == rollout.plan.hosts.len() && runs == rollout.hosts.len(),
+            || format!("rollout `{}` names a host twice", rollout.id),
+        );
         checker.expect("I10", busy.insert(&rollout.cluster), || {
             format!("`{}` has two unfinished rollouts", rollout.cluster)
         });

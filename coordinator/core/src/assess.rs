@@ -186,7 +186,8 @@ fn next_start(input: &Input<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
-        for note in &facts.notes {
+        // The plan names those: they are the same for every version.
+        for note in facts.notes.iter().filter(|note| note.code != Code::UnitsStopToo) {
             let (subject, value) = (note.subject.clone(), note.detail.clone());
             let seen = Evidence { host: Some(host.clone()), subject, value };
             let id = note.code.as_str();

@@ -29,7 +29,8 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get(id) else {
             return no_rollout(id);
         };
-        if entry.state.is_final() {
+        let is_turn = entry.plan.turn.is_some();
+        if entry.state.is_final() && control.action != Action::GiveBack {
             let ended = entry.state;
             let again = format!(
                 "`grayfin rollout start {} --to {}` begins another one and skips the hosts that are done",
@@ -42,6 +43,8 @@ impl Applier<'_> {
             }
             let next = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
                 "Grayfin closes its broken lock by itself when the host and its agent are back"
+            } else if is_turn {
+                "`grayfin turn` takes another one"
             } else {
                 &again
             };
@@ -52,6 +55,10 @@ impl Applier<'_> {
             Action::Resume => self.resume(id),
             Action::Abort => self.abort(id),
             Action::Retry => self.retry(id),
+            Action::GiveBack => self.give_back(id),
+            Action::Skip { .. } | Action::RollbackHost if is_turn => {
+                wrong(format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"))
+            }
             Action::Skip { host } => self.skip(id, host.as_ref(), control),
             Action::RollbackHost => self.rollback_host(id),
             Action::BreakLock { token } => return self.break_lock(id, *token, control),
@@ -310,7 +317,8 @@ impl Applier<'_> {
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
                 return wrong(format!("`{host}` runs the old version already"));
             }
-            Some(SequenceState::Running { .. } | SequenceState::Closed) | None => {
+            Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
+            | None => {
                 return still_busy(&host);
             }
         };
@@ -364,6 +372,7 @@ fn failed_step(sequence: Option<&SequenceState>) -> Step {
             | SequenceState::Undone { step, .. }
             | SequenceState::Failed { step, .. },
         ) => *step,
+        Some(SequenceState::Lent) => Step::Stop,
         Some(SequenceState::Up | SequenceState::Closed) | None => Step::Guard,
     }
 }

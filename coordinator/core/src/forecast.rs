@@ -125,6 +125,7 @@ fn earlier<'a>(state: &'a State, cluster: &ClusterId, own: Option<&RolloutId>) -
         .rollouts
         .values()
         .filter(|rollout| &rollout.cluster == cluster && Some(&rollout.id) != own)
+        .filter(|rollout| rollout.plan.turn.is_none())
         .collect();
     all.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
     all

@@ -335,7 +335,10 @@ impl Applier<'_> {
             match &answer.state {
                 // A repeated answer may be older than what was reported since: only what ends a
                 // sequence counts here, and only as long as the order was not answered.
-                Some(SequenceState::Running { .. } | SequenceState::Closed) | None => {}
+                Some(
+                    SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed,
+                )
+                | None => {}
                 Some(
                     state @ (SequenceState::Up
                     | SequenceState::Refused { .. }
@@ -465,13 +468,10 @@ impl Applier<'_> {
         code: Code,
         message: &str,
     ) -> Reason {
-        let sequence = self
-            .state
-            .rollouts
-            .get(rollout)
-            .and_then(|r| r.host(host))
-            .and_then(|run| run.sequence());
-        let cluster = self.state.rollouts.get(rollout).map(|r| &r.cluster);
+        let entry = self.state.rollouts.get(rollout);
+        let upgrade = entry.filter(|r| r.plan.turn.is_none());
+        let sequence = upgrade.and_then(|r| r.host(host)).and_then(|run| run.sequence());
+        let cluster = entry.map(|r| &r.cluster);
         let read_only =
             cluster.and_then(|c| operator_actions::why_read_only(self.state, c, host, true));
         let remedy =

@@ -43,6 +43,7 @@ pub mod situation;
 mod staging;
 pub mod state;
 mod temporary_settings;
+pub mod turns;
 pub mod view;
 pub mod windows;
 
@@ -64,8 +65,8 @@ pub use view::View;
 /// 7: DolphinDB tells calendars of markets. 8: a retry finishes what could not be undone, also after its lock was
 /// broken; a machine counts for every cluster that it serves. 9: the canary tells what it did in each storage engine;
 /// plans name why their versions may run side by side, and upgrades can prove that for other clusters; host agents keep
-/// long lists of chunks.
-pub const FORM: u8 = 9;
+/// long lists of chunks. 10: other tools take turns; units that did not start again.
+pub const FORM: u8 = 10;
 
 /// Computes SHA-256 in hex. The caller brings it, so that the core needs no cryptography.
 pub type Hasher<'a> = &'a dyn Fn(&[u8]) -> String;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    Code, RolloutId,
+    Code, HostId, RolloutId,
     fleet::{CampaignState, ClusterState},
     notices::{NOTICE_FORM, Notice, Occasion},
     rollout::RolloutState,
@@ -178,8 +178,24 @@ fn reason(rollout: &Rollout, event: Occasion) -> Option<&Reason> {
     }
 }
 
+/// Names the units that went down with nodes and did not start again, as the end of a sentence.
+pub(crate) fn units_down<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a [String])>) -> String {
+    let hosts = hosts.filter(|(_, units)| !units.is_empty());
+    let down: Vec<String> =
+        hosts.map(|(host, units)| format!("{} on {host}", units.join(", "))).collect();
+    if down.is_empty() {
+        String::new()
+    } else {
+        format!("; did not start again: {}", down.join("; "))
+    }
+}
+
 fn text(rollout: &Rollout, event: Occasion, reason: Option<&Reason>) -> String {
-    let what = format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target);
+    let what = match &rollout.plan.turn {
+        Some(turn) => format!("In {}, the {turn}", rollout.cluster),
+        None => format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target),
+    };
+    let units = units_down(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
     let because = reason.map_or_else(String::new, |reason| {
         let evidence = grayfin_types::text::cut(&reason.evidence);
         if reason.subject.is_empty() {
@@ -192,11 +208,16 @@ fn text(rollout: &Rollout, event: Occasion, reason: Option<&Reason>) -> String {
         Occasion::Halted => format!("{what} has halted and needs you{because}"),
         Occasion::Waiting => format!("{what} does not go on{because}"),
         Occasion::Ended | Occasion::Test => match rollout.state {
-            RolloutState::Succeeded => format!("{what} is done: every node runs the new version"),
-            RolloutState::Incomplete => {
-                format!("{what} has ended, but some hosts were left out{because}")
+            RolloutState::Succeeded if rollout.plan.turn.is_some() => {
+                format!("{what} is over: every node is up")
             }
-            RolloutState::Aborted => format!("{what} was aborted; no host is locked"),
+            RolloutState::Succeeded => {
+                format!("{what} is done: every node runs the new version{units}")
+            }
+            RolloutState::Incomplete => {
+                format!("{what} has ended, but some hosts were left out{because}{units}")
+            }
+            RolloutState::Aborted => format!("{what} was aborted; no host is locked{units}"),
             RolloutState::Failed
             | RolloutState::Staging
             | RolloutState::Running

@@ -30,7 +30,8 @@ pub fn way_on(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
         Some(SequenceState::Up) => format!(
             "fix the cause, then `grayfin rollout resume {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`; the host is up"
         ),
-        Some(SequenceState::Running { .. } | SequenceState::Closed) | None => format!(
+        Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
+        | None => format!(
             "`grayfin rollout retry {rollout}`, or end the rollout with `grayfin rollout abort {rollout}`"
         ),
     }
@@ -129,6 +130,7 @@ fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
         Some(run) if is_busy(run) => vec![RolloutAction::Watch, RolloutAction::Abort],
         Some(run) => match run.sequence() {
             Some(SequenceState::Up) => vec![RolloutAction::Resume, RolloutAction::Abort],
+            _ if rollout.plan.turn.is_some() => vec![RolloutAction::Retry, RolloutAction::Abort],
             // Nothing else brings this host up; an abort then ends the rollout.
             _ if cannot_go_back(run) => vec![RolloutAction::Retry],
             Some(SequenceState::Failed { first_start: false, .. }) => {
@@ -146,7 +148,8 @@ fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
                 vec![RolloutAction::Retry, RolloutAction::Skip, RolloutAction::Abort]
             }
-            Some(SequenceState::Running { .. } | SequenceState::Closed) | None => {
+            Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
+            | None => {
                 vec![RolloutAction::Retry, RolloutAction::Abort]
             }
         },
@@ -189,14 +192,22 @@ pub fn commands(state: &State, rollout: &Rollout) -> Vec<String> {
         // The verbs are orders to a host agent that knows nothing of this lock.
         return vec![break_of(&rollout.cluster, held)];
     }
+    if let Some(lent) = rollout.hosts.iter().find(|run| run.is_lent()) {
+        return vec![end_turn(&lent.host)];
+    }
     let verbs = possible(state, rollout);
     if !verbs.is_empty() {
         return verbs.iter().map(|verb| format!("grayfin rollout {} {id}", verb.word())).collect();
     }
-    if rollout.state == RolloutState::Succeeded {
+    if rollout.state == RolloutState::Succeeded || rollout.plan.turn.is_some() {
         return vec![format!("grayfin rollout status {id}")];
     }
     vec![format!("grayfin rollout start {} --to {}", rollout.cluster, rollout.plan.target)]
+}
+
+/// Returns the command that ends the turn of a tool that is gone.
+pub(crate) fn end_turn(host: &HostId) -> String {
+    format!("grayfin turn {host} --end")
 }
 
 /// Says how a host comes back whose agent has a lock open that nobody knows (S8).

@@ -9,7 +9,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{
         HostPlan, Override, Package, Plan, PlanAnswer, PlanRequest, Policy, RecoveryPolicy,
-        StaysAlive, UpgradeMode,
+        StaysAlive, Turn, UpgradeMode,
     },
     situation::Preflight,
     why::{Decision, Finding, Probe, Reason},
@@ -22,7 +22,7 @@ use crate::{
         self, Gate, Input, Moment, WITHOUT_SHOULD, is_target, known_problems, package_of, proofs,
         version_of,
     },
-    operator_actions::reason,
+    operator_actions::{reason, start_agent},
     packages,
     situation::lists,
     state::State,
@@ -42,13 +42,9 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanAnswer {
-    let target = match request.target.parse::<DdbVersion>() {
+    let target = match target_of(state, view, request) {
         Ok(target) => target,
-        Err(error) => {
-            let remedy = name_a_version(state, view, request);
-            let why = reason(Code::UnknownVersion, &request.target, error.to_string(), remedy);
-            return stopped("target", why);
-        }
+        Err(why) => return stopped("target", why),
     };
     if state.hosts_of(&request.cluster).next().is_none() {
         return unknown_cluster(state, request);
@@ -78,17 +74,39 @@ pub fn build(
         compat_accepted: request.accept_compat_risk.as_deref(),
         proof_accepted: request.accept_proof,
         canary: &request.canary,
+        turn: request.turn.as_ref(),
         rollout: None,
     };
     let mut findings = gates::ask_all(&input);
     findings.extend(wrong_overrides(request));
     let plan = make(&input, request, &overrides, &done, hasher);
     let ready = plan.is_some() && findings.iter().all(gates::lets_start);
-    let assessment = Some(assess::assess(&input));
+    let assessment = request.turn.is_none().then(|| assess::assess(&input));
     let answer = PlanAnswer { plan, findings, ready, assessment, preflight: None };
     let preflight =
         Preflight { notes: noticed_meanwhile(&input), ..lists::preflight_of(state, &answer) };
     PlanAnswer { preflight: Some(preflight), ..answer }
+}
+
+/// Returns the version that is asked for; for a turn, the one that its host runs.
+pub fn target_of(state: &State, view: &View, request: &PlanRequest) -> Result<DdbVersion, Reason> {
+    let Some(Turn { host, .. }) = &request.turn else {
+        return request.target.parse::<DdbVersion>().map_err(|error| {
+            let remedy = name_a_version(state, view, request);
+            reason(Code::UnknownVersion, &request.target, error.to_string(), remedy)
+        });
+    };
+    let clusters = state.hosts.get(host).map(|it| it.clusters.iter().collect::<Vec<_>>());
+    if clusters != Some(vec![&request.cluster]) {
+        let evidence = format!("a turn is only given to a host of `{}` alone", request.cluster);
+        let remedy =
+            "`grayfin hosts` shows the clusters of each host; take a host of several down by hand";
+        return Err(reason(Code::BadRequest, host.as_str(), evidence, remedy));
+    }
+    let seen = view.facts(host, &request.cluster).ok_or_else(|| {
+        reason(Code::AgentMissing, host.as_str(), "nothing is known of it", start_agent(host))
+    });
+    version_of(host, &seen?.value)
 }
 
 /// Computes a plan's hash. Left out are the hash itself, how many bytes each part of a backup has, and
@@ -110,7 +128,9 @@ fn merged(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
     if let Some(soak_ms) = request.soak_ms {
         policy.soak_ms = soak_ms;
     }
-    if let Some(recovery) = request.recovery {
+    if request.turn.is_some() {
+        policy.recovery = RecoveryPolicy::Allow;
+    } else if let Some(recovery) = request.recovery {
         policy.recovery = recovery;
     } else if policy.recovery == RecoveryPolicy::Allow {
         // In the configuration it only means that nobody chose: every shipped `coordinator.toml` has it. Copies need
@@ -201,8 +221,9 @@ fn split(
     request: &PlanRequest,
     target: &DdbVersion,
 ) -> (Vec<HostId>, Vec<HostId>) {
-    let done = |host: &HostId| {
-        view.facts(host, &request.cluster).is_some_and(|seen| is_done(&seen.value, target))
+    let done = |host: &HostId| match &request.turn {
+        Some(turn) => turn.host != *host,
+        None => view.facts(host, &request.cluster).is_some_and(|seen| is_done(&seen.value, target)),
     };
     state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(done)
 }
@@ -262,6 +283,7 @@ fn make(
         windows: Vec::new(),
         pause_after: request.pause_after,
         point_of_no_return: POINT_OF_NO_RETURN.to_owned(),
+        turn: request.turn.clone(),
     };
     plan.hash = hash(&plan, hasher);
     Some(plan)
@@ -277,6 +299,10 @@ fn accepted_down(input: &Input<'_>) -> Option<Vec<NodeAlias>> {
 
 /// Returns the package whose digest every host must match.
 fn pinned(input: &Input<'_>, done: &[HostId]) -> Option<Package> {
+    let none = Package { file: String::new(), sha256: String::new(), bytes: 0 };
+    if input.turn.is_some() {
+        return Some(none);
+    }
     let found = input.hosts.iter().chain(done).find_map(|host| {
         let facts = &input.view.facts(host, input.cluster)?.value;
         let package = package_of(facts, input.target)?;
@@ -288,7 +314,7 @@ fn pinned(input: &Input<'_>, done: &[HostId]) -> Option<Package> {
     });
     if found.is_none() && input.hosts.is_empty() && !done.is_empty() {
         // Everything is done: no package is needed to prove that.
-        return Some(Package { file: String::new(), sha256: String::new(), bytes: 0 });
+        return Some(none);
     }
     found.or_else(|| packages::coming(input))
 }
@@ -303,6 +329,7 @@ fn host_plan(
     let facts = &input.view.facts(host, input.cluster)?.value;
     let has_leader = leads == Some(host);
     let reason = match leader {
+        _ if already_done && input.turn.is_some() => "it stays up".to_owned(),
         _ if already_done => format!("it is on {} already: verified and skipped", input.target),
         _ if !input.given_up(host).is_empty() => first(input, host),
         None => "which DolphinDB controller leads is not known now".to_owned(),
@@ -394,6 +421,7 @@ const ZONES: &str = "while a host is down, a cluster with zones refuses dropData
 /// Says it, one sentence for each thing.
 fn noticed_meanwhile(input: &Input<'_>) -> Vec<String> {
     let mut notes = vec![CLIENTS.to_owned()];
+    notes.extend(tied_units(input));
     let Ok(facts) = input.cluster_facts() else { return notes };
     if !facts.zones.is_empty() {
         notes.push(ZONES.to_owned());
@@ -401,6 +429,27 @@ fn noticed_meanwhile(input: &Input<'_>) -> Vec<String> {
     notes.extend(compute_groups(input));
     notes.extend(unseen_members(facts));
     notes
+}
+
+/// Units that systemd stops together with nodes; hosts with the same ones share a sentence.
+fn tied_units(input: &Input<'_>) -> Vec<String> {
+    let mut hosts: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
+    for host in input.hosts {
+        let notes = input.host_facts(host).into_iter().flat_map(|facts| &facts.notes);
+        let tied = notes.filter(|note| note.code == Code::UnitsStopToo);
+        hosts
+            .entry(tied.map(|note| note.subject.as_str()).collect())
+            .or_default()
+            .push(host.as_str());
+    }
+    let words = |(units, hosts): (Vec<&str>, Vec<&str>)| {
+        format!(
+            "systemd stops {} together with the nodes of {}; Grayfin starts them again when the nodes are ready",
+            units.join(", "),
+            hosts.join(", ")
+        )
+    };
+    hosts.into_iter().filter(|(units, _)| !units.is_empty()).map(words).collect()
 }
 
 /// Compute groups that have nodes on one host alone. A query runs on the nodes of one group, and users may be bound to it.

@@ -7,7 +7,7 @@ use grayfin_types::{
     cluster::{KeptList, UnsettledChunk},
     events::Body,
     host_sequence::{Happened, Report, SequenceState, Step},
-    plan::CanarySpec,
+    plan::{CanarySpec, HostPlan},
     rollout::{HostPhase, RolloutState},
     rule::broken,
     why::Reason,
@@ -58,7 +58,9 @@ impl Applier<'_> {
             );
         }
         self.insert_rollout(start);
-        self.begin_trial(&start.plan, &start.rollout);
+        if start.plan.turn.is_none() {
+            self.begin_trial(&start.plan, &start.rollout);
+        }
         let plan = Box::new(start.plan.clone());
         self.emit_act(&start.rollout, &start.by, Body::Started { plan });
         let findings = start.findings.clone();
@@ -74,16 +76,15 @@ impl Applier<'_> {
     }
 
     fn insert_rollout(&mut self, start: &Start) {
-        let hosts = start
-            .plan
-            .hosts
-            .iter()
-            .map(|planned| {
-                let staging =
-                    if planned.already_done { Staging::NotNeeded } else { Staging::Waiting };
-                HostRun::new(planned.host.clone(), staging)
-            })
-            .collect();
+        let run = |planned: &HostPlan| {
+            let staging = if planned.already_done { Staging::NotNeeded } else { Staging::Waiting };
+            HostRun::new(planned.host.clone(), staging)
+        };
+        let mut hosts: Vec<HostRun> = start.plan.hosts.iter().map(run).collect();
+        if let Some(turn) = &start.plan.turn {
+            hosts.retain(|run| run.host == turn.host);
+            hosts.iter_mut().for_each(HostRun::prepared);
+        }
         let rollout = Rollout {
             id: start.rollout.clone(),
             cluster: start.plan.cluster.clone(),
@@ -108,20 +109,21 @@ impl Applier<'_> {
         self.state.rollouts.insert(start.rollout.clone(), rollout);
     }
 
-    /// Forgets the oldest finished rollouts beyond the limit, so that the state stays bounded.
+    /// Forgets the oldest finished rollouts beyond the limit, so that the state stays bounded. Turns go first: there
+    /// may be some each night.
     fn forget_old(&mut self) {
         let pinned: BTreeSet<RolloutId> =
             self.state.broken.iter().map(|b| b.rollout.clone()).collect();
-        let mut finished: Vec<(u64, RolloutId)> = self
+        let mut finished: Vec<(bool, u64, RolloutId)> = self
             .state
             .rollouts
             .values()
             .filter(|r| r.state.is_final() && !pinned.contains(&r.id))
-            .map(|r| (r.started_ms, r.id.clone()))
+            .map(|r| (r.plan.turn.is_none(), r.started_ms, r.id.clone()))
             .collect();
         finished.sort();
         let surplus = finished.len().saturating_sub(FINISHED_KEPT);
-        for (_, id) in finished.into_iter().take(surplus) {
+        for (.., id) in finished.into_iter().take(surplus) {
             self.state.rollouts.remove(&id);
             self.forgotten.push(id);
         }
@@ -233,8 +235,14 @@ impl Applier<'_> {
         let left_out = self.state.rollouts.get(id).map(Rollout::left_out).unwrap_or_default();
         let complete = ok && left_out.is_empty();
         let versions = versions.to_vec();
-        self.emit(id, "coordinator", Body::FinalVerification { versions, ok: complete });
-        if !complete && let Some(entry) = self.state.rollouts.get_mut(id) {
+        let is_upgrade = self.state.rollouts.get(id).is_some_and(|r| r.plan.turn.is_none());
+        if is_upgrade {
+            self.emit(id, "coordinator", Body::FinalVerification { versions, ok: complete });
+        }
+        if !complete
+            && is_upgrade
+            && let Some(entry) = self.state.rollouts.get_mut(id)
+        {
             let evidence = if ok {
                 let names: Vec<String> = left_out.iter().map(|h| format!("`{h}`")).collect();
                 format!(
@@ -276,6 +284,9 @@ impl Applier<'_> {
 
 // ----
 // Host agents' reports about sequences, and what follows from them.
+
+/// So many units of a host that did not start again are kept by name.
+const UNITS_MAX: usize = 16;
 
 impl Applier<'_> {
     pub(crate) fn reported(&mut self, report: &Report) -> Response {
@@ -353,6 +364,11 @@ impl Applier<'_> {
                     run.backup = Some((taken.name.clone(), taken.bytes));
                 }
             }
+            Happened::Finished { units_down, .. } if report.step == Step::Join => {
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.units_down = units_down.iter().take(UNITS_MAX).cloned().collect();
+                }
+            }
             Happened::Started
             | Happened::Finished { .. }
             | Happened::Failed { .. }
@@ -410,7 +426,10 @@ impl Applier<'_> {
                     self.halt(rollout, halted);
                 }
             },
-            SequenceState::Running { .. } | SequenceState::Up | SequenceState::Closed => {}
+            SequenceState::Running { .. }
+            | SequenceState::Lent
+            | SequenceState::Up
+            | SequenceState::Closed => {}
         }
     }
 
@@ -426,6 +445,7 @@ impl Applier<'_> {
                 true
             }
             SequenceState::Running { .. }
+            | SequenceState::Lent
             | SequenceState::Failed { .. }
             | SequenceState::Closed => false,
         };

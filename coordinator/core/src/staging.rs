@@ -115,7 +115,9 @@ impl Applier<'_> {
             Happened::Started
             | Happened::Finished { .. }
             | Happened::Node { .. }
-            | Happened::State { state: SequenceState::Running { .. } | SequenceState::Closed } => {}
+            | Happened::State {
+                state: SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed,
+            } => {}
         }
     }
 

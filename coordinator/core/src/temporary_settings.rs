@@ -25,7 +25,7 @@ pub(crate) const CANCEL: &str = "getRecoveryTaskStatus() on the leading DolphinD
 
 /// Returns what must be changed for the time in which a host of a rollout is down.
 pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<Effect> {
-    if broken("settings-before-lock") {
+    if broken("settings-before-lock") || rollout.plan.turn.is_some() {
         return Vec::new();
     }
     let suspends = rollout.plan.policy.recovery == RecoveryPolicy::Suspend;

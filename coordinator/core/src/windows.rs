@@ -175,7 +175,14 @@ fn frozen<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Option<&'a 
 /// Tells whether a reason only says that a host's turn is not now. That may last for days, and the turn comes again by
 /// itself.
 pub(crate) const fn is_for_later(code: Code) -> bool {
-    matches!(code, Code::WindowClosed | Code::CampaignHeld | Code::PartnerBusy | Code::LockBroken)
+    matches!(
+        code,
+        Code::WindowClosed
+            | Code::CampaignHeld
+            | Code::PartnerBusy
+            | Code::LockBroken
+            | Code::OtherTool
+    )
 }
 
 // ----

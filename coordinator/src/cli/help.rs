@@ -24,6 +24,7 @@ const PAGES: &[(&str, &str)] = &[
     ("halted", include_str!("../../../docs/operate/halted.md")),
     ("install", include_str!("../../../docs/operate/install.md")),
     ("notify", include_str!("../../../docs/operate/notify.md")),
+    ("other-tools", include_str!("../../../docs/operate/other-tools.md")),
     ("packages", include_str!("../../../docs/operate/packages.md")),
     ("packaging", include_str!("../../../docs/operate/packaging.md")),
     ("rules", include_str!("../../../docs/rules.md")),

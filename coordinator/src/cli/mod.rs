@@ -17,6 +17,7 @@ mod setup;
 mod show;
 mod situation;
 mod text;
+mod turn;
 mod watch;
 mod windows;
 
@@ -43,7 +44,7 @@ use crate::config;
 /// Runs the program with its arguments, the program's name first.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = join_canary(args);
-    let json = args.iter().any(|arg| arg == "--json");
+    let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
     if let Some(topic) = help::asked(&args) {
         return ended(help::run(&topic, Output::new(json, false)), json);
     }
@@ -161,6 +162,7 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         | Command::Preflight(_)
         | Command::Plan { .. }
         | Command::Rollout(_)
+        | Command::Turn(_)
         | Command::Hosts
         | Command::Host(_)
         | Command::Lock(_)
@@ -202,6 +204,7 @@ async fn ask(client: &Client, command: &Command, output: Output) -> Result<Exit,
         Command::Preflight(asked) => plan::preflight(client, asked, output).await,
         Command::Plan { plan: asked, verbose } => plan::plan(client, asked, *verbose, output).await,
         Command::Rollout(verb) => rollout::run(client, verb, output).await,
+        Command::Turn(asked) => turn::run(client, asked, output).await,
         Command::Hosts => show::hosts(client, output).await,
         Command::Lock(Lock::Show { cluster }) => {
             show::locks(client, cluster.as_ref(), output).await
@@ -295,6 +298,11 @@ enum Command {
     /// Start, watch, pause and end rollouts
     #[command(subcommand)]
     Rollout(Rollout),
+    /// Run a command that takes a host down, such as a reboot, when the cluster can spare the host
+    #[command(
+        after_help = "Exit codes: that of the command; if it did not run, 3 after `--wait`, else 1."
+    )]
+    Turn(turn::TurnArgs),
     /// List hosts, their host agents and nodes
     Hosts,
     /// Let a host work again whose agent is read-only; declare a host dead; remove a host

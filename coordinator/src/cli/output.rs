@@ -149,30 +149,48 @@ fn write(out: &mut impl Write, text: &str) -> Result<(), Error> {
 // ----
 // What goes wrong, as a person sees it: `error:`, `cause:`, `hint:`, and an exit code.
 
-/// How a run ended; the number is the exit code.
+/// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// What was asked for is done.
-    Done = 0,
+    Done,
     /// Refused or failed, and the operator can fix it.
-    Refused = 1,
+    Refused,
     /// Bad command line or configuration.
-    Usage = 2,
+    Usage,
     /// It waits, nothing is wrong.
-    Held = 3,
+    Held,
     /// This coordinator was removed from its group: starting it again is of no use.
-    Removed = 4,
+    Removed,
     /// The rollout that was watched halted: a person has to decide.
-    Halted = 5,
+    Halted,
     /// A fault of ours.
-    Internal = 70,
+    Internal,
     /// Somebody pressed CTRL-C; the number that shells give.
-    Interrupted = 130,
+    Interrupted,
+    /// That of a command which was run in a turn.
+    OfCommand(u8),
+}
+
+impl Exit {
+    const fn code(self) -> u8 {
+        match self {
+            Self::Done => 0,
+            Self::Refused => 1,
+            Self::Usage => 2,
+            Self::Held => 3,
+            Self::Removed => 4,
+            Self::Halted => 5,
+            Self::Internal => 70,
+            Self::Interrupted => 130,
+            Self::OfCommand(code) => code,
+        }
+    }
 }
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        Self::from(exit.code())
     }
 }
 
@@ -298,7 +316,7 @@ impl Error {
                 "message": self.message,
                 "causes": self.causes,
                 "hints": self.hints,
-                "exit": self.exit as u8,
+                "exit": self.exit.code(),
             }
         })
     }

@@ -154,7 +154,7 @@ pub(crate) fn proven_on(cluster: &str) -> String {
     format!("These versions are proven on {cluster}. Go on?")
 }
 
-async fn send(
+pub(crate) async fn send(
     client: &Client,
     request: &PlanRequest,
     request_id: String,
@@ -206,7 +206,7 @@ fn verdict(answer: &PlanAnswer) -> Exit {
 
 /// Makes the error of a rollout that was not started, from what speaks against it: first what a
 /// person must fix, then what may clear by itself.
-fn not_started(asked: &PlanRequest, findings: &[Finding]) -> Error {
+pub(crate) fn not_started(asked: &PlanRequest, findings: &[Finding]) -> Error {
     let against = |stop: bool| {
         findings
             .iter()
@@ -218,7 +218,10 @@ fn not_started(asked: &PlanRequest, findings: &[Finding]) -> Error {
     let stops: Vec<_> = against(true).collect();
     let held = stops.is_empty();
     let reasons = if held { against(false).collect() } else { stops };
-    let message = format!("the upgrade of {} to {} was not started", asked.cluster, asked.target);
+    let message = match &asked.turn {
+        Some(turn) => format!("the {turn} has not come"),
+        None => format!("the upgrade of {} to {} was not started", asked.cluster, asked.target),
+    };
     let mut error = Error::from_reasons(message, &reasons);
     if held {
         error.exit = Exit::Held;
@@ -378,6 +381,7 @@ fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
         },
         // The coordinator knows it from the certificate.
         by: String::new(),
+        turn: None,
     }
 }
 

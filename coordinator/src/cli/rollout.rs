@@ -11,7 +11,7 @@ use crate::cli::{
     client::{Client, new_id, operator},
     output::{Error, Exit, Output, accepted},
     plan::{self, How, PlanArgs},
-    show, watch,
+    show, situation, watch,
 };
 
 #[derive(Debug, Subcommand)]
@@ -115,8 +115,8 @@ async fn steer(
         Some(id) => id.clone(),
         None => {
             let one = the_one_that_runs(client, words(action).0).await?;
-            let RolloutStatus { cluster, target, by, .. } = &one;
-            output.note(&format!("The rollout of {cluster} to {target}, started by {by}:"));
+            let RolloutStatus { cluster, by, .. } = &one;
+            output.note(&format!("The rollout of {}, started by {by}:", situation::title(&one)));
             // There is no way back from an abort. A script is not asked.
             let asks = output.terminal && output.can_ask();
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
@@ -213,6 +213,7 @@ fn outcome(request: &ControlRequest) -> String {
         ControlAction::RollbackHost => format!(
             "The host goes back to the old version. Rollout {id} stays halted: then retry or abort it."
         ),
+        ControlAction::GiveBack => "The turn ends when the nodes are up.".to_owned(),
         ControlAction::BreakHold => format!(
             "The lock on {host} is broken, and rollout {id} has ended. Nothing was changed on {host}."
         ),
@@ -233,6 +234,7 @@ const fn words(action: ControlAction) -> (&'static str, &'static str) {
         ControlAction::Retry => "retry",
         ControlAction::Skip => "skip",
         ControlAction::RollbackHost => "rollback-host",
+        ControlAction::GiveBack => "turn --end",
         ControlAction::BreakHold => return ("lock break", "hold break"),
         ControlAction::AttestPoweredOff => return ("host declare-dead", "hold attest"),
         ControlAction::Readmit => "host readmit",

@@ -226,7 +226,10 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
         let cells: [&str; 8] = [
             status.id.as_str(),
             status.cluster.as_str(),
-            &status.target.to_string(),
+            &status
+                .turn
+                .as_ref()
+                .map_or_else(|| status.target.to_string(), |it| format!("turn of {}", it.host)),
             &status.state.to_string(),
             &format!("{done} of {}", status.hosts.len()),
             &day(status.started_ms, zone),

@@ -50,13 +50,21 @@ pub(crate) fn of(status: &RolloutStatus) -> Situation {
     status.situation.clone().unwrap_or_else(|| situation(status))
 }
 
+/// Says which rollout it is.
+pub(crate) fn title(status: &RolloutStatus) -> String {
+    match &status.turn {
+        Some(turn) => format!("{}, {turn}", status.cluster),
+        None => format!("{} to {}", status.cluster, status.target),
+    }
+}
+
 /// Draws a rollout.
 pub(crate) fn rollout(status: &RolloutStatus, frame: Frame) -> Text {
     let now = &of(status);
     let frame = Frame { width: frame.width.min(WIDTH), ..frame };
     let now_ms = now.at_ms.saturating_add(frame.later_ms);
     let mut out = Text::default();
-    let title = format!("{} to {}: {}", status.cluster, status.target, now.now);
+    let title = format!("{}: {}", title(status), now.now);
     out.paragraph(tone(status, now), "", &title, frame.width);
     let took = duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
     let left = now.left.as_ref().map(|left| left.ms.saturating_sub(frame.later_ms));

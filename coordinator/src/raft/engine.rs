@@ -92,7 +92,9 @@ impl Replicated {
 
     /// Opens the store and starts the engine.
     pub async fn open(dir: &Path, options: &Options) -> Result<Self, Error> {
-        let (log, machine, instance) = Self::open_files(dir)?;
+        let dir = dir.to_owned();
+        let opened = tokio::task::spawn_blocking(move || Self::open_files(&dir)).await;
+        let (log, machine, instance) = opened.map_err(|e| Error::Engine(e.to_string()))??;
         let network = Network::new(options.tls.clone(), instance.clone(), machine.clone());
         let engine = |e: &dyn fmt::Display| Error::Engine(e.to_string());
         let config = engine_config(options.timing)?;

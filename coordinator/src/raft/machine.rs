@@ -9,7 +9,7 @@
 
 use std::{
     io::Cursor,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard},
 };
 
 use grayfin_coordinator_core::{Applied, State, apply, apply::Violation};
@@ -54,11 +54,21 @@ struct Live {
     pending_bytes: usize,
 }
 
+impl Live {
+    fn as_stored(&self) -> Stored {
+        let (state, membership) = (Arc::clone(&self.state), self.membership.clone());
+        Stored { applied: self.applied, membership, state }
+    }
+}
+
 /// Handle to the replicated state.
 #[derive(Debug, Clone)]
 pub struct Machine {
     file: Arc<File>,
-    live: Arc<RwLock<Live>>,
+    /// Held for as long as the disk takes.
+    live: Arc<Mutex<Live>>,
+    /// What readers get: it follows `live` when that is written.
+    shown: Arc<RwLock<Stored>>,
     changes: watch::Sender<u64>,
     violations: watch::Sender<Vec<Violation>>,
 }
@@ -81,14 +91,15 @@ impl Machine {
             None => Stored::default(),
         };
         let machine = Self {
-            live: Arc::new(RwLock::new(Live {
-                state: stored.state,
+            live: Arc::new(Mutex::new(Live {
+                state: Arc::clone(&stored.state),
                 applied: stored.applied,
-                membership: stored.membership,
+                membership: stored.membership.clone(),
                 stored: stored.applied,
                 stored_bytes: sealed.map_or(0, |s| s.len()),
                 pending_bytes: 0,
             })),
+            shown: Arc::new(RwLock::new(stored)),
             changes: watch::channel(0).0,
             violations: watch::channel(Vec::new()).0,
             file,
@@ -140,7 +151,7 @@ impl Machine {
             c.execute_batch("DELETE FROM log; DELETE FROM meta").map_err(|e| self.file.sql(e))?;
             self.store_state(c, &mut live)
         })?;
-        drop(live);
+        self.show(live);
         self.file.take_over(true)?;
         self.file.checkpoint()
     }
@@ -240,20 +251,24 @@ impl Machine {
         })
     }
 
-    fn look(&self) -> RwLockReadGuard<'_, Live> {
-        self.live.read().unwrap_or_else(PoisonError::into_inner)
+    fn look(&self) -> RwLockReadGuard<'_, Stored> {
+        self.shown.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change(&self) -> RwLockWriteGuard<'_, Live> {
-        self.live.write().unwrap_or_else(PoisonError::into_inner)
+    fn change(&self) -> MutexGuard<'_, Live> {
+        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends a change that is written.
+    fn show(&self, live: MutexGuard<'_, Live>) {
+        let mut shown = self.shown.write().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::replace(&mut *shown, live.as_stored());
+        // Nobody waits while the old one is freed.
+        drop((shown, live, before));
     }
 
     fn store_state(&self, connection: &Connection, live: &mut Live) -> Result<(), Error> {
-        let sealed = seal(&Stored {
-            applied: live.applied,
-            membership: live.membership.clone(),
-            state: Arc::clone(&live.state),
-        })?;
+        let sealed = seal(&live.as_stored())?;
         self.file.put_bytes(connection, STATE, &sealed)?;
         live.stored = live.applied;
         live.stored_bytes = sealed.len();
@@ -315,7 +330,7 @@ impl Machine {
             }
             Ok(())
         })?;
-        drop(live);
+        self.show(live);
         self.report_violations(&effects);
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
         Ok(answers)
@@ -358,7 +373,7 @@ impl Machine {
             self.file.put_bytes(c, SNAPSHOT_DATA, data)?;
             self.store_state(c, &mut live)
         })?;
-        drop(live);
+        self.show(live);
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
         Ok(())
     }
@@ -492,4 +507,26 @@ fn read_snapshot(data: &[u8]) -> Result<(State, Vec<String>), String> {
     let state = lines.next().ok_or("it is empty")?;
     let state = serde_json::from_slice(state.as_bytes()).map_err(|e| format!("its state: {e}"))?;
     Ok((state, lines.map(str::to_owned).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, time::Duration};
+
+    use super::*;
+
+    #[test]
+    fn nobody_who_reads_the_state_waits_for_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::open(&dir.path().join("state")).unwrap();
+        let machine = Machine::load(Arc::new(file)).unwrap();
+        let reader = machine.clone();
+        let writes = |_: &Connection| {
+            let (say, said) = mpsc::channel();
+            std::thread::spawn(move || say.send(reader.state().rollouts.len()));
+            assert_eq!(said.recv_timeout(Duration::from_secs(60)), Ok(0));
+            Ok(())
+        };
+        machine.with_durable_state(LogId::default(), writes).unwrap();
+    }
 }

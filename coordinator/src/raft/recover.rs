@@ -156,6 +156,9 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<Backed, Error> {
         fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).map_err(folder)?;
         fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(folder)?;
         fs::rename(&copy, target).map_err(folder)?;
+        let above = target.parent().filter(|it| !it.as_os_str().is_empty());
+        let above = fs::File::open(above.unwrap_or_else(|| Path::new(".")));
+        above.and_then(|above| above.sync_all()).map_err(folder)?;
         Ok(backed)
     })();
     fs::remove_dir_all(&scratch).map_err(folder)?;

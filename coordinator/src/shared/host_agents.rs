@@ -533,12 +533,14 @@ fn order(wanted: &OrderWanted, state: &State, authority: &Authority) -> Option<v
         OrderBody::Plan => Some(documents::wrap(&told(&state.rollouts.get(&order.rollout)?.plan))),
         OrderBody::Canary(canary) => Some(documents::wrap(canary)),
     };
+    let is_turn = state.rollouts.get(&order.rollout).is_some_and(|it| it.plan.turn.is_some());
+    let lends = is_turn && order.kind == OrderKind::Run;
     Some(v1::Order {
         authority: Some(authority.clone()),
         cluster: wanted.cluster.to_string(),
         number: order.number.0,
         token: order.token.0,
-        kind: i32::from(kind(order.kind)),
+        kind: i32::from(if lends { v1::OrderKind::Lend } else { kind(order.kind) }),
         rollout: order.rollout.to_string(),
         document,
     })

@@ -21,8 +21,7 @@ use tonic::Code;
 use crate::{
     common::{self, Pki, until, until_told},
     coordinator::{client, configuration, free_port, operator, start, start_with},
-    fake::Fake,
-    world::{World, host},
+    world::{World, agent, agent_with, host},
 };
 
 /// Nearly over: its life began a day before it was issued.
@@ -46,7 +45,7 @@ fn a_host_agents_certificate_is_renewed_for_the_same_key_where_a_ca_is_at_hand()
         assert!(refused.message().contains("of an enrolled host"), "{refused}");
 
         let world = Arc::new(World::new(&["db1"]));
-        let fake = Fake::with(&world, &host("db1"), files.clone(), &address);
+        let fake = agent_with(&world, &host("db1"), files.clone(), &address);
         let _session = fake.connect(fake.hello()).await.unwrap();
         let renewed = link.renew_certificate(Empty {}).await.unwrap().into_inner();
         let after = files.renew(&renewed.pem).unwrap();
@@ -55,7 +54,7 @@ fn a_host_agents_certificate_is_renewed_for_the_same_key_where_a_ca_is_at_hand()
         assert_eq!(std::fs::read(&files.key).unwrap(), key);
         assert!(files.renew(&renewed.pem).is_err(), "it does not last longer");
         // New connections use it, and it names the same clusters.
-        let fake = Fake::with(&world, &host("db1"), files.clone(), &address);
+        let fake = agent_with(&world, &host("db1"), files.clone(), &address);
         drop(fake.connect(fake.hello()).await.unwrap());
         let other = Hello { clusters: vec!["risk".to_owned()], ..fake.hello() };
         let refused = fake.connect(other).await.unwrap_err();
@@ -93,7 +92,7 @@ fn a_certificate_that_names_no_clusters_is_good_for_those_of_its_first_hello() {
     common::process(async {
         let _running = start(&pki, dir.path(), port).await;
         let world = Arc::new(World::new(&["db1"]));
-        let fake = Fake::new(&world, &host("db1"), &pki, &format!("127.0.0.1:{port}"));
+        let fake = agent(&world, &host("db1"), &pki, &format!("127.0.0.1:{port}"));
         let hello = fake.hello();
         drop(fake.connect(hello.clone()).await.unwrap());
         let clusters = vec![common::CLUSTER.to_owned(), "risk".to_owned()];
@@ -258,8 +257,8 @@ fn what_a_role_may_not_call_is_not_read_and_a_host_agent_has_few_sessions() {
         let refused = group.append(large).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
 
-        let agent = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
-        let mut link = HostAgentLinkClient::new(channel(&agent));
+        let db1 = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
+        let mut link = HostAgentLinkClient::new(channel(&db1));
         // They never say hello.
         let mut open = Vec::new();
         let refused = until_told("a session too many", async || {
@@ -275,7 +274,7 @@ fn what_a_role_may_not_call_is_not_read_and_a_host_agent_has_few_sessions() {
         .await;
         assert!(refused.message().contains("16 calls under way"), "{refused}");
         let world = Arc::new(World::new(&["db2"]));
-        let other = Fake::new(&world, &host("db2"), &pki, &format!("127.0.0.1:{port}"));
+        let other = agent(&world, &host("db2"), &pki, &format!("127.0.0.1:{port}"));
         drop(other.connect(other.hello()).await.unwrap());
     });
 }

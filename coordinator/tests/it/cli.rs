@@ -137,7 +137,7 @@ fn a_whole_rollout_from_the_command_line() {
         let beyond = grayfin(&lab, &["rollout", "watch", &id, "--json", "--from", "99999"]).await;
         assert!(beyond.expect(0).out.is_empty());
         let plain = grayfin(&lab, &["rollout", "watch", &id]).await.expect(0);
-        assert_eq!(plain.out.lines().filter(|l| l.contains(": upgrade begins, token")).count(), 3);
+        assert_eq!(plain.out.lines().filter(|l| l.contains(": its turn begins, token")).count(), 3);
         assert!(plain.out.contains(": done, every node runs "), "{}", plain.out);
         lab.check_upgraded();
 

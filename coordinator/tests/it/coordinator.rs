@@ -22,8 +22,7 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use crate::{
     common::{CLUSTER, DEADLINE, Pki, until, until_told},
-    fake::Fake,
-    world::{NEW, World},
+    world::{Agent, NEW, World, agent},
 };
 
 /// Makes a configuration with timing for tests.
@@ -86,13 +85,13 @@ pub fn operator(pki: &Pki, port: u16) -> OperatorClient<Channel> {
 }
 
 /// Makes a host agent for every host of a world.
-pub fn fakes(world: &Arc<World>, pki: &Pki, port: u16) -> Vec<Arc<Fake>> {
+pub fn fakes(world: &Arc<World>, pki: &Pki, port: u16) -> Vec<Arc<Agent>> {
     let address = format!("127.0.0.1:{port}");
-    world.hosts().iter().map(|host| Fake::new(world, host, pki, &address)).collect()
+    world.hosts().iter().map(|host| agent(world, host, pki, &address)).collect()
 }
 
 /// Starts host agents.
-pub fn play(fakes: &[Arc<Fake>]) -> JoinSet<()> {
+pub fn play(fakes: &[Arc<Agent>]) -> JoinSet<()> {
     let mut set = JoinSet::new();
     for fake in fakes {
         set.spawn(Arc::clone(fake).run());

@@ -19,9 +19,8 @@ use tonic::{Status, transport::Channel};
 use crate::{
     common::{self, Pki},
     coordinator::{fakes, operator, plan_request, play, read},
-    fake::Fake,
     serve::Site,
-    world::{NEW, World},
+    world::{Agent, NEW, World},
 };
 
 /// Kinds that nothing here commits, each with the reason.
@@ -165,7 +164,7 @@ async fn lives(site: &Site, left: &mut BTreeSet<String>) {
 /// A host whose turn is taken back and whose lock is broken, a rollout that is aborted, one that
 /// halts for a lost row and ends well, one with nothing to do: together they commit every kind of
 /// command.
-async fn everything(operator: &Operator, fakes: &[std::sync::Arc<Fake>]) {
+async fn everything(operator: &Operator, fakes: &[std::sync::Arc<Agent>]) {
     let plain = plan_request();
     // A lock that was only asked for is taken back.
     fakes[2].refuses.store(true, Ordering::SeqCst);

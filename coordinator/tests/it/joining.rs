@@ -26,8 +26,7 @@ use tonic::{
 use crate::{
     common::{self, CLUSTER, Pki, until_told},
     coordinator::{configuration, free_port, operator, read, start_with},
-    fake::Fake,
-    world::{World, host},
+    world::{World, agent, agent_with, host},
 };
 
 /// `grpc-status` for a call that a server does not know.
@@ -136,7 +135,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
         files.check_issuer().unwrap();
         let world = Arc::new(World::new(&["db1"]));
         let before = files.clone();
-        let fake = Fake::with(&world, &host("db1"), files, &site.address());
+        let fake = agent_with(&world, &host("db1"), files, &site.address());
         let session = fake.connect(fake.hello()).await.unwrap();
 
         // The same key may ask again, another one may not; nor may another machine take the name.
@@ -177,7 +176,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
         assert_eq!(fetches.code(), tonic::Code::PermissionDenied, "{fetches}");
         site.until_told_of("db1", "a newer certificate was issued").await;
         let files = site.keep("new", &answer, &other);
-        let fake = Fake::with(&world, &host("db1"), files, &site.address());
+        let fake = agent_with(&world, &host("db1"), files, &site.address());
         let _session = fake.connect(fake.hello()).await.unwrap();
         until_told("the host to be let in again", async || {
             let lines = site.hosts().await;
@@ -425,7 +424,7 @@ fn hosts_shows_whose_agent_follows_others_and_which_cluster_was_renamed() {
     common::process(async {
         let _running = site.up().await;
         let world = Arc::new(World::new(&["db1", "db2"]));
-        let fake = Fake::new(&world, &host("db1"), &site.pki, &site.address());
+        let fake = agent(&world, &host("db1"), &site.pki, &site.address());
         let (out, _stream, _) = fake.connect(fake.hello()).await.unwrap();
         let (code, why) =
             (Code::CoordinatorRefused.to_string(), "they are another group".to_owned());
@@ -434,7 +433,7 @@ fn hosts_shows_whose_agent_follows_others_and_which_cluster_was_renamed() {
         site.until_told_of("db1", "does not follow these coordinators: they are another group")
             .await;
 
-        let fake = Fake::new(&world, &host("db2"), &site.pki, &site.address());
+        let fake = agent(&world, &host("db2"), &site.pki, &site.address());
         drop(fake.connect(fake.hello()).await.unwrap());
         let mut renamed = fake.hello();
         renamed.clusters = vec!["other".to_owned()];
@@ -449,7 +448,7 @@ fn a_host_that_leaves_is_gone_and_its_certificate_with_it() {
     common::process(async {
         let _running = site.up().await;
         let world = Arc::new(World::new(&["db1"]));
-        let fake = Fake::new(&world, &host("db1"), &site.pki, &site.address());
+        let fake = agent(&world, &host("db1"), &site.pki, &site.address());
         drop(fake.connect(fake.hello()).await.unwrap());
         assert_eq!(site.hosts().await.len(), 1);
         let own = Identity::HostAgent { host: host("db1"), generation: Generation(1) };

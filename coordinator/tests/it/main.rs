@@ -16,8 +16,6 @@ mod common;
 mod confirmed;
 mod coordinator;
 mod deaths;
-mod dialect;
-mod fake;
 mod fleet;
 mod fleet_cli;
 mod fleets;

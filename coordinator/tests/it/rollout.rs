@@ -16,8 +16,7 @@ use crate::{
     coordinator::{
         configuration, fakes, free_port, operator, plan_request, play, read, start_with, wish,
     },
-    fake::Fake,
-    world::{NEW, World, host},
+    world::{Agent, NEW, World, host},
 };
 
 const HOSTS: [&str; 3] = ["db1", "db2", "db3"];
@@ -94,7 +93,7 @@ pub struct Lab {
     pub port: u16,
     pub dir: tempfile::TempDir,
     pub world: Arc<World>,
-    pub fakes: Vec<Arc<Fake>>,
+    pub fakes: Vec<Arc<Agent>>,
 }
 
 impl Lab {

@@ -22,8 +22,7 @@ use grayfin_types::{
 use crate::{
     common::{self, DEADLINE, Pki},
     coordinator::{client, fakes, free_port, operator, play, read, wish},
-    fake::Fake,
-    world::{World, host},
+    world::{World, agent_with, host},
 };
 
 /// A machine for one coordinator.
@@ -203,7 +202,7 @@ fn refused_calls_are_logged_with_identity_and_route() {
         // It says that it is on another host.
         let world = std::sync::Arc::new(World::new(&["db1"]));
         let address = format!("127.0.0.1:{}", site.port);
-        let fake = Fake::with(&world, &host("db1"), site.pki.files(&db2), &address);
+        let fake = agent_with(&world, &host("db1"), site.pki.files(&db2), &address);
         fake.connect(fake.hello()).await.unwrap_err();
         let text = process.text();
         for (who, route) in [

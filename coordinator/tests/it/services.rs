@@ -35,8 +35,7 @@ use crate::{
         client, code_of, configuration, end_of, fakes, free_port, operator, plan_request, play,
         read, start, wish,
     },
-    fake::Fake,
-    world::{NEW, World, host},
+    world::{Agent, NEW, World, agent_with, host},
 };
 
 struct Setup {
@@ -60,13 +59,13 @@ impl Setup {
         start(&self.pki, self.dir.path(), self.port).await
     }
 
-    fn fake(&self, name: &str) -> Arc<Fake> {
+    fn fake(&self, name: &str) -> Arc<Agent> {
         self.fake_with(name, &Identity::HostAgent { host: host(name), generation: Generation(1) })
     }
 
-    fn fake_with(&self, name: &str, identity: &Identity) -> Arc<Fake> {
+    fn fake_with(&self, name: &str, identity: &Identity) -> Arc<Agent> {
         let address = format!("127.0.0.1:{}", self.port);
-        Fake::with(&self.world, &host(name), self.pki.files(identity), &address)
+        agent_with(&self.world, &host(name), self.pki.files(identity), &address)
     }
 }
 

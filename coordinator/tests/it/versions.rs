@@ -9,14 +9,13 @@ use grayfin_types::{
     events::{Body, Event},
     rollout::{HostLine, RolloutState, RolloutStatus},
 };
+use played_agent::Dialect;
 
 use crate::{
     common,
     coordinator::{end_of, operator, read},
-    dialect::Dialect,
-    fake::Fake,
     rollout::{Lab, check_gapless, follow, is_final},
-    world::host,
+    world::{Agent, agent_of_build, host},
 };
 
 /// A lab whose host agents are of these builds.
@@ -27,12 +26,12 @@ fn lab(dialects: [Dialect; 3]) -> Lab {
     lab.fakes = hosts
         .iter()
         .zip(dialects)
-        .map(|(host, dialect)| Fake::of_build(&lab.world, host, &lab.pki, &address, dialect))
+        .map(|(host, dialect)| agent_of_build(&lab.world, host, &lab.pki, &address, dialect))
         .collect();
     lab
 }
 
-fn fake<'a>(lab: &'a Lab, name: &str) -> &'a Arc<Fake> {
+fn fake<'a>(lab: &'a Lab, name: &str) -> &'a Arc<Agent> {
     lab.fakes.iter().find(|fake| fake.host == host(name)).unwrap()
 }
 
@@ -139,7 +138,7 @@ fn both_sides_of_a_wire_version_are_told_what_to_do() {
                 "{words}"
             );
         }
-        let beyond = Fake::of_build(
+        let beyond = agent_of_build(
             &lab.world,
             &host("db1"),
             &lab.pki,

@@ -3,50 +3,34 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
+use grayfin_proto::{certificate_files::Files, certificates::Identity, v1};
 use grayfin_types::{
-    ClusterId, DdbVersion, HostId, NodeAlias, Token,
+    ClusterId, Generation, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},
     host::{
         AgentStanding, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
         ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
-    known_problems::{SettingValue, SettingsFacts},
-    temporary_settings::{TemporaryFacts, TemporarySettings},
+    known_problems::SettingsFacts,
+    temporary_settings::TemporaryFacts,
     why::Probe,
 };
 pub use played::ledger;
+pub use played_agent::alias;
+use played_agent::{Dialect, Machine};
 
-use crate::common::CLUSTER;
+use crate::common::{CLUSTER, Pki};
 
 /// What all hosts run at first.
 pub const OLD: &str = "2.00.8.10";
 
 /// What they are to run.
 pub const NEW: &str = "2.00.8.12";
-
-/// One host.
-#[derive(Debug, Clone)]
-pub struct Machine {
-    pub version: DdbVersion,
-    pub down: Vec<NodeAlias>,
-    /// Entries in its agent's ledger.
-    pub position: u64,
-    pub floor: Token,
-    pub open_lock: Option<Token>,
-    pub last_order: u64,
-    pub look: u64,
-    pub backup_bytes: u64,
-    /// After which request its backup was weighed last, and what it weighed.
-    pub weighed: (u64, u64),
-    /// What its nodes are configured with.
-    pub settings: Vec<SettingValue>,
-    /// What its controller was asked to have set.
-    pub asked: TemporarySettings,
-}
 
 /// The cluster.
 #[derive(Debug)]
@@ -68,19 +52,7 @@ impl World {
 
     /// Another cluster than the usual one.
     pub fn of(cluster: &str, hosts: &[&str]) -> Self {
-        let machine = Machine {
-            version: OLD.parse().unwrap(),
-            down: Vec::new(),
-            position: 1,
-            floor: Token(0),
-            open_lock: None,
-            last_order: 0,
-            look: 0,
-            backup_bytes: 1_000,
-            weighed: (0, 1_000),
-            settings: Vec::new(),
-            asked: TemporarySettings::default(),
-        };
+        let machine = Machine::new(OLD.parse().unwrap());
         Self {
             cluster: cluster.parse().unwrap(),
             machines: Mutex::new(hosts.iter().map(|h| (host(h), machine.clone())).collect()),
@@ -137,7 +109,7 @@ impl World {
             asked_ms: Some(machine.weighed.0),
             standing: AgentStanding {
                 version: "0.1.0".to_owned(),
-                generation: grayfin_types::Generation(1),
+                generation: Generation(1),
                 ledger_id: ledger(host),
                 ledger_position: machine.position,
                 floor: machine.floor,
@@ -203,6 +175,49 @@ impl World {
     }
 }
 
+impl played_agent::World for World {
+    const FULL_LOOK: Duration = Duration::from_millis(30);
+
+    fn cluster(&self) -> ClusterId {
+        self.cluster.clone()
+    }
+
+    fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
+        self.change(host, change)
+    }
+
+    fn host_document(&self, host: &HostId, dialect: Dialect) -> v1::Document {
+        dialect.wrap(&self.host_facts(host))
+    }
+
+    fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts {
+        ClusterFacts { asked_ms: Some(asked.asked_ms), ..self.cluster_facts(from, asked.chunks) }
+    }
+}
+
+/// A played host agent of it.
+pub type Agent = played_agent::Agent<World>;
+
+pub fn agent(world: &Arc<World>, host: &HostId, pki: &Pki, address: &str) -> Arc<Agent> {
+    agent_of_build(world, host, pki, address, Dialect::Same)
+}
+
+pub fn agent_of_build(
+    world: &Arc<World>,
+    host: &HostId,
+    pki: &Pki,
+    address: &str,
+    dialect: Dialect,
+) -> Arc<Agent> {
+    let identity = Identity::HostAgent { host: host.clone(), generation: Generation(1) };
+    Agent::new(world, host, pki.files(&identity), address, dialect)
+}
+
+/// One with any certificate.
+pub fn agent_with(world: &Arc<World>, host: &HostId, files: Files, address: &str) -> Arc<Agent> {
+    Agent::new(world, host, files, address, Dialect::Same)
+}
+
 /// All chunks lie on all live data nodes.
 fn chunk_facts(current_on: Vec<NodeAlias>) -> ChunkFacts {
     ChunkFacts {
@@ -221,10 +236,6 @@ fn chunk_facts(current_on: Vec<NodeAlias>) -> ChunkFacts {
         age_ms: 0,
         ..ChunkFacts::default()
     }
-}
-
-pub fn alias(kind: &str, host: &HostId) -> NodeAlias {
-    NodeAlias::new(format!("{kind}-{host}")).unwrap()
 }
 
 pub fn specs(host: &HostId) -> Vec<NodeSpec> {

@@ -1,18 +1,60 @@
-//! Volumes of a lab's machines: small ones over their folders, full ones, and what is run there.
+//! Volumes of a lab's machines: small ones over their folders, full ones, hanging ones, and what is run there.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
-use crate::{Lab, wait};
+use crate::{Lab, Target, wait};
 
 /// For a command on a machine that ends at once.
 pub(crate) const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 /// What takes the room that is left on a volume.
 const FILLER: &str = "filler";
 
+/// Freezes a volume until its input ends, also by the death of the test. Only one on a loop device, whose major number is
+/// 7: no disk of the machine may hang.
+const FREEZE: &str = "exec 3< \"$0\"; [ \"$(( $(stat -L -c %d /proc/self/fd/3) >> 8 & 4095 ))\" = 7 ] && \
+    [ -e \"$0/.of-a-lab\" ] && fsfreeze -f /proc/self/fd/3 && { echo; read -r _; fsfreeze -u /proc/self/fd/3; }";
+
+/// A volume on which every write hangs in the kernel, until this is dropped.
+#[derive(Debug)]
+pub struct Hanging(Child);
+
+impl Drop for Hanging {
+    fn drop(&mut self) {
+        // It closes the input first.
+        self.0.wait().ok();
+    }
+}
+
 impl Lab {
+    /// Puts a volume that can hang over a folder of a host, with what the folder holds.
+    pub async fn own_volume(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
+        let image = self.paths().machine(&self.host(host)?.name).join("volume.img");
+        let (image, path) = (image.display(), folder.display());
+        let command = format!(
+            "set -e; PATH=$PATH:/sbin:/usr/sbin; mkdir -p {path}; truncate -s 4G {image}; \
+             mkfs.ext4 -q -O ^has_journal -d {path} {image}; owner=$(stat -c %u:%g {path}); mode=$(stat -c %a {path}); \
+             mount -o loop {image} {path}; cd {path}; chown $owner .; chmod $mode .; rmdir lost+found; : > .of-a-lab"
+        );
+        self.shell(host, &command).await.map(drop)
+    }
+
+    /// Makes such a volume hang.
+    pub async fn hang(&self, host: u8, folder: &Path) -> anyhow::Result<Hanging> {
+        let agent = self.processes_of(&Target::Agent(host)).await?;
+        let pid = agent.first().context("the host agent runs")?.pid;
+        let mut freeze = Command::new("bash");
+        freeze.args(["-c", FREEZE, &format!("/proc/{pid}/root{}", folder.display())]);
+        let mut hanging = Hanging(freeze.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let said = hanging.0.stdout.take().context("a pipe")?.read_exact(&mut [0]);
+        said.with_context(|| format!("freeze `{}`", folder.display()))?;
+        Ok(hanging)
+    }
+
     /// Runs a shell command on a machine, in its mount namespace; returns what it said.
     async fn shell_of(&self, machine: &str, command: &str) -> anyhow::Result<String> {
         let folder = self.paths().machine(machine);

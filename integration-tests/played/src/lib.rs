@@ -58,6 +58,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         settings: Probe::Known(SettingsFacts::of(Vec::new())),
         problems: Vec::new(),
         notes: Vec::new(),
+        other_tools: Vec::new(),
         temporary: None,
     }
 }

@@ -522,6 +522,7 @@ impl Terms {
             allow_kill: self.allow_kill,
             pause_after: PauseAfter::Never,
             by: by.to_owned(),
+            turn: None,
         }
     }
 }

@@ -297,6 +297,9 @@ pub struct HostFacts {
     /// What is worth knowing before nodes are started again. It stands against nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Problem>,
+    /// Other tools that are about to take this host down, or change its software.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_tools: Vec<Problem>,
     /// The temporary settings of this host's controller; none as long as it was not asked, and from a host
     /// agent that is older than this field.
     #[serde(default)]

@@ -71,6 +71,8 @@ pub enum SequenceState {
         /// The step.
         step: Step,
     },
+    /// Another tool has the host, and may take it down. Its end, or a restart of the machine, gives the host back.
+    Lent,
     /// The host is up on the new version; the coordinator's gates and the close are left.
     Up,
     /// A guard refused before anything was disturbed; the host is as it was.
@@ -113,7 +115,7 @@ impl SequenceState {
             Self::Refused { message, .. }
             | Self::Undone { message, .. }
             | Self::Failed { message, .. } => Some(message),
-            Self::Running { .. } | Self::Up | Self::Closed => None,
+            Self::Running { .. } | Self::Lent | Self::Up | Self::Closed => None,
         }
     }
 }
@@ -140,6 +142,9 @@ pub enum Happened {
         /// The backup that was taken, where that was the step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         backup: Option<TakenBackup>,
+        /// Units that systemd had stopped together with a node, and that do not run again.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        units_down: Vec<String>,
     },
     /// It failed.
     Failed {
@@ -160,6 +165,13 @@ pub enum Happened {
         /// The new state.
         state: SequenceState,
     },
+}
+
+impl Happened {
+    /// A step is done, and there is no more to say than how long it took.
+    pub const fn finished(took_ms: u64) -> Self {
+        Self::Finished { took_ms, backup: None, units_down: Vec::new() }
+    }
 }
 
 /// One report of a host agent about a sequence. Durable ones carry their ledger position.
@@ -196,14 +208,16 @@ impl Report {
     /// Returns the texts that the host agent chose: everything else in a report has a small size of its own.
     pub fn texts_mut(&mut self) -> Vec<&mut String> {
         let mut texts = vec![&mut self.seen, &mut self.chain];
-        texts.extend(match &mut self.happened {
+        match &mut self.happened {
             Happened::Progress { unit: text, .. }
-            | Happened::Finished { backup: Some(TakenBackup { name: text, .. }), .. }
             | Happened::Failed { message: text, .. }
-            | Happened::Node { state: text, .. } => Some(text),
-            Happened::State { state } => state.message_mut(),
-            Happened::Started | Happened::Finished { backup: None, .. } => None,
-        });
+            | Happened::Node { state: text, .. } => texts.push(text),
+            Happened::Finished { backup, units_down, .. } => {
+                texts.extend(backup.iter_mut().map(|taken| &mut taken.name).chain(units_down));
+            }
+            Happened::State { state } => texts.extend(state.message_mut()),
+            Happened::Started => {}
+        }
         texts
     }
 }

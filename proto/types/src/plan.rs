@@ -259,6 +259,21 @@ impl HostPlan {
     }
 }
 
+/// The turn of one host, which another tool takes: the same lock and checks, and nothing is upgraded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Turn {
+    /// The host that the tool may take down.
+    pub host: HostId,
+    /// The name of its program. Its arguments may be secrets.
+    pub tool: String,
+}
+
+impl std::fmt::Display for Turn {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "turn of {} for `{}`", self.host, self.tool)
+    }
+}
+
 /// A plan. It is never changed; its hash names it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
@@ -295,6 +310,9 @@ pub struct Plan {
     pub pause_after: PauseAfter,
     /// The step after which there is no way back by itself.
     pub point_of_no_return: String,
+    /// It is no upgrade, but this; `target` is what the host runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<Turn>,
 }
 
 impl Plan {
@@ -323,12 +341,21 @@ impl Plan {
             windows: Vec::new(),
             pause_after: PauseAfter::Never,
             point_of_no_return: "start".to_owned(),
+            turn: None,
         }
     }
 
     /// Finds a host's part.
     pub fn host(&self, host: &HostId) -> Option<&HostPlan> {
         self.hosts.iter().find(|h| &h.host == host)
+    }
+
+    /// See [`step_limit_ms`]. After another tool's turn a person may have to start the nodes.
+    pub fn step_limit_ms(&self, step: Step, undo: bool, nodes: usize) -> u64 {
+        if self.turn.is_some() && step == Step::Join {
+            return self.policy.recover_timeout_ms;
+        }
+        step_limit_ms(step, undo, &self.policy, nodes)
     }
 
     /// Returns every node's alias, in the plan's order.
@@ -377,6 +404,9 @@ pub struct PlanRequest {
     /// Who asks; set by the coordinator from the certificate.
     #[serde(default)]
     pub by: String,
+    /// `grayfin turn`. It has no `target`, so older coordinators refuse it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<Turn>,
 }
 
 impl PlanRequest {
@@ -397,6 +427,7 @@ impl PlanRequest {
             allow_kill: false,
             pause_after: PauseAfter::Never,
             by: String::new(),
+            turn: None,
         }
     }
 }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, DdbVersion, HostId, RolloutId, Seq, Token,
     host_sequence::{SequenceState, Step},
+    plan::Turn,
     situation::Situation,
     why::{Finding, Reason},
 };
@@ -102,6 +103,9 @@ pub struct HostStatus {
     pub ended_ms: Option<u64>,
     /// Name and bytes of its backup.
     pub backup: Option<(String, u64)>,
+    /// Units that systemd had stopped together with its nodes, and that did not start again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub units_down: Vec<String>,
 }
 
 /// The canary's result so far.
@@ -206,6 +210,9 @@ pub struct RolloutStatus {
     pub ended_ms: Option<u64>,
     /// This answer comes from a coordinator that does not lead: it may be old.
     pub stale: bool,
+    /// It is no upgrade, but this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<Turn>,
     /// What is going on, in words; none from coordinators that do not make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<Situation>,

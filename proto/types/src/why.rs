@@ -151,6 +151,7 @@ codes! {
     StartAtRisk = "GF0325", HostAdmin, "a node may be late to start again, or its start may not be seen";
     InitScriptChanged = "GF0326", HostAdmin, "the upgrade would replace what was added to dolphindb.dos";
     BackupsExposed = "GF0327", HostAdmin, "accounts other than root can change the backups of a host";
+    UnitsStopToo = "GF0328", HostAdmin, "systemd stops other units together with a node";
     ProofNew = "GF0330", You, "another cluster has proven this upgrade, and nobody has relied on that yet";
     PackageTravels = "GF0331", Itself, "the package is on its way to the host";
     QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
@@ -171,6 +172,7 @@ codes! {
     WindowClosed = "GF0416", Itself, "no maintenance window is open";
     DebtOpen = "GF0417", Itself, "a DolphinDB controller does not have its temporary settings, or is not restored yet";
     GroupBehind = "GF0418", Itself, "a member of a Raft group of data nodes has not caught up";
+    OtherTool = "GF0419", Itself, "another tool is about to take a host down, or changes its software";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -185,6 +187,7 @@ codes! {
     HostRestarted = "GF0512", You, "the machine restarted in the middle of an upgrade";
     StopScriptTooWide = "GF0513", HostAdmin, "the stop script would match processes beyond this installation";
     Aborted = "GF0514", You, "an operator aborted the rollout";
+    VolumeSilent = "GF0515", HostAdmin, "a step waits for a volume that does not answer";
     HookFailed = "GF0521", You, "a hook of the site failed";
     PromiseMissing = "GF0601", Itself, "a host agent has not promised the token";
     TokenStale = "GF0602", You, "an order or a command is out of date";
@@ -193,6 +196,7 @@ codes! {
     LedgerCorrupt = "GF0605", HostAdmin, "the ledger is damaged";
     LockBroken = "GF0606", You, "an operator broke the lock";
     PoweredOff = "GF0607", You, "an operator declared the host dead";
+    TurnTaken = "GF0608", Itself, "another tool has the turn of a host";
     NotLeader = "GF0701", Itself, "this coordinator does not lead";
     NoQuorum = "GF0702", Itself, "the coordinators have no majority: the outcome is unknown";
     BadRequest = "GF0703", You, "the request is not valid";

@@ -85,6 +85,8 @@ impl HostSteps {
         let done = self.start_all(ctx).await;
         if let Err(error) = &done {
             note_given_up(ctx, error);
+            // Those that run may do so for days, until somebody has seen to the others.
+            self.give_scopes(ctx).await;
         }
         done
     }
@@ -212,6 +214,7 @@ impl HostSteps {
         let command = start_command(installation, how.spec.role);
         let environment = environment_of(ctx, how);
         let program = how.program(command, &installation.work_dir, environment, &installation.path);
+        let _changing = ctx.change(&installation.work_dir)?;
         let started = ctx.until(self.run_command(ctx, alias, &program)).await?;
         started.map(Some).map_err(failed)
     }

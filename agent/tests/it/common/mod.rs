@@ -254,6 +254,11 @@ impl Host {
     }
 
     pub(crate) fn context(&self, step: Step) -> Context {
+        self.context_under(self.token, step)
+    }
+
+    /// With token 0, as when a rollout is prepared.
+    pub(crate) fn context_under(&self, token: Token, step: Step) -> Context {
         let host_plan = HostPlan {
             from: Some(OLD.parse().unwrap()),
             nodes: specs(),
@@ -280,7 +285,7 @@ impl Host {
             host: "host43".parse().unwrap(),
             installation: Arc::new(self.installation.clone()),
             rollout: "r1".parse().unwrap(),
-            token: self.token,
+            token,
             plan: Arc::new(plan),
             host_plan,
             state_dir: self.path("state"),
@@ -359,6 +364,9 @@ impl Host {
     /// Runs one step as the runner does.
     pub(crate) async fn run(&self, step: Step) -> Result<Seen, StepError> {
         let ctx = self.context(step);
+        if step == Step::Stage {
+            self.steps.remember_settings(&self.context_under(Token(0), step)).await?;
+        }
         self.steps.settle(&ctx.work().state_dir, ctx.installation()).await?;
         match self.steps.precheck(step, &ctx).await {
             Precheck::Refused(error) => return Err(error),
@@ -489,6 +497,8 @@ pub(crate) struct Inner {
     pub(crate) loading: usize,
     /// The live `cluster.cfg`.
     pub(crate) live: LiveSettings,
+    /// So many questions about it are not answered.
+    pub(crate) leaderless: usize,
     /// Whom the controller takes for the leader; unknown if it is none.
     pub(crate) leader: Option<NodeAlias>,
     /// How many chunks the data node has.
@@ -621,7 +631,9 @@ impl Nodes for FakeNodes {
     }
 
     fn live_settings<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<LiveSettings, String>> {
-        Box::pin(std::future::ready(Ok(self.get(|inner| inner.live.clone()))))
+        let live = self.get(|inner| (inner.leaderless == 0).then(|| inner.live.clone()));
+        self.set(|inner| inner.leaderless = inner.leaderless.saturating_sub(1));
+        Box::pin(std::future::ready(live.ok_or_else(|| "nobody leads".to_owned())))
     }
 
     fn mark_logs<'a>(

@@ -145,7 +145,7 @@ impl Host {
     async fn stop(&self, ctx: &Context, going: &[&str], with: &[&str]) -> Result<(), StepError> {
         let nodes: Vec<NodeAlias> = going.iter().map(|node| node.parse().unwrap()).collect();
         let go = ctx.ask_permit(&nodes).await?;
-        ctx.going_down(go)?;
+        ctx.going_down(go, Vec::new())?;
         for node in going.iter().chain(with) {
             ctx.node(&node.parse().unwrap(), "stopping");
             self.remove(&format!("running.{node}"));

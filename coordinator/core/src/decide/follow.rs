@@ -18,6 +18,7 @@ use crate::{
     operator_actions::{self, reason, start_agent},
     state::{CanaryPhase, Check, HostRun, LockStage, State, commands::Cmd},
     temporary_settings::open,
+    turns,
     view::{Soak, View},
 };
 
@@ -39,13 +40,21 @@ impl Work<'_> {
             HostPhase::Granting => self.granting(&run.host, token),
             HostPhase::Working { .. } => {
                 self.canary(Some(&run.host));
-                if !self.view.is_connected(&run.host) {
+                if let Some(turn) = self.rollout.plan.turn.as_ref().filter(|_| run.is_lent()) {
+                    self.wait(turns::taken(self.rollout, turn));
+                } else if !self.view.is_connected(&run.host) && self.rollout.plan.turn.is_some() {
+                    self.wait_for_agent(&run.host, "the machine may be restarting");
+                } else if !self.view.is_connected(&run.host) {
                     self.wait_for_agent(
                         &run.host,
                         "it brings the host up by itself and takes nothing more down",
                     );
                 } else if let Some((code, why)) = self.view.trouble_of(run, self.now_ms) {
-                    let remedy = "correct what it names: the host agent goes on by itself as soon as the node starts";
+                    let remedy = if code == Code::VolumeSilent {
+                        "see whether its server runs: the host agent goes on by itself as soon as it answers"
+                    } else {
+                        "correct what it names: the host agent goes on by itself as soon as the node starts"
+                    };
                     self.wait(reason(code, run.host.to_string(), why, remedy));
                 }
             }
@@ -246,6 +255,8 @@ impl Work<'_> {
             {
                 let rollout = self.rollout.id.clone();
                 self.commands.push(Cmd::AbandonToken { rollout, token });
+            } else if let Some(turn) = self.rollout.plan.turn.as_ref().filter(|_| run.is_lent()) {
+                self.wait(turns::taken(self.rollout, turn));
             } else if !self.wait_for_readmission(&run.host) && !self.view.is_connected(&run.host) {
                 self.wait_for_agent(&run.host, "it has to bring the host up and close its lock");
             }

@@ -190,6 +190,11 @@ impl Work<'_> {
                 .iter()
                 .find(|p| p.host == other && p.cluster == cluster)
                 .and_then(|p| p.refusal.clone());
+            let remedy = if refusal.is_none() && self.view.is_connected(&other) {
+                "if that lasts, see whether the disk with its host agent's state answers".to_owned()
+            } else {
+                start_agent(&other)
+            };
             let (code, evidence) = match refusal {
                 Some((code, why)) => (
                     code,
@@ -212,8 +217,7 @@ impl Work<'_> {
                 other.to_string(),
                 evidence,
                 format!(
-                    "{}; only if the host is switched off for good: `{}`",
-                    start_agent(&other),
+                    "{remedy}; only if the host is switched off for good: `{}`",
                     operator_actions::declare_dead(self.state, &other)
                 ),
             ));
@@ -251,6 +255,12 @@ pub fn next_in_order(
 ) -> Result<Option<Choice>, Vec<Reason>> {
     let left: Vec<&HostId> = rollout.hosts.iter().filter(|h| !h.ended()).map(|h| &h.host).collect();
     let Some(first) = left.first() else { return Ok(None) };
+    if let Some(turn) = &rollout.plan.turn {
+        return Ok(Some(Choice {
+            host: turn.host.clone(),
+            reason: format!("for `{}`", turn.tool),
+        }));
+    }
     let input = Input::of_rollout(state, view, rollout, Moment::Grant, None, now_ms);
     let leader = input.leader().map_err(|reason| vec![reason])?;
     let topology = Topology::read(state, view, &rollout.cluster);

@@ -17,12 +17,16 @@ use crate::{
     locks,
     operator_actions::{self, reason, start_agent},
     state::HostRun,
+    turns,
     view::cluster::reads_cluster_nodes,
 };
 
 pub(super) fn cluster_free(input: &Input<'_>) -> Answer {
     let mut verdict = Verdict::default();
-    if let Some(active) = input.state.active(input.cluster) {
+    let Some(active) = input.state.active(input.cluster) else { return Ok(verdict) };
+    if let Some(turn) = &active.plan.turn {
+        verdict.wait(turns::taken(active, turn));
+    } else {
         verdict.block(reason(
             Code::ClusterBusy,
             input.cluster.to_string(),
@@ -244,9 +248,32 @@ pub(super) fn host_checks(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
+/// Before a host goes down all count, but one whose turn it is for just that. Afterwards it alone does: a tool that has
+/// only planned its reboot is not done.
+pub(super) fn other_tools(input: &Input<'_>) -> Answer {
+    let mut verdict = Verdict::default();
+    for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
+        let has_turn = input.turn.is_some_and(|turn| turn.host == *host);
+        if has_turn != (input.moment == Moment::After) {
+            continue;
+        }
+        // Other gates say that nothing is known of it.
+        let Ok(facts) = input.host_facts(host) else { continue };
+        for tool in &facts.other_tools {
+            let remedy =
+                "it goes on by itself when that is over; `shutdown -c` there cancels a reboot";
+            verdict.wait(reason(Code::OtherTool, host.to_string(), tool.detail.clone(), remedy));
+        }
+    }
+    Ok(verdict)
+}
+
 /// Says how a host is upgraded whose nodes do not start any more, for example because those that are new
 /// already refuse them. None where it is not to be upgraded, or its turn has begun.
 fn upgrade_next(input: &Input<'_>, host: &HostId) -> Option<String> {
+    if input.turn.is_some() {
+        return None;
+    }
     let start = format!(
         "`grayfin rollout start {} --to {} --override {}=REASON`",
         input.cluster,

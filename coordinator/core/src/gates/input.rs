@@ -7,7 +7,7 @@ use grayfin_types::{
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
     host::{HostFacts, ProcessState},
     ids::NodeRole,
-    plan::{CanarySpec, Override, Plan, Policy},
+    plan::{CanarySpec, Override, Plan, Policy, Turn},
     rollout::HostPhase,
     rule::rule,
     text::duration,
@@ -67,6 +67,8 @@ pub struct Input<'a> {
     pub proof_accepted: bool,
     /// The canary.
     pub canary: &'a CanarySpec,
+    /// What another tool wants, where nothing is upgraded.
+    pub turn: Option<&'a Turn>,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
 }
@@ -96,6 +98,7 @@ impl<'a> Input<'a> {
             compat_accepted: Some("the rollout was started with it"),
             proof_accepted: true,
             canary: &plan.canary,
+            turn: plan.turn.as_ref(),
             rollout: Some(rollout),
         }
     }

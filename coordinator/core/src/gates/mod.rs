@@ -91,7 +91,8 @@ pub fn ask(gates: impl IntoIterator<Item = Gate>, input: &Input<'_>) -> Vec<Find
 
 /// Asks every gate of the input's moment.
 pub fn ask_all(input: &Input<'_>) -> Vec<Finding> {
-    ask(Gate::asked(input.moment), input)
+    let counts = |gate: &Gate| input.turn.is_none() || !gate.row().for_upgrades;
+    ask(Gate::asked(input.moment).filter(counts), input)
 }
 
 fn finding(gate: Gate, (decision, note): (Decision, Option<String>), input: &Input<'_>) -> Finding {
@@ -242,6 +243,7 @@ struct Row {
     ask: fn(&Input<'_>) -> Answer,
     overridable: bool,
     may_wait: bool,
+    for_upgrades: bool,
 }
 
 const fn row(
@@ -250,7 +252,7 @@ const fn row(
     moments: &'static [Moment],
     ask: fn(&Input<'_>) -> Answer,
 ) -> Row {
-    Row { name, rule, moments, ask, overridable: false, may_wait: false }
+    Row { name, rule, moments, ask, overridable: false, may_wait: false, for_upgrades: false }
 }
 
 impl Row {
@@ -258,6 +260,11 @@ impl Row {
     /// have no override.
     const fn overridable(self) -> Self {
         Self { overridable: true, ..self }
+    }
+
+    /// It is not asked for the turn of another tool: it is about software, or about how Grayfin stops and starts nodes.
+    const fn for_upgrades(self) -> Self {
+        Self { for_upgrades: true, ..self }
     }
 
     /// A rollout may start while it waits: it is asked again before each host, and clears by itself.
@@ -321,13 +328,16 @@ gates! {
         => row("config-equal", "S1", &[Start, Grant], host_agents::config_equal),
     /// The host agents found nothing wrong.
     HostChecks: "the host agents found nothing wrong"
-        => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable(),
+        => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable().for_upgrades(),
     /// Every node is up and answers.
     NodesUp: "every node is up and answers"
         => row("nodes-up", "S4", &[Start, Grant, FirstPermit, After], host_agents::nodes_up).overridable(),
+    /// No reboot is planned on a host of the cluster, and no package manager is at work there.
+    OtherTools: "no other tool is about to take a host down"
+        => row("other-tools", "S4", &[Start, Grant, FirstPermit, After], host_agents::other_tools).overridable().may_wait(),
     /// Nodes answer with the target version.
     Versions: "every node runs the new version"
-        => row("versions", "S7", &[After, End], after_host::versions),
+        => row("versions", "S7", &[After, End], after_host::versions).for_upgrades(),
     /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], stays_up::leader_clear),
@@ -360,37 +370,37 @@ gates! {
         => row("recovery-idle", "S7", &[Start, Grant, After], after_host::recovery_idle).overridable().may_wait(),
     /// The vendor supports the upgrade host by host, or an operator accepted the risk.
     Compat: "the versions can run side by side"
-        => row("compat", "S12", &[Start], software::compat),
+        => row("compat", "S12", &[Start], software::compat).for_upgrades(),
     /// No setting is known to keep the target from starting.
     StartBlockers: "nothing known keeps the new version from starting"
-        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable(),
+        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable().for_upgrades(),
     /// The target is not older than what is installed.
     Downgrade: "the new version is not older"
-        => row("downgrade", "S12", &[Start], software::downgrade),
+        => row("downgrade", "S12", &[Start], software::downgrade).for_upgrades(),
     /// The target has the installed variant.
     Variant: "the package fits the installed build"
-        => row("variant", "S5", &[Start], software::variant),
+        => row("variant", "S5", &[Start], software::variant).for_upgrades(),
     /// The package is there, intact and the same everywhere.
     Package: "every host has the same complete package"
-        => row("package", "S5", &[Start], software::package),
+        => row("package", "S5", &[Start], software::package).for_upgrades(),
     /// There is room for backup, upgrade and ledger.
     Room: "there is room for backup and upgrade"
-        => row("room", "S5", &[Start], software::room).overridable(),
+        => row("room", "S5", &[Start], software::room).overridable().for_upgrades(),
     /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
-        => row("plugins", "S5", &[Start], software::plugins).overridable(),
+        => row("plugins", "S5", &[Start], software::plugins).overridable().for_upgrades(),
     /// The licence lets the target start.
     Licence: "the licence covers the new version"
-        => row("licence", "S5", &[Start, Grant], software::licence).overridable(),
+        => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_upgrades(),
     /// What lives only in memory is provided for or accepted by name.
     MemoryLoss: "nothing that lives only in memory is lost"
-        => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable(),
+        => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_upgrades(),
     /// The predicted time down is within DolphinDB's recovery wait, or more is allowed.
     RecoveryWait: "DolphinDB copies nothing while a host is down, or has room for it"
-        => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable(),
+        => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_upgrades(),
     /// Every DolphinDB controller ends when it is told to, or may be killed.
     ControllersEnd: "every controller ends on SIGTERM"
-        => row("controllers-end", "S5", &[Start], stays_up::controllers_end).overridable(),
+        => row("controllers-end", "S5", &[Start], stays_up::controllers_end).overridable().for_upgrades(),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
         => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),
@@ -399,5 +409,5 @@ gates! {
         => row("campaign", "S9", &[Grant, FirstPermit], start_options::campaign),
     /// The canary writes, and not on the host that is to go down.
     Canary: "the canary can write"
-        => row("canary", "S11", &[Start, Grant], start_options::canary).overridable(),
+        => row("canary", "S11", &[Start, Grant], start_options::canary).overridable().for_upgrades(),
 }

@@ -4,7 +4,7 @@ use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId,
     host::ProcessState,
     host_sequence::{Happened, SequenceState, Step},
-    rollout::{Explanation, HostPhase, HostStatus, RolloutState},
+    rollout::{Explanation, HostPhase, HostStatus, RolloutState, RolloutStatus},
     situation::{HostGroup, HostNow, Progress},
     text::{part, typed},
     why::{Finding, Reason},
@@ -18,18 +18,23 @@ use crate::{
     situation::LeadersView,
     state::{HostRun, Rollout, Staging, State},
     temporary_settings::open,
+    turns,
     view::View,
 };
 
 // ----
 // Where each host stands.
 
-/// Says as much as a status tells. `state` is that of the rollout.
-pub(super) fn bare(run: &HostStatus, state: RolloutState) -> HostNow {
+/// Says as much as a status tells.
+pub(super) fn bare(run: &HostStatus, status: &RolloutStatus) -> HostNow {
     HostNow {
         host: run.host.clone(),
         group: group(run),
-        step: step(run, state),
+        step: if status.turn.is_some() {
+            turns::step(run).to_owned()
+        } else {
+            step(run, status.state)
+        },
         progress: None,
         started_ms: run.started_ms,
         ended_ms: run.ended_ms,
@@ -67,6 +72,7 @@ pub(crate) fn goes_back(
         }
         Some(
             SequenceState::Failed { .. }
+            | SequenceState::Lent
             | SequenceState::Up
             | SequenceState::Refused { .. }
             | SequenceState::Undone { .. }
@@ -142,7 +148,8 @@ fn failure(run: &HostStatus) -> String {
             format!("failed while {}, the old version runs again", doing(*step))
         }
         Some(SequenceState::Up) => "is up, but not every check passes".to_owned(),
-        Some(SequenceState::Running { .. } | SequenceState::Closed) | None => "failed".to_owned(),
+        Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
+        | None => "failed".to_owned(),
     }
 }
 
@@ -291,7 +298,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
         next,
         way_back: way_back(rollout, in_turn),
         way_forward: in_turn
-            .filter(|run| operator_actions::started_new(run))
+            .filter(|run| operator_actions::started_new(run) && rollout.plan.turn.is_none())
             .map(|run| operator_actions::repair(rollout, run, &is_down))
             .unwrap_or_default(),
         commands: operator_actions::commands(state, rollout),
@@ -309,6 +316,10 @@ pub(crate) fn add_obstacles(
     now_ms: u64,
 ) {
     let in_turn = rollout.host_in_turn();
+    if waiting.is_empty() && in_turn.is_some_and(HostRun::is_lent) {
+        // A wait is recorded a moment after it has begun.
+        waiting.extend(rollout.plan.turn.iter().map(|turn| turns::taken(rollout, turn)));
+    }
     if let Some(run) = in_turn.filter(|_| waiting.is_empty() && !rollout.state.is_final()) {
         *waiting = missed_at_work(state, view, rollout, run, now_ms);
     }
@@ -332,7 +343,7 @@ pub(crate) fn add_obstacles(
 
 fn in_turn_now(rollout: &Rollout, run: &HostRun) -> String {
     match run.phase() {
-        HostPhase::Working { step } => {
+        HostPhase::Working { step } if rollout.plan.turn.is_none() => {
             let back = goes_back(run.phase(), run.sequence(), rollout.state);
             let deed = if back { "its upgrade is being undone" } else { "it is being upgraded" };
             format!("{deed} now, at step `{step}` ({})", doing(step))
@@ -340,6 +351,7 @@ fn in_turn_now(rollout: &Rollout, run: &HostRun) -> String {
         HostPhase::Waiting
         | HostPhase::Staged
         | HostPhase::Granting
+        | HostPhase::Working { .. }
         | HostPhase::Recovering
         | HostPhase::Closing
         | HostPhase::Done
@@ -389,6 +401,9 @@ fn gates_now(
 }
 
 fn way_back(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
+    if rollout.plan.turn.is_some() {
+        return "not needed: Grayfin changes nothing in a turn".to_owned();
+    }
     let done: Vec<String> = rollout
         .hosts
         .iter()
@@ -464,7 +479,7 @@ fn way_back_of(rollout: &Rollout, run: &HostRun) -> String {
         Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
             format!("not needed: `{host}` runs the old version")
         }
-        Some(SequenceState::Closed) | None => {
+        Some(SequenceState::Lent | SequenceState::Closed) | None => {
             format!("not needed: nothing was done on `{host}` yet")
         }
     }

@@ -115,6 +115,7 @@ fn one(
                 started_ms: run.started_ms,
                 ended_ms: run.ended_ms,
                 backup: run.backup.clone(),
+                units_down: run.units_down.clone(),
             })
             .collect(),
         waiting: waiting(rollout, now),
@@ -123,6 +124,7 @@ fn one(
         leader_changes: rollout.leader_changes,
         last_seq: rollout.last_seq,
         by: rollout.by.clone(),
+        turn: rollout.plan.turn.clone(),
         started_ms: rollout.started_ms,
         ended_ms: rollout.ended_ms,
         stale: view.is_none(),

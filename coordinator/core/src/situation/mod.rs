@@ -9,7 +9,7 @@ pub mod lists;
 use grayfin_types::{
     Code,
     host_sequence::{SequenceState, Step},
-    plan::{self, HostPlan},
+    plan::HostPlan,
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
     situation::{HostGroup, OperatorAction, Progress, Situation, Standing, Wait},
     text::{count, duration, some, time},
@@ -19,9 +19,10 @@ use grayfin_types::{
 use crate::{
     forecast::Forecast,
     gates::{self, Gate, Input, Moment},
-    locks,
+    locks, notices,
     operator_actions::{self, RolloutAction},
     state::{CanaryPhase, HostRun, Rollout, State},
+    turns,
     view::View,
     windows::is_for_later,
 };
@@ -69,7 +70,7 @@ pub fn of(
     let goes_on = matches!(now.standing, Standing::Works | Standing::Waits)
         && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
         && !now.waits.iter().any(|wait| is_for_later(wait.code));
-    if goes_on {
+    if goes_on && rollout.plan.turn.is_none() {
         seen.forecast(&mut now);
     }
     now
@@ -84,11 +85,11 @@ pub fn bare(status: &RolloutStatus, wall_ms: u64) -> Situation {
     Situation {
         at_ms: wall_ms,
         standing,
-        now: headline(status),
+        now: headline(status) + &units_down(status),
         since_ms: status.waiting_since_ms.filter(|_| stands),
         limit_ms: None,
         left: None,
-        hosts: status.hosts.iter().map(|run| hosts::bare(run, status.state)).collect(),
+        hosts: status.hosts.iter().map(|run| hosts::bare(run, status)).collect(),
         leader: None,
         canary: canary(&status.canary),
         waits,
@@ -174,6 +175,9 @@ fn in_turn(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
 
 /// Says what happens now.
 fn headline(status: &RolloutStatus) -> String {
+    if let Some(run) = status.hosts.first().filter(|_| status.turn.is_some()) {
+        return turns::headline(status.state, run);
+    }
     let (all, target) = (status.hosts.len(), &status.target);
     let done = status.hosts.iter().filter(|run| run.phase == HostPhase::Done).count();
     let turn = in_turn(status);
@@ -216,6 +220,10 @@ fn headline(status: &RolloutStatus) -> String {
         RolloutState::Aborted => format!("aborted, {done} of {} done", some(all, "host")),
         RolloutState::Failed => "failed".to_owned(),
     }
+}
+
+fn units_down(status: &RolloutStatus) -> String {
+    notices::units_down(status.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())))
 }
 
 fn preparing(ready: usize, all: usize) -> String {
@@ -332,8 +340,8 @@ impl LeadersView<'_> {
 
     /// Says how far a wait is that takes a known time.
     fn progress(&self, reason: &Reason, alike: usize) -> Option<Progress> {
-        if self.rollout.halted.is_some() {
-            // It was waited for in vain, and is not any more.
+        if self.rollout.halted.is_some() || self.rollout.plan.turn.is_some() {
+            // It was waited for in vain, and is not any more; or there is no upgrade to speak of.
             return None;
         }
         let policy = &self.rollout.plan.policy;
@@ -395,11 +403,11 @@ impl LeadersView<'_> {
         }
         let since_ms = self.view.turns.get(id)?.since_ms?;
         // Its agent says for how long it goes on trying.
-        let is_stuck = self.view.trouble_of(run, self.now_ms).is_some();
+        let is_stuck = self.view.trouble_of(run, self.now_ms).is_some() || run.is_lent();
         let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
             let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
             let undo = goes_back(run.phase(), run.sequence(), self.rollout.state);
-            Some(plan::step_limit_ms(step, undo, policy, nodes))
+            Some(self.rollout.plan.step_limit_ms(step, undo, nodes))
         } else {
             None
         };
@@ -517,15 +525,19 @@ fn timed(reason: &Reason, so_far: &Progress) -> Option<String> {
 
 /// Lists the commands that are accepted now, the most likely one first.
 fn actions_of(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
-    if rollout.state == RolloutState::Succeeded {
+    let verbs = operator_actions::possible(state, rollout);
+    let lent = rollout.hosts.iter().any(HostRun::is_lent);
+    let is_over = rollout.plan.turn.is_some() && verbs.is_empty() && !lent;
+    if rollout.state == RolloutState::Succeeded || is_over {
         return Vec::new();
     }
-    let verbs = operator_actions::possible(state, rollout);
     let forgotten = state.lock_of(&rollout.id).is_some_and(|held| held.forgotten);
     let commands = operator_actions::commands(state, rollout);
-    if forgotten || verbs.is_empty() {
+    if forgotten || lent || verbs.is_empty() {
         let effect = if forgotten {
             "break the lock: the new agent of its host does not know it"
+        } else if lent {
+            "only if the tool is gone: wait for the nodes, and end the turn"
         } else {
             "start again; finished hosts are skipped"
         };
@@ -550,6 +562,10 @@ fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
             "check again, and go on".to_owned()
         }
         RolloutAction::Resume => "go on".to_owned(),
+        RolloutAction::Retry if rollout.plan.turn.is_some() => format!("look at {host} again"),
+        RolloutAction::Abort if rollout.plan.turn.is_some() => {
+            "end the turn when the nodes are up".to_owned()
+        }
         RolloutAction::Retry if run.is_none() => "prepare the host again".to_owned(),
         RolloutAction::Retry if run.is_some_and(operator_actions::is_as_before) => {
             format!("upgrade {host} again from the beginning")
@@ -581,7 +597,9 @@ fn abort(run: &HostRun, rollout: &Rollout) -> String {
             format!("bring {host} back, if its metadata is as in the backup again")
         }
         _ if forward => format!("start {host} with {target}, then end the rollout"),
-        Some(SequenceState::Running { .. } | SequenceState::Failed { .. }) => {
+        Some(
+            SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Failed { .. },
+        ) => {
             format!("bring {host} back to the old version, then end the rollout")
         }
         Some(

@@ -339,6 +339,8 @@ pub enum Action {
     },
     /// Undo what was done on the held host (S12 allowing).
     RollbackHost,
+    /// The tool that had the turn of the host has ended.
+    GiveBack,
     /// Break the lock; fails if the token has changed.
     #[serde(rename = "break_hold")]
     BreakLock {
@@ -375,6 +377,7 @@ impl Action {
             Self::Retry => "retry",
             Self::Skip { .. } => "skip",
             Self::RollbackHost => "rollback-host",
+            Self::GiveBack => "give back",
             Self::BreakLock { .. } => "break",
             Self::AttestPoweredOff { .. } => "attest-powered-off",
             Self::Readmit { .. } => "readmit",

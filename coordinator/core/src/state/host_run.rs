@@ -15,7 +15,7 @@
 //!  waiting, staged ──left_out──► skipped              any with a lock ──lock_broken──► failed
 //! ```
 //!
-//! `step_began`, `permit_answered` and `noted` change what is known within a state. What the host does itself has its
+//! `step_began`, `permit_answered`, `given_back` and `noted` change what is known within a state. What the host does itself has its
 //! home in `grayfin_agent_core::host_sequence`.
 
 use grayfin_types::{
@@ -101,6 +101,9 @@ pub struct HostRun {
     pub ended_ms: Option<u64>,
     /// Name and bytes of its backup.
     pub backup: Option<(String, u64)>,
+    /// Units that systemd had stopped together with its nodes, and that did not start again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub units_down: Vec<String>,
     /// When progress was recorded last, by the host's own wall clock.
     pub progress_ms: u64,
     /// About how many bytes of its agent's reports the events keep.
@@ -146,6 +149,7 @@ impl HostRun {
             started_ms: None,
             ended_ms: None,
             backup: None,
+            units_down: Vec::new(),
             progress_ms: 0,
             reported_bytes: 0,
         }
@@ -215,6 +219,10 @@ impl HostRun {
         self.noted(state);
         match state {
             SequenceState::Running { step } => self.phase = HostPhase::Working { step: *step },
+            SequenceState::Lent => {
+                self.phase = HostPhase::Working { step: Step::Stop };
+                self.disturbed = true;
+            }
             SequenceState::Up => {
                 self.phase = HostPhase::Recovering;
                 self.retry_when_up = false;
@@ -237,6 +245,12 @@ impl HostRun {
     /// The same while nothing follows from it: its lock is being closed, or was broken.
     pub fn noted(&mut self, state: &SequenceState) {
         self.sequence = Some(state.clone());
+    }
+
+    /// The tool that it was lent to has ended.
+    pub fn given_back(&mut self) {
+        self.step_began(Step::Join, false);
+        self.noted(&SequenceState::Running { step: Step::Join });
     }
 
     /// An operator has its agent go on, or back, from this step.
@@ -343,6 +357,11 @@ impl HostRun {
     /// Tells whether its agent was permitted to stop nodes under a lock that is not closed yet.
     pub const fn disturbed(&self) -> bool {
         self.disturbed
+    }
+
+    /// Tells whether another tool has it.
+    pub const fn is_lent(&self) -> bool {
+        matches!(self.sequence, Some(SequenceState::Lent))
     }
 
     /// Tells whether its turn comes again when it is up.

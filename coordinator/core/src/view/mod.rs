@@ -251,7 +251,7 @@ impl View {
         if report.position == 0 && matches!(report.happened, Happened::Failed { .. }) {
             let seen = Timed { at_ms: now_ms, value: report.clone() };
             self.troubles.insert(report.host.clone(), seen);
-        } else if report.position > 0 {
+        } else if report.position > 0 || matches!(report.happened, Happened::Progress { .. }) {
             self.troubles.remove(&report.host);
         }
     }

@@ -56,10 +56,7 @@ fn events() -> Vec<Event> {
                 reasons: Vec::new(),
             },
         ),
-        (
-            3_000,
-            report(Step::Stop, Happened::Finished { took_ms: 1_000, backup: None }, "3 of 3 gone"),
-        ),
+        (3_000, report(Step::Stop, Happened::finished(1_000), "3 of 3 gone")),
         (
             4_000,
             report(
@@ -110,12 +107,12 @@ fn events_as_plain_lines() {
 22:13:20    2  the rollout is running
 22:13:21    3  db2 is next; the other hosts must agree, token 7
 22:13:21    4  db1 agrees, token 7
-22:13:21    5  db2: upgrade begins, token 7; db2 is first
+22:13:21    5  db2: its turn begins, token 7; db2 is first
 22:13:22    6  db2: stopping
 22:13:22    7  db2: may stop controller ctl2
 22:13:23    8  db2: stopping took 1.0 s (3 of 3 gone)
 22:13:24    9  db2: backing up, 1.0 of 3.0 MiB
-22:13:29   10  db2: is up on the new version
+22:13:29   10  db2: is up
 22:13:29   11  waits: /db/1: chunk c1 is RECOVERING at version 3 (GF0405)
 22:13:30   12  the leading DolphinDB controller changed from ctl1 to ctl3
 22:13:30   13  canary: 0 lost of 1,000 rows read back, longest gap 0.3 s";

@@ -43,6 +43,7 @@ const START_MS: u64 = 1_700_000_000_000;
 
 fn host_status(host: &str, phase: HostPhase, started_ms: Option<u64>) -> HostStatus {
     HostStatus {
+        units_down: Vec::new(),
         host: host.parse().unwrap(),
         phase,
         sequence: None,
@@ -89,6 +90,7 @@ pub(crate) fn status() -> RolloutStatus {
         started_ms: START_MS,
         ended_ms: None,
         stale: false,
+        turn: None,
         situation: None,
     }
 }

@@ -16,4 +16,5 @@ mod restarts;
 mod sequence;
 mod staging;
 mod temporary;
+mod turns;
 mod undoing;

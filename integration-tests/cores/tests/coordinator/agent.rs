@@ -461,7 +461,7 @@ impl PlayedHostAgent {
         if self.staging {
             self.staging = false;
             self.report(Token(0), Step::Stage, Happened::Started);
-            self.report(Token(0), Step::Stage, Happened::Finished { took_ms: 1, backup: None });
+            self.report(Token(0), Step::Stage, Happened::finished(1));
         }
         self.write_canary();
         self.step(model, connected, now_ms);
@@ -579,12 +579,12 @@ impl PlayedHostAgent {
         match next {
             Some(next) => {
                 lock.step = next;
-                self.report(token, step, Happened::Finished { took_ms: 1, backup: None });
+                self.report(token, step, Happened::finished(1));
                 self.report(token, next, Happened::Started);
             }
             None => {
                 lock.ended = Some(SequenceState::Up);
-                self.report(token, step, Happened::Finished { took_ms: 1, backup: None });
+                self.report(token, step, Happened::finished(1));
                 self.report(token, step, Happened::State { state: SequenceState::Up });
             }
         }

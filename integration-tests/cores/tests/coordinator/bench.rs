@@ -99,6 +99,7 @@ impl Bench {
             compat_accepted: self.accepted.as_deref(),
             proof_accepted: false,
             canary: &self.canary,
+            turn: None,
             rollout: None,
         };
         judge(&input)

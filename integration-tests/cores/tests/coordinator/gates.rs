@@ -37,6 +37,7 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::LocksClosed,
         Gate::DebtsPaid,
         Gate::HostChecks,
+        Gate::OtherTools,
         Gate::StartBlockers,
         Gate::RecoveryWait,
         Gate::ControllersEnd,
@@ -183,6 +184,20 @@ fn partition_capacity_lets_one_zone_be_short() {
     let mut bench = Bench::new(2);
     bench.cluster().zones = vec![two];
     bench.stops(Gate::PartitionCapacity, Code::PartitionCapacity, "db1");
+}
+
+#[test]
+fn a_reboot_that_is_planned_keeps_every_host_up_and_no_host_from_being_done() {
+    let mut bench = Bench::new(3);
+    bench.goes(Gate::OtherTools);
+    let (subject, detail) = ("shutdown".to_owned(), "a reboot is planned".to_owned());
+    bench.host(2).other_tools.push(Problem { code: Code::OtherTool, subject, detail });
+    for moment in [Moment::Start, Moment::Grant, Moment::FirstPermit] {
+        bench.moment = moment;
+        bench.holds(Gate::OtherTools, Code::OtherTool, "db2");
+    }
+    bench.moment = Moment::After;
+    bench.goes(Gate::OtherTools);
 }
 
 #[test]

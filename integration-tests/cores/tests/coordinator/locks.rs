@@ -59,7 +59,7 @@ impl Group {
     }
 
     fn staged(&mut self, host: &HostId, name: &str) {
-        self.report(host, name, Token(0), Happened::Finished { took_ms: 1, backup: None });
+        self.report(host, name, Token(0), Happened::finished(1));
     }
 
     fn report(&mut self, host: &HostId, name: &str, token: Token, happened: Happened) {

@@ -172,7 +172,7 @@ mod tests {
     }
 
     fn one(name: &str, from: u64) -> Vec<(u64, Body)> {
-        let finished = Happened::Finished { took_ms: 0, backup: None };
+        let finished = Happened::finished(0);
         let (id, token) = (host(name), Token(7));
         vec![
             (from + 10, Body::TokenAllotted { host: id.clone(), token }),

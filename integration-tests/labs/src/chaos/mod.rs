@@ -3,6 +3,8 @@
 //! Whoever judges is not asked of Grayfin: the observer sees every process, the canary's rows are read
 //! back, every node is asked for its version. A rollout that halts is asked why, and what its reason says
 //! clears it is done.
+//!
+//! `cargo lab chaos` takes half an hour on two cores; `cargo lab suite --part chaos` does a little of it.
 
 mod faults;
 mod tally;

@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(choose(&all(), Some("cuts::two")).unwrap(), ["cuts::two"]);
         let error = choose(&all(), Some("cut")).unwrap_err().to_string();
         assert!(
-            error.starts_with("there is no part `cut`: gate, root, fresh, coordinators,"),
+            error.starts_with("there is no part `cut`: gate, root, fresh, reboot, coordinators,"),
             "{error}"
         );
     }

@@ -1,6 +1,6 @@
 //! Tests that `cargo test` leaves out, although they need no lab.
 
-use std::ffi::OsString;
+use std::{env, path::Path};
 
 use anyhow::{Context, ensure};
 
@@ -14,17 +14,20 @@ pub(super) enum LeftOut {
     Root,
     /// They are never the same twice: a change that has nothing to do with it must not fail by them.
     Fresh,
+    /// A machine under emulation is shut down by its systemd, which takes minutes.
+    Reboot,
 }
 
 impl LeftOut {
     /// All of them.
-    pub(super) const ALL: [Self; 2] = [Self::Root, Self::Fresh];
+    pub(super) const ALL: [Self; 3] = [Self::Root, Self::Fresh, Self::Reboot];
 
     /// The part's name.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Root => "root",
             Self::Fresh => "fresh",
+            Self::Reboot => "reboot",
         }
     }
 
@@ -38,25 +41,40 @@ impl LeftOut {
         Self::ALL.into_iter().filter(belongs).collect()
     }
 
-    /// Test programs, as Cargo is told them. All that they ignore belongs to this part.
-    const fn programs(self) -> &'static [&'static str] {
+    /// Test programs, as Cargo is told them, and which of the tests that they ignore.
+    const fn tests(self) -> (&'static str, &'static str) {
         match self {
-            Self::Root => &["--lib", "--test", "it"],
-            Self::Fresh => &["--test", "sim", "--test", "corpus"],
+            Self::Root => ("--lib --test it", "--skip reboot:: --skip ::benchmark_"),
+            Self::Fresh => ("--test sim --test corpus", ""),
+            Self::Reboot => ("--test it", "reboot::a_reboot_"),
         }
     }
 
     /// Why this user cannot run them.
     pub(super) fn obstacle(self) -> Option<&'static str> {
-        let is_root = rustix::process::geteuid().is_root();
-        (self == Self::Root && !is_root).then_some("these tests need root")
+        match self {
+            Self::Root => {
+                (!rustix::process::geteuid().is_root()).then_some("these tests need root")
+            }
+            Self::Fresh => None,
+            Self::Reboot => {
+                let has_kernel =
+                    env::var_os("GRAYFIN_KERNEL").is_some_and(|it| Path::new(&it).exists());
+                (!has_kernel).then_some(
+                    "it needs QEMU, cpio, systemd, D-Bus, and a kernel for x86-64 in GRAYFIN_KERNEL",
+                )
+            }
+        }
     }
 
     /// Runs them; what they say goes where this program's own words go.
     pub(super) fn run(self) -> anyhow::Result<()> {
-        let arguments = ["test", "--workspace"].iter().chain(self.programs());
-        let arguments = arguments.chain(&["--", "--ignored"]).map(OsString::from);
-        let status = binaries::cargo()?.args(arguments).status().context("run `cargo test`")?;
+        let (programs, tests) = self.tests();
+        let arguments = format!("test --workspace {programs} -- --ignored {tests}");
+        let status = binaries::cargo()?
+            .args(arguments.split_whitespace())
+            .status()
+            .context("run `cargo test`")?;
         ensure!(status.success(), "tests of the part `{}` failed", self.name());
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! `lab suite`: runs labs side by side, each in a process of its own, and says what became of them.
 //!
-//! A lab that failed by something that a busy machine can do, such as a deadline that passed, runs once more when the
-//! others are through. Anything else that fails ends the suite at once.
+//! One runs for each processor, and two at least. A lab that failed by something that a busy machine can do (a deadline
+//! that passed, an election too many, an address that somebody has taken) runs once more when the others are through.
+//! Anything else that fails ends the suite at once; so does a panic in the log of a host agent or a coordinator.
 
 mod choice;
 mod left_out;

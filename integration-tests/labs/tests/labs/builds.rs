@@ -3,7 +3,17 @@
 //!
 //! `GRAYFIN_OLDER_BUILD` names the folder with the older `grayfin` and `grayfin-agent`, development
 //! builds. Without it there is nothing to meet, and the suite says that it is skipped. Could run on a
-//! real cluster.
+//! real cluster. Two of its tests want a build with an older `FORM`, and fail with others.
+//!
+//! ```text
+//! git worktree add ../older COMMIT
+//! (cd ../older && cargo build --workspace --bin grayfin --bin grayfin-agent)
+//! GRAYFIN_OLDER_BUILD=$PWD/../older/target/debug cargo lab suite --part builds
+//! ```
+//!
+//! By hand: `cargo lab up --dir /tmp/lab --other-build DIR --other agent:2,coordinator:1`, and
+//! `cargo lab restart --dir /tmp/lab --build DIR agent:2` to replace a part. Without a lab, the tests `versions` of both
+//! programs play an older and a newer other side.
 
 use std::fs;
 use std::path::{Path, PathBuf};

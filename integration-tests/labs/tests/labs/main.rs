@@ -26,6 +26,7 @@
 //!
 //! **It waits, says for what, and then succeeds**
 //!
+//! - the volume of the backups or of a ledger hangs; a reboot is planned, or a package manager works
 //! - recovery does not end, or begins again; the leader moves again and again
 //! - a node of the new version dies after its start
 //! - another host's controller dies when everything is stopped, and no majority is left
@@ -34,6 +35,7 @@
 //!
 //! - the link is cut while a node would still have to be stopped
 //! - the volume of the ledger, of the backups or of the unpacked package is full or read-only
+//! - the volume of the software hangs beyond the limit of `upgrade`: nothing is undone before it answers again
 //! - somebody changes the installation or the new software meanwhile
 //! - `upgrade.sh` says success and changes nothing, fails after success, asks an unknown question, or never ends
 //! - a controller ignores SIGTERM, and SIGKILL is not allowed
@@ -79,11 +81,13 @@ mod fleets;
 mod full_disks;
 mod group_by_name;
 mod guards;
+mod hangs;
 mod helpers;
 mod lab;
 mod linear;
 mod locks;
 mod official_client;
+mod other_tools;
 mod package;
 mod packages;
 mod partitions;

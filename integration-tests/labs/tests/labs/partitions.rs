@@ -1,5 +1,8 @@
 //! Three coordinators and three hosts, each machine with a network of its own, and partitions of every
 //! kind while rollouts run. Networks need root: elsewhere this is skipped with a message, in CI it fails.
+//!
+//! Whoever is cut off must not confirm that it leads, must mark its answers as old, and must refuse changes. By hand:
+//! `cargo lab up --netns --coordinators 3`, with `ip` from iproute2.
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::{HostPhase, HostStatus, RolloutState};

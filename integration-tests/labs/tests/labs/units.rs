@@ -212,3 +212,44 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
     })
     .await;
 }
+
+/// On the second host the feed fails when it is started.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn units_that_stop_with_a_node_are_named_and_started_again_or_told_at_the_end() {
+    suite::in_lab(&options(), async |lab| {
+        install(lab).await?;
+        let unit =
+            |host, name: &str| Ok::<_, anyhow::Error>(home(lab, host)?.join("units").join(name));
+        for host in 1..=3 {
+            let fails = if host == 2 { "yes" } else { "no" };
+            let feed = format!("ActiveState=active\nRequiredBy=chart.service\nFails={fails}\n");
+            fs::write(unit(host, "feed.service")?, feed)?;
+            fs::write(unit(host, "chart.service")?, "ActiveState=active\n")?;
+            fs::write(unit(host, "off.service")?, "ActiveState=inactive\n")?;
+            let controller = unit(host, "db-controller.service")?;
+            let needed = "RequiredBy=feed.service off.service db-agent.service\n";
+            fs::write(&controller, fs::read_to_string(&controller)? + needed)?;
+        }
+        let says = async |command: &[&str], words: &str| {
+            let said = lab.cli(command).await?.out.split_whitespace().collect::<Vec<_>>().join(" ");
+            ensure!(said.contains(words), "{said}");
+            Ok(())
+        };
+        lab.wait_ready(TO, &CANARY).await?;
+        says(&["plan", "--to", TO], "systemd stops feed.service, chart.service together with")
+            .await?;
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_succeeded(&id, TO, observer).await?;
+        for host in [1, 3] {
+            for (name, state) in [("feed", "=active"), ("chart", "=active"), ("off", "=inactive")] {
+                let now = fs::read_to_string(unit(host, &format!("{name}.service"))?)?;
+                ensure!(now.contains(state), "`{name}` of host {host}: {now}");
+            }
+        }
+        says(&["rollout", "status", &id], "did not start again: feed.service on host44 rollout")
+            .await
+    })
+    .await;
+}

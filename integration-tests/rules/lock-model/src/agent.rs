@@ -258,7 +258,7 @@ impl Agents {
             }
             Input::Down => {
                 let nodes = vec!["node1".parse().expect("a word is a node's alias")];
-                life.event(Event::GoingDown { nodes }, self.exact);
+                life.event(Event::GoingDown { nodes, marks: Vec::new() }, self.exact);
                 Reply::Nothing
             }
             Input::Finish(fate) => {

@@ -101,7 +101,8 @@ impl Told {
     /// Leaves the words out.
     pub const fn of(state: &SequenceState) -> Self {
         match state {
-            SequenceState::Running { .. } => Self::Running,
+            // No tool takes a turn here. To the lock such a host is one at work: it cannot be closed.
+            SequenceState::Running { .. } | SequenceState::Lent => Self::Running,
             SequenceState::Up => Self::Up,
             SequenceState::Refused { .. } => Self::Refused,
             SequenceState::Undone { .. } => Self::Undone,

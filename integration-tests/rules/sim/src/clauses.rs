@@ -156,7 +156,9 @@ impl World {
             SequenceState::Failed { first_start: true, .. } => "sequence failed after first start",
             SequenceState::Failed { .. } => "sequence failed before first start",
             SequenceState::Undone { .. } => "sequence undone",
-            SequenceState::Running { .. } | SequenceState::Closed => "sequence ended oddly",
+            SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed => {
+                "sequence ended oddly"
+            }
         });
     }
 

@@ -125,7 +125,7 @@ impl World {
             return fail(code, &why);
         }
         let Some(token) = self.lock(h).map(|lock| lock.token) else { return Flow::Died };
-        let event = Event::GoingDown { nodes: self.aliases(nodes) };
+        let event = Event::GoingDown { nodes: self.aliases(nodes), marks: Vec::new() };
         match self.append(h, Body::Sequence { token, event }) {
             Written::Yes => {}
             Written::Illegal | Written::Full => return fail(Code::Aborted, "turned round"),

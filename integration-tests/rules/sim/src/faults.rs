@@ -18,6 +18,9 @@
 //! - **Settings of the cluster** (`temporary.rs`, `late.rs`): recovery is suspended and `datanodeRestartInterval` changed.
 //!   Controllers forget both when they restart, and carry calls out late.
 //! - **Operators** pause, resume, retry, abort, skip, roll back and break at bad moments, also with an old token.
+//!
+//! A new fault is one more arm here with a `tally.note`. Put the note's words into `tests/sometimes.txt`, so that a test
+//! fails when it stops happening. `cargo sim run --pairs` shows with which other faults it met.
 
 use grayfin_coordinator_core::State;
 use grayfin_types::{host_sequence::Step, ids::NodeRole};

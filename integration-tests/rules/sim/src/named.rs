@@ -19,6 +19,7 @@ impl World {
             Action::RollbackHost => {
                 ("rollout rollback-host", "not named when it was done: rollback-host")
             }
+            Action::GiveBack => ("turn", "not named when it was done: turn --end"),
             Action::BreakLock { .. } => ("lock break", "not named when it was done: lock break"),
             Action::AttestPoweredOff { .. } => {
                 ("host declare-dead", "not named when it was done: host declare-dead")

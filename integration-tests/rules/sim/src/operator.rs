@@ -234,6 +234,7 @@ impl World {
             | Action::Retry
             | Action::Skip { .. }
             | Action::RollbackHost
+            | Action::GiveBack
             | Action::AttestPoweredOff { .. }
             | Action::Readmit { .. } => None,
         };

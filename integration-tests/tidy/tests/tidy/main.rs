@@ -1,5 +1,6 @@
 //! What lints cannot say about the source, and whether the manual keeps up with it.
 
+mod blocking;
 mod door;
 mod manual;
 mod order;

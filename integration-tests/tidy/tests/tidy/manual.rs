@@ -148,7 +148,7 @@ fn every_step_has_a_file_and_a_place_in_the_manual_and_is_undone_if_it_can_be() 
         assert!(own.is_dir() || own.with_extension("rs").is_file(), "{} is missing", own.display());
         assert!(manual.contains(&format!("`{step}`")), "docs/operate/upgrade.md lacks `{step}`");
         let listed = undoable.contains(&format!("Step::{step:?}"));
-        let undone = calls.contains(&format!("self.undo_{step}(ctx)"));
+        let undone = calls.contains(&format!(".undo_{step}(ctx)"));
         assert_eq!(listed, undone, "`UNDOABLE` and what the host agent undoes differ: `{step}`");
     }
 }

@@ -184,7 +184,8 @@ impl Driver {
                     self.event(intent);
                 }
                 if matches!(step, Step::Quiesce | Step::Stop) && given.is_none() {
-                    self.event(Event::GoingDown { nodes: vec!["node43".parse().unwrap()] });
+                    let nodes = vec!["node43".parse().unwrap()];
+                    self.event(Event::GoingDown { nodes, marks: Vec::new() });
                 }
                 self.outcome = given.or_else(|| Some(Outcome::Ran(step, Ok(success()))));
             }
@@ -254,6 +255,7 @@ pub(crate) fn words(body: &Body) -> String {
 pub(crate) fn kind(state: &SequenceState) -> &'static str {
     match state {
         SequenceState::Running { .. } => "running",
+        SequenceState::Lent => "lent",
         SequenceState::Up => "up",
         SequenceState::Refused { .. } => "refused",
         SequenceState::Undone { .. } => "undone",

@@ -1,4 +1,4 @@
-//! Played host agents: the real protocol over real mTLS, and nothing behind it.
+//! Thousands of played host agents: when they call and look, how many are there, and how long an echo takes.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -6,25 +6,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use grayfin_proto::{
-    MESSAGE_MAX, WIRE,
     certificate_files::Files,
     certificates::{self, Identity},
-    documents,
-    v1::{
-        Document, FenceState, FromHost, Hello, Observe, Ping, from_host,
-        host_agent_link_client::HostAgentLinkClient, to_host,
-    },
+    v1::{Document, FromHost, Observe, Ping, from_host},
 };
-use grayfin_types::{Generation, HostId};
-use tokio::sync::{Semaphore, mpsc};
+use grayfin_types::{ClusterId, Generation, HostId, cluster::ClusterFacts};
+use played_agent::{Agent, Dialect, Machine, Out, World};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tonic::Status;
-use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use super::facts::Cluster;
 use super::site::Site;
 use crate::bench::table::Figure;
-use crate::wait;
+use crate::{suite::FROM, wait};
 
 /// How often each of them looks, as real ones do.
 const LOOK: Duration = Duration::from_secs(5);
@@ -53,25 +48,25 @@ pub(super) struct Fleet {
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// One host agent.
-struct Played {
+/// One host, as its agent sees it.
+#[derive(Debug)]
+struct Host {
     fleet: Arc<Fleet>,
     cluster: Arc<RwLock<Cluster>>,
     at: usize,
-    host: HostId,
-    files: Files,
-    /// What it says unasked, which never changes.
-    facts: Document,
-    measures: bool,
+    machine: Mutex<Machine>,
+    /// What it has said since its last full look, and when that was asked for. Writing it each time would cost the
+    /// machine as much as the coordinator takes to read it.
+    said: Mutex<Option<(u64, Document)>>,
+    /// In this session.
+    has_looked: AtomicBool,
 }
 
-/// What a host agent says to a coordinator.
-#[derive(Debug, Default)]
-struct Said {
-    /// When the last full look was asked for. Quick looks repeat the sizes that it found, and so its time.
-    full_ms: u64,
-    /// What it says unasked since then, if there was one.
-    facts: Option<Document>,
+/// One host agent.
+struct Played {
+    host: Arc<Host>,
+    agent: Arc<Agent<Host>>,
+    measures: bool,
 }
 
 /// Played host agents, until this is dropped: left alone, thousands of them would call for ever.
@@ -114,20 +109,31 @@ impl Fleet {
         cluster: &Arc<RwLock<Cluster>>,
         measures: bool,
     ) -> anyhow::Result<()> {
-        let known = read(cluster).clone();
-        for (at, host) in known.hosts.iter().enumerate() {
-            let played = Played {
-                fleet: Arc::clone(self),
-                cluster: Arc::clone(cluster),
-                at,
-                host: host.clone(),
-                files: certificate(site, host)?,
-                facts: documents::wrap(&known.host_facts(at, host, 0)),
-                measures: measures && at == 0,
-            };
+        let hosts = read(cluster).hosts.clone();
+        for (at, host) in hosts.iter().enumerate() {
+            let played = self.played(site, cluster, (at, host), measures && at == 0)?;
             self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(played.live());
         }
         Ok(())
+    }
+
+    fn played(
+        self: &Arc<Self>,
+        site: &Site,
+        cluster: &Arc<RwLock<Cluster>>,
+        (at, name): (usize, &HostId),
+        measures: bool,
+    ) -> anyhow::Result<Played> {
+        let host = Arc::new(Host {
+            fleet: Arc::clone(self),
+            cluster: Arc::clone(cluster),
+            at,
+            machine: Mutex::new(Machine::new(FROM.parse()?)),
+            said: Mutex::default(),
+            has_looked: AtomicBool::new(false),
+        });
+        let agent = Agent::new(&host, name, certificate(site, name)?, &self.address, Dialect::Same);
+        Ok(Played { host, agent, measures })
     }
 
     /// Starts so many host agents, three for each cluster, whose names begin alike.
@@ -176,10 +182,7 @@ impl Fleet {
     pub(super) async fn one_more(self: &Arc<Self>, site: &Site) -> anyhow::Result<Status> {
         let cluster = Cluster::new("late", 1)?;
         let host = cluster.hosts.first().context("one host")?.clone();
-        let facts = documents::wrap(&cluster.host_facts(0, &host, 0));
-        let files = certificate(site, &host)?;
-        let (fleet, cluster) = (Arc::clone(self), Arc::new(RwLock::new(cluster)));
-        let played = Played { fleet, cluster, at: 0, host, files, facts, measures: false };
+        let played = self.played(site, &Arc::new(RwLock::new(cluster)), (0, &host), false)?;
         match tokio::time::timeout(LOOK * 2, played.session(&mut Duration::default())).await {
             Ok(Err(status)) => Ok(status),
             Ok(Ok(())) | Err(_) => anyhow::bail!("it was taken"),
@@ -212,8 +215,32 @@ fn certificate(site: &Site, host: &HostId) -> anyhow::Result<Files> {
     Ok(files)
 }
 
-const fn from_host(message: from_host::Message) -> FromHost {
-    FromHost { message: Some(message) }
+impl World for Host {
+    const FULL_LOOK: Duration = Duration::ZERO;
+
+    fn cluster(&self) -> ClusterId {
+        read(&self.cluster).id.clone()
+    }
+
+    fn change<T>(&self, _: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
+        change(&mut self.machine.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn host_document(&self, host: &HostId, dialect: Dialect) -> Document {
+        if !self.has_looked.swap(true, Ordering::Relaxed) {
+            self.fleet.looked.fetch_add(1, Ordering::Relaxed);
+        }
+        let full_ms = self.change(host, |machine| machine.weighed.0);
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        said.take_if(|(at_ms, _)| *at_ms != full_ms);
+        let facts =
+            || (full_ms, dialect.wrap(&read(&self.cluster).host_facts(self.at, host, full_ms)));
+        said.get_or_insert_with(facts).1.clone()
+    }
+
+    fn observed(&self, from: &HostId, asked: &Observe) -> ClusterFacts {
+        read(&self.cluster).cluster_facts(from, asked.asked_ms, asked.known_scan)
+    }
 }
 
 impl Played {
@@ -228,125 +255,53 @@ impl Played {
         }
     }
 
-    fn hello(&self) -> Hello {
-        let cluster = read(&self.cluster).id.to_string();
-        Hello {
-            agent_version: "0.1.0".to_owned(),
-            wire: WIRE,
-            host: self.host.to_string(),
-            clusters: vec![cluster.clone()],
-            ledger_id: played::ledger(&self.host).to_string(),
-            ledger_position: 1,
-            boot_id: "boot".to_owned(),
-            fences: vec![FenceState { cluster, ..FenceState::default() }],
-            ..Hello::default()
-        }
-    }
-
     async fn session(&self, within: &mut Duration) -> Result<(), Status> {
-        let turn = self.fleet.calling.acquire().await;
-        let channel = self.files.channel(&self.fleet.address);
-        let channel = channel.map_err(|error| Status::internal(error.to_string()))?;
-        let mut client = HostAgentLinkClient::new(channel)
-            .max_decoding_message_size(MESSAGE_MAX)
-            .max_encoding_message_size(MESSAGE_MAX);
-        let (to, outgoing) = mpsc::channel(8);
-        let gone = |_| Status::cancelled("the session is gone");
-        to.send(from_host(from_host::Message::Hello(self.hello()))).await.map_err(gone)?;
-        let mut from = client.session(ReceiverStream::new(outgoing)).await?.into_inner();
-        let first = from.message().await?.and_then(|message| message.message);
-        let Some(to_host::Message::Welcome(welcome)) = first else {
-            return Err(Status::internal("no welcome"));
-        };
-        *within = Duration::from_millis(welcome.come_back_within_ms.into());
+        let fleet = &self.host.fleet;
+        let turn = fleet.calling.acquire().await;
+        let session = self.agent.connect(self.agent.hello()).await?;
+        *within = Duration::from_millis(session.2.come_back_within_ms.into());
         drop(turn);
-        let mut here = Here::new(&self.fleet);
-        let begin = tokio::time::Instant::now() + LOOK.mul_f64(rand::random_range(0.0..1.0));
-        let mut look = tokio::time::interval_at(begin, LOOK);
-        let mut ping = tokio::time::interval(PING);
-        let mut asked: Option<(u64, Instant)> = None;
-        let (mut nonce, mut said) = (0, Said::default());
-        loop {
-            tokio::select! {
-                message = from.message() => {
-                    let Some(message) = message? else { return Ok(()) };
-                    match message.message {
-                        Some(to_host::Message::Observe(wanted)) => {
-                            for facts in self.look(&wanted, &mut said) {
-                                to.send(facts).await.map_err(gone)?;
-                            }
-                        }
-                        Some(to_host::Message::Ping(echo)) => {
-                            if let Some((_, at)) = asked.take_if(|(nonce, _)| *nonce == echo.nonce) {
-                                self.note(at.elapsed());
-                            }
-                        }
-                        Some(_) | None => {}
-                    }
-                }
-                _ = look.tick() => {
-                    let facts = said.facts.as_ref().unwrap_or(&self.facts).clone();
-                    let facts = from_host::Message::HostFacts(facts);
-                    to.send(from_host(facts)).await.map_err(gone)?;
-                    here.looked();
-                }
-                _ = ping.tick(), if self.measures && asked.is_none() => {
-                    if self.fleet.measuring.load(Ordering::Relaxed) {
-                        nonce += 1;
-                        asked = Some((nonce, Instant::now()));
-                        to.send(from_host(from_host::Message::Ping(Ping { nonce }))).await.map_err(gone)?;
-                    }
-                }
-            }
-        }
-    }
-
-    fn note(&self, took: Duration) {
-        self.fleet.echoes.lock().unwrap_or_else(PoisonError::into_inner).push(took);
-    }
-
-    /// Answers a request for a look at once.
-    fn look(&self, wanted: &Observe, said: &mut Said) -> Vec<FromHost> {
-        let cluster = read(&self.cluster);
-        if !wanted.package_version.is_empty() {
-            said.full_ms = wanted.asked_ms;
-        }
-        let facts = documents::wrap(&cluster.host_facts(self.at, &self.host, said.full_ms));
-        said.facts = Some(facts.clone());
-        let mut answers = vec![from_host(from_host::Message::HostFacts(facts))];
-        if wanted.whole_cluster {
-            let facts = cluster.cluster_facts(&self.host, wanted.asked_ms, wanted.known_scan);
-            answers.push(from_host(from_host::Message::ClusterFacts(documents::wrap(&facts))));
-        }
-        answers
-    }
-}
-
-/// Counts a session for as long as it lasts.
-struct Here<'a> {
-    fleet: &'a Fleet,
-    looked: bool,
-}
-
-impl<'a> Here<'a> {
-    fn new(fleet: &'a Fleet) -> Self {
         fleet.connected.fetch_add(1, Ordering::Relaxed);
-        Self { fleet, looked: false }
+        let _here = Here(&self.host);
+        let (out, first_look) = (session.0.clone(), LOOK.mul_f64(rand::random_range(0.0..1.0)));
+        tokio::select! {
+            ended = self.agent.follow(session, first_look) => ended,
+            () = self.ask_for_echoes(out), if self.measures => Ok(()),
+        }
     }
 
-    fn looked(&mut self) {
-        if !std::mem::replace(&mut self.looked, true) {
-            self.fleet.looked.fetch_add(1, Ordering::Relaxed);
+    /// Until the session is gone.
+    async fn ask_for_echoes(&self, out: Out) {
+        let (fleet, mut echoes) = (&self.host.fleet, self.agent.echo.subscribe());
+        let mut ping = tokio::time::interval(PING);
+        ping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        loop {
+            ping.tick().await;
+            if !fleet.measuring.load(Ordering::Relaxed) {
+                continue;
+            }
+            let (nonce, asked) = (*echoes.borrow() + 1, Instant::now());
+            let message = Some(from_host::Message::Ping(Ping { nonce }));
+            if out.send(FromHost { message }).await.is_err()
+                || echoes.wait_for(|echo| *echo == nonce).await.is_err()
+            {
+                return;
+            }
+            fleet.echoes.lock().unwrap_or_else(PoisonError::into_inner).push(asked.elapsed());
         }
     }
 }
+
+/// Counts a session out when it ends.
+struct Here<'a>(&'a Host);
 
 impl Drop for Here<'_> {
     fn drop(&mut self) {
-        if self.looked {
-            self.fleet.looked.fetch_sub(1, Ordering::Relaxed);
+        let Host { fleet, has_looked, .. } = self.0;
+        if has_looked.swap(false, Ordering::Relaxed) {
+            fleet.looked.fetch_sub(1, Ordering::Relaxed);
         }
-        self.fleet.connected.fetch_sub(1, Ordering::Relaxed);
-        self.fleet.lost.fetch_add(1, Ordering::Relaxed);
+        fleet.connected.fetch_sub(1, Ordering::Relaxed);
+        fleet.lost.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Two drivers that do not know of each other, three host agents, an operator and a reader use them. The reference is
 //! written from S1 to S3 alone (`src/history.rs`, with stateright's `LinearizabilityTester`). Planted violations must be
-//! found.
+//! found. `GRAYFIN_SEED=N` chooses other faults.
 
 #![expect(
     clippy::unwrap_used,

@@ -406,7 +406,7 @@ impl Agent {
         let active = state.active(&cluster());
         let run = active.and_then(|rollout| rollout.host(&host_id(self.host)));
         if run.is_some_and(|run| run.staging == Staging::Ordered) {
-            let done = self.report(0, Step::Stage, Happened::Finished { took_ms: 1, backup: None });
+            let done = self.report(0, Step::Stage, Happened::finished(1));
             self.shared.surely(done).await;
         }
     }

@@ -49,6 +49,9 @@ impl Dialect {
 
     /// Writes a document.
     pub fn wrap<T: serde::Serialize>(self, value: &T) -> Document {
+        if self == Self::Same {
+            return grayfin_proto::documents::wrap(value);
+        }
         let mut value = serde_json::to_value(value).unwrap();
         match self {
             Self::Same | Self::Beyond => {}
@@ -104,7 +107,7 @@ fn each_object(value: &mut Value, act: &dyn Fn(&mut Map<String, Value>)) {
 
 /// Writes a host agent's messages in its dialect.
 #[derive(Debug, Clone, Copy)]
-pub struct Tongue(pub Dialect);
+pub(crate) struct Tongue(pub(crate) Dialect);
 
 impl Codec for Tongue {
     type Encode = FromHost;

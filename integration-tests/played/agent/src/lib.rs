@@ -1,5 +1,12 @@
-//! Host agents that are played: they speak the real protocol over real mTLS, keep what a ledger
-//! would keep, and do nothing to any database.
+//! The one played host agent on the wire, for the coordinator's tests and for benchmarks: it speaks the real protocol over
+//! real mTLS, keeps what a ledger would keep, and does nothing to any database. What it sees is told by a [`World`].
+#![expect(
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests and their helpers fail by panicking"
+)]
+
+mod dialect;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,38 +18,102 @@ use std::{
 };
 
 use grayfin_proto::{
-    WIRE, certificate_files,
-    certificates::Identity,
-    documents,
-    v1::{self, FromHost, OrderKind, ToHost, from_host, to_host},
+    MESSAGE_MAX, WIRE, certificate_files, documents,
+    v1::{self, Document, FromHost, OrderKind, ToHost, from_host, to_host},
 };
 use grayfin_types::{
-    Code, Generation, HostId, Token,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, Token,
+    cluster::ClusterFacts,
     host_sequence::{Happened, Report, SequenceState, Step},
-    plan::CanaryOrder,
+    known_problems::SettingValue,
+    plan::{CanaryOrder, Plan},
     rollout::CanaryStatus,
     temporary_settings::TemporarySettings,
 };
+use played::ledger;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     IntoStreamingRequest, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery,
 };
 
-use crate::{
-    common::Pki,
-    dialect::{Dialect, Tongue},
-    world::{World, alias, ledger},
-};
+pub use self::dialect::Dialect;
+use self::dialect::Tongue;
+
+/// Names the node of a host: `ctl`, `agent` or `node`.
+pub fn alias(kind: &str, host: &HostId) -> NodeAlias {
+    NodeAlias::new(format!("{kind}-{host}")).unwrap()
+}
+
+/// What is true of one host.
+#[derive(Debug, Clone)]
+pub struct Machine {
+    /// What it runs.
+    pub version: DdbVersion,
+    /// Its nodes that were stopped.
+    pub down: Vec<NodeAlias>,
+    /// Entries in its agent's ledger.
+    pub position: u64,
+    /// Tokens up to this one are refused.
+    pub floor: Token,
+    /// The token that its agent works under.
+    pub open_lock: Option<Token>,
+    /// The number of the last order that was taken.
+    pub last_order: u64,
+    /// How often its agent has looked.
+    pub look: u64,
+    /// What a backup would weigh now.
+    pub backup_bytes: u64,
+    /// After which request its backup was weighed last, and what it weighed.
+    pub weighed: (u64, u64),
+    /// What its nodes are configured with.
+    pub settings: Vec<SettingValue>,
+    /// What its controller was asked to have set.
+    pub asked: TemporarySettings,
+}
+
+impl Machine {
+    /// One to which nothing has happened yet.
+    pub fn new(version: DdbVersion) -> Self {
+        Self {
+            version,
+            down: Vec::new(),
+            position: 1,
+            floor: Token(0),
+            open_lock: None,
+            last_order: 0,
+            look: 0,
+            backup_bytes: 1_000,
+            weighed: (0, 1_000),
+            settings: Vec::new(),
+            asked: TemporarySettings::default(),
+        }
+    }
+}
+
+/// The cluster that played host agents are in.
+pub trait World: std::fmt::Debug + Send + Sync + 'static {
+    /// How much longer a full look takes than the cheap ones beside it, which rest on the one before.
+    const FULL_LOOK: Duration;
+    /// Its name.
+    fn cluster(&self) -> ClusterId;
+    /// Reads or changes a host.
+    fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T;
+    /// What a host agent says of its host.
+    fn host_document(&self, host: &HostId, dialect: Dialect) -> Document;
+    /// What it says of the cluster, when it is asked so.
+    fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts;
+}
 
 /// The answers to requests for a permit, by request.
 type Goes = watch::Sender<BTreeMap<u64, bool>>;
 
-/// A played host agent: what it would keep on disk.
+/// A played host agent.
 #[derive(Debug)]
-pub struct Fake {
+pub struct Agent<W> {
+    /// Whose.
     pub host: HostId,
-    world: Arc<World>,
+    world: Arc<W>,
     files: certificate_files::Files,
     address: String,
     disk: Mutex<Disk>,
@@ -58,6 +129,8 @@ pub struct Fake {
     pub asked: std::sync::Mutex<BTreeSet<String>>,
     /// Its full looks do not come to their end.
     pub slow: AtomicBool,
+    /// The last ping of its own that has come back.
+    pub echo: watch::Sender<u64>,
     dialect: std::sync::Mutex<Dialect>,
     /// Another build's process took over.
     replaced: tokio::sync::Notify,
@@ -74,11 +147,17 @@ struct Disk {
     /// Goes already granted and carried out.
     stopped: usize,
     requests: u64,
+    /// The version that it upgrades to.
+    target: Option<DdbVersion>,
     /// What its canary writes.
     writes: Option<CanaryOrder>,
 }
 
-type Out = mpsc::Sender<FromHost>;
+/// The way to the coordinator.
+pub type Out = mpsc::Sender<FromHost>;
+
+/// A session that was welcomed.
+pub type Session = (Out, Streaming<ToHost>, v1::Welcome);
 
 fn canary_order(order: &v1::Order) -> CanaryOrder {
     documents::read("CanaryOrder", order.document.as_ref()).unwrap()
@@ -88,41 +167,16 @@ fn from_host(message: from_host::Message) -> FromHost {
     FromHost { message: Some(message) }
 }
 
-impl Fake {
-    pub fn new(world: &Arc<World>, host: &HostId, pki: &Pki, address: &str) -> Arc<Self> {
-        let identity = Identity::HostAgent { host: host.clone(), generation: Generation(1) };
-        Self::with(world, host, pki.files(&identity), address)
-    }
-
-    pub fn with(
-        world: &Arc<World>,
-        host: &HostId,
-        files: certificate_files::Files,
-        address: &str,
-    ) -> Arc<Self> {
-        Arc::new(Self::make(world, host, files, address, Dialect::Same))
-    }
-
-    /// One of another build.
-    pub fn of_build(
-        world: &Arc<World>,
-        host: &HostId,
-        pki: &Pki,
-        address: &str,
-        dialect: Dialect,
-    ) -> Arc<Self> {
-        let identity = Identity::HostAgent { host: host.clone(), generation: Generation(1) };
-        Arc::new(Self::make(world, host, pki.files(&identity), address, dialect))
-    }
-
-    fn make(
-        world: &Arc<World>,
+impl<W: World> Agent<W> {
+    /// Makes one; it calls nobody yet.
+    pub fn new(
+        world: &Arc<W>,
         host: &HostId,
         files: certificate_files::Files,
         address: &str,
         dialect: Dialect,
-    ) -> Self {
-        Self {
+    ) -> Arc<Self> {
+        Arc::new(Self {
             host: host.clone(),
             world: Arc::clone(world),
             files,
@@ -135,8 +189,13 @@ impl Fake {
             asked: std::sync::Mutex::default(),
             slow: AtomicBool::new(false),
             dialect: std::sync::Mutex::new(dialect),
+            echo: watch::Sender::new(0),
             replaced: tokio::sync::Notify::new(),
-        }
+        })
+    }
+
+    fn machine(&self) -> Machine {
+        self.world.change(&self.host, |machine| machine.clone())
     }
 
     fn dialect(&self) -> Dialect {
@@ -152,25 +211,27 @@ impl Fake {
     /// Connects again and again, for ever.
     pub async fn run(self: Arc<Self>) {
         loop {
-            if let Err(status) = self.session().await {
-                tracing::debug!(host = %self.host, %status, "session ended");
+            if let Ok(session) = self.connect(self.hello()).await {
+                // The reason is in the coordinator's log.
+                drop(self.follow(session, Duration::ZERO).await);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
+    /// What it says first.
     pub fn hello(&self) -> v1::Hello {
-        let machine = self.world.look(&self.host);
+        let machine = self.machine();
         v1::Hello {
             agent_version: self.dialect().version().to_owned(),
             wire: WIRE,
             host: self.host.to_string(),
-            clusters: vec![self.world.cluster.to_string()],
+            clusters: vec![self.world.cluster().to_string()],
             ledger_id: ledger(&self.host).to_string(),
             ledger_position: machine.position,
             boot_id: "boot".to_owned(),
             fences: vec![v1::FenceState {
-                cluster: self.world.cluster.to_string(),
+                cluster: self.world.cluster().to_string(),
                 floor: machine.floor.0,
                 open_lock: machine.open_lock.map_or(0, |t| t.0),
                 last_order: machine.last_order,
@@ -182,14 +243,13 @@ impl Fake {
     }
 
     /// Opens a stream and says hello. Returns the coordinator's first message as well.
-    pub async fn connect(
-        &self,
-        hello: v1::Hello,
-    ) -> Result<(Out, Streaming<ToHost>, v1::Welcome), Status> {
+    pub async fn connect(&self, hello: v1::Hello) -> Result<Session, Status> {
         let channel = self.files.channel(&self.address).unwrap();
         let (out, outgoing) = mpsc::channel(64);
         out.send(from_host(from_host::Message::Hello(hello))).await.unwrap();
-        let mut client = Grpc::new(channel);
+        let mut client = Grpc::new(channel)
+            .max_decoding_message_size(MESSAGE_MAX)
+            .max_encoding_message_size(MESSAGE_MAX);
         client.ready().await.map_err(|e| Status::unavailable(e.to_string()))?;
         let path = PathAndQuery::from_static("/grayfin.v1.HostAgentLink/Session");
         let request = ReceiverStream::new(outgoing).into_streaming_request();
@@ -203,8 +263,13 @@ impl Fake {
         }
     }
 
-    async fn session(self: &Arc<Self>) -> Result<(), Status> {
-        let (out, mut incoming, welcome) = self.connect(self.hello()).await?;
+    /// Does what it is told until the session ends. Its first look that nobody has asked for comes after `first_look`.
+    pub async fn follow(
+        self: &Arc<Self>,
+        session: Session,
+        first_look: Duration,
+    ) -> Result<(), Status> {
+        let (out, mut incoming, welcome) = session;
         if !welcome.leads {
             return Err(Status::unavailable("another one leads"));
         }
@@ -217,7 +282,7 @@ impl Fake {
         let mut work = tokio::task::JoinSet::new();
         self.go_on(&mut work, &out, &goes).await;
         let every = Duration::from_millis(welcome.look_interval_ms.into());
-        let mut looks = tokio::time::interval(every);
+        let mut looks = tokio::time::interval_at(tokio::time::Instant::now() + first_look, every);
         loop {
             let message = tokio::select! {
                 _ = looks.tick() => {
@@ -252,9 +317,9 @@ impl Fake {
                         all.insert(answer.request, answer.allowed);
                     });
                 }
+                Some(to_host::Message::Ping(echo)) => drop(self.echo.send_replace(echo.nonce)),
                 Some(
                     to_host::Message::Committed(_)
-                    | to_host::Message::Ping(_)
                     | to_host::Message::Prove(_)
                     | to_host::Message::Welcome(_),
                 ) => {}
@@ -263,27 +328,27 @@ impl Fake {
         }
     }
 
+    /// Says what is true of its host.
     pub async fn send_facts(&self, out: &Out) {
-        let facts = self.dialect().wrap(&self.world.host_facts(&self.host));
+        let facts = self.world.host_document(&self.host, self.dialect());
         drop(out.send(from_host(from_host::Message::HostFacts(facts))).await);
     }
 
     async fn observe(&self, observe: &v1::Observe, out: &Out) {
-        let weighed = (observe.asked_ms, self.world.look(&self.host).backup_bytes);
-        self.send_facts(out).await;
-        if observe.whole_cluster {
-            let mut facts = self.world.cluster_facts(&self.host, observe.chunks);
-            facts.asked_ms = Some(observe.asked_ms);
-            let facts = from_host::Message::ClusterFacts(self.dialect().wrap(&facts));
-            drop(out.send(from_host(facts)).await);
-        }
-        if !observe.package_version.is_empty() {
+        let weighed = (observe.asked_ms, self.machine().backup_bytes);
+        let is_full = !observe.package_version.is_empty();
+        if is_full {
             self.asked.lock().unwrap().insert(observe.package_version.clone());
-            if self.slow.load(Ordering::SeqCst) {
-                return;
-            }
-            // A full look takes longer than the cheap ones beside it, which rest on the one before.
-            tokio::time::sleep(Duration::from_millis(30)).await;
+        }
+        if !is_full || !W::FULL_LOOK.is_zero() {
+            self.send_facts(out).await;
+        }
+        if observe.whole_cluster {
+            let facts = self.dialect().wrap(&self.world.observed(&self.host, observe));
+            drop(out.send(from_host(from_host::Message::ClusterFacts(facts))).await);
+        }
+        if is_full && !self.slow.load(Ordering::SeqCst) {
+            tokio::time::sleep(W::FULL_LOOK).await;
             self.world.change(&self.host, |m| m.weighed = weighed);
             self.send_facts(out).await;
         }
@@ -313,7 +378,7 @@ impl Fake {
 
     async fn order(&self, order: v1::Order, out: &Out) {
         let mut disk = self.disk.lock().await;
-        let last = self.world.look(&self.host).last_order;
+        let last = self.machine().last_order;
         if order.number > last {
             let answer = self.take_up(&order, &mut disk, out).await;
             disk.answer = Some(answer);
@@ -339,7 +404,7 @@ impl Fake {
             ..CanaryStatus::default()
         };
         let report = v1::CanaryReport {
-            cluster: self.world.cluster.to_string(),
+            cluster: self.world.cluster().to_string(),
             rollout: canary.rollout.to_string(),
             epoch: canary.epoch,
             status: Some(self.dialect().wrap(&status)),
@@ -371,16 +436,12 @@ impl Fake {
         disk.state.clone_from(&state);
         match order.kind() {
             OrderKind::Stage => {
-                self.report(
-                    disk,
-                    out,
-                    Token(0),
-                    Step::Stage,
-                    Happened::Finished { took_ms: 1, backup: None },
-                )
-                .await;
+                self.report(disk, out, Token(0), Step::Stage, Happened::finished(1)).await;
             }
-            OrderKind::Run => disk.stopped = 0,
+            OrderKind::Run => {
+                let plan: Plan = documents::read("plan", order.document.as_ref()).unwrap();
+                (disk.stopped, disk.target) = (0, Some(plan.target));
+            }
             OrderKind::CanaryStart => disk.writes = Some(canary_order(order)),
             OrderKind::CanaryStop => disk.writes = None,
             _ => {}
@@ -443,8 +504,8 @@ impl Fake {
     ) {
         let running = matches!(self.disk.lock().await.state, Some(SequenceState::Running { .. }));
         if running && work.is_empty() {
-            let (fake, out, goes) = (Arc::clone(self), out.clone(), Arc::clone(goes));
-            work.spawn(async move { fake.sequence(&out, &goes).await });
+            let (agent, out, goes) = (Arc::clone(self), out.clone(), Arc::clone(goes));
+            work.spawn(async move { agent.sequence(&out, &goes).await });
         } else if !running {
             work.abort_all();
             while work.join_next().await.is_some() {}
@@ -454,7 +515,7 @@ impl Fake {
     /// The host sequence: data node and DolphinDB agent, then the controller, each with a permit; then
     /// everything comes up on the new version.
     async fn sequence(&self, out: &Out, goes: &Goes) {
-        let token = self.world.look(&self.host).open_lock.unwrap();
+        let token = self.machine().open_lock.unwrap();
         // It lives as long as this does.
         drop(self.stuck.subscribe().wait_for(|stuck| !*stuck).await);
         let actions = [vec!["node", "agent"], vec!["ctl"]];
@@ -468,7 +529,7 @@ impl Fake {
                     disk.requests
                 };
                 let ask = v1::GoRequest {
-                    cluster: self.world.cluster.to_string(),
+                    cluster: self.world.cluster().to_string(),
                     token: token.0,
                     request,
                     nodes: aliases.iter().map(ToString::to_string).collect(),
@@ -495,11 +556,11 @@ impl Fake {
             self.world.change(&self.host, |m| m.down.extend(aliases));
             self.disk.lock().await.stopped += 1;
         }
+        let mut disk = self.disk.lock().await;
         self.world.change(&self.host, |m| {
-            m.version = crate::world::NEW.parse().unwrap();
+            m.version = disk.target.clone().unwrap();
             m.down.clear();
         });
-        let mut disk = self.disk.lock().await;
         disk.state = Some(SequenceState::Up);
         let happened = Happened::State { state: SequenceState::Up };
         self.report(&mut disk, out, token, Step::Join, happened).await;

@@ -1,0 +1,101 @@
+//! What a session needs of the ledger's disk, one thing after the other. Meanwhile the session goes on: it answers
+//! pings, and tells what is seen and which volume hangs.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use grayfin_proto::v1::{self, from_host::Message};
+use tokio::task::JoinHandle;
+
+use crate::{
+    coordinators::{Link, orders},
+    ledger::{self, Reports},
+};
+
+/// So many wait; coordinators ask again for what is dropped.
+const WAITING_MAX: usize = 64;
+
+/// What needs the disk.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Job {
+    Promise(v1::PromiseRequest),
+    Order(v1::Order),
+    /// Reports that are not in memory any more.
+    Reports {
+        after: u64,
+        max: usize,
+    },
+}
+
+/// What came of it.
+#[derive(Debug)]
+pub(super) enum Done {
+    Answer(Box<Message>),
+    Reports(Reports),
+    /// It was one of an earlier session: the hello of this one did not know what it wrote.
+    Late,
+}
+
+/// Outlasts the sessions, as a write that hangs does.
+#[derive(Debug, Default)]
+pub(super) struct Desk {
+    waiting: VecDeque<Job>,
+    at_work: Option<JoinHandle<Result<Done, ledger::Error>>>,
+    is_late: bool,
+}
+
+impl Desk {
+    /// Forgets what the last session has asked for. Call it before the hello is made.
+    pub(super) fn session_begins(&mut self) {
+        self.waiting.clear();
+        self.at_work.take_if(|work| work.is_finished());
+        self.is_late = self.at_work.is_some();
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.at_work.is_none()
+    }
+
+    pub(super) fn hand_in(&mut self, link: &Arc<Link>, stale_ledger: bool, job: Job) {
+        if self.waiting.len() < WAITING_MAX && !self.waiting.contains(&job) {
+            self.waiting.push_back(job);
+        }
+        self.go_on(link, stale_ledger);
+    }
+
+    /// Begins the next job, unless one is at work.
+    pub(super) fn go_on(&mut self, link: &Arc<Link>, stale_ledger: bool) {
+        if self.is_idle()
+            && let Some(job) = self.waiting.pop_front()
+        {
+            let link = Arc::clone(link);
+            self.at_work =
+                Some(tokio::task::spawn_blocking(move || work(&link, stale_ledger, job)));
+        }
+    }
+
+    /// Waits for the end of the job at work; for ever if there is none.
+    pub(super) async fn done(&mut self) -> Result<Done, ledger::Error> {
+        let Some(work) = &mut self.at_work else { return std::future::pending().await };
+        let ended = work.await;
+        self.at_work = None;
+        match ended {
+            Ok(done) if self.is_late => done.map(|_| Done::Late),
+            Ok(done) => done,
+            Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
+            // This process ends.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+fn work(link: &Link, stale_ledger: bool, job: Job) -> Result<Done, ledger::Error> {
+    let ledger = &link.ledger;
+    let answer = match job {
+        Job::Promise(asked) => Message::Promise(orders::promise(ledger, stale_ledger, asked)?),
+        Job::Order(order) => {
+            Message::Order(orders::order(ledger, stale_ledger, &link.boot_id, &order)?)
+        }
+        Job::Reports { after, max } => return ledger.reports_after(after, max).map(Done::Reports),
+    };
+    Ok(Done::Answer(Box::new(answer)))
+}

@@ -1,0 +1,111 @@
+//! Other tools that take this host down: a reboot that is planned, a package manager at work.
+
+use std::{
+    fs::{self, File},
+    path::Path,
+};
+
+use grayfin_types::{Code, host::Problem, text::duration};
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+
+/// Where systemd notes what `shutdown` has planned.
+const SCHEDULED: &str = "run/systemd/shutdown/scheduled";
+
+/// What dpkg, apt and rpm lock while they change the system.
+const LOCKS: [&str; 4] = [
+    "var/lib/dpkg/lock-frontend",
+    "var/lib/dpkg/lock",
+    "var/lib/rpm/.rpm.lock",
+    "usr/lib/sysimage/rpm/.rpm.lock",
+];
+
+/// Where yum, dnf and zypper write their process.
+const PID_FILES: [&str; 3] = ["run/yum.pid", "var/lib/dnf/rpmdb_lock.pid", "run/zypp.pid"];
+
+/// Looks for them below the root folder. `now_ms` is the wall clock.
+pub(crate) fn at_work(root: &Path, now_ms: u64) -> Vec<Problem> {
+    let found = [("shutdown", planned(root, now_ms)), ("package manager", package_manager(root))];
+    let problem = |(subject, detail): (&str, Option<String>)| {
+        Some(Problem { code: Code::OtherTool, subject: subject.to_owned(), detail: detail? })
+    };
+    found.into_iter().filter_map(problem).collect()
+}
+
+fn planned(root: &Path, now_ms: u64) -> Option<String> {
+    let text = fs::read_to_string(root.join(SCHEDULED)).ok()?;
+    let value = |key| text.lines().find_map(|line: &str| line.strip_prefix(key));
+    // `shutdown -k` only warns.
+    let mode = value("MODE=").filter(|mode| !mode.starts_with("dry-"))?;
+    let at_ms = value("USEC=")?.parse::<u64>().ok()? / 1_000;
+    Some(format!("a {mode} is planned, in {}", duration(at_ms.saturating_sub(now_ms))))
+}
+
+fn package_manager(root: &Path) -> Option<String> {
+    // Asks who has it, and takes nothing. One that has no process here belongs to another container.
+    let locks = LOCKS.iter().filter_map(|lock| {
+        let held =
+            fcntl_getlk(File::open(root.join(lock)).ok()?, &Flock::from(FlockType::WriteLock));
+        Some(held.ok()??.pid?.as_raw_nonzero().to_string())
+    });
+    let notes = PID_FILES.iter().filter_map(|file| fs::read_to_string(root.join(file)).ok());
+    let name = |pid: &str| {
+        Some(
+            fs::read_to_string(format!("/proc/{}/comm", pid.trim().parse::<u32>().ok()?))
+                .ok()?
+                .trim()
+                .to_owned(),
+        )
+    };
+    let words = |pid: String| {
+        Some(format!("`{}` (process {}) changes its software", name(&pid)?, pid.trim()))
+    };
+    locks.chain(notes).find_map(words)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{BufRead, BufReader},
+        process::{Command, Stdio},
+    };
+
+    use super::*;
+
+    fn put(root: &Path, file: &str, text: &str) {
+        fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+        fs::write(root.join(file), text).unwrap();
+    }
+
+    fn said(root: &Path) -> Vec<String> {
+        at_work(root, 1_000).into_iter().map(|it| it.detail).collect()
+    }
+
+    #[test]
+    fn a_planned_reboot_is_told_and_a_mere_warning_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(said(root.path()).is_empty());
+        put(root.path(), SCHEDULED, "USEC=41000000\nWARN_WALL=1\nMODE=reboot\n");
+        assert_eq!(said(root.path()), ["a reboot is planned, in 40 s"]);
+        put(root.path(), SCHEDULED, "USEC=41000000\nMODE=dry-reboot\n");
+        assert!(said(root.path()).is_empty());
+    }
+
+    #[test]
+    fn a_package_manager_counts_while_it_lives() {
+        let root = tempfile::tempdir().unwrap();
+        put(root.path(), LOCKS[0], "");
+        assert!(said(root.path()).is_empty());
+        let locks = "import fcntl, sys\nlock = open(sys.argv[1], 'w')\nfcntl.lockf(lock, fcntl.LOCK_EX)\n\
+            print(flush=True)\nsys.stdin.read()";
+        let mut apt = Command::new("python3");
+        apt.args(["-c", locks]).arg(root.path().join(LOCKS[0]));
+        let mut apt = apt.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        BufReader::new(apt.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+        let by_lock = said(root.path());
+        fs::remove_file(root.path().join(LOCKS[0])).unwrap();
+        put(root.path(), PID_FILES[0], &apt.id().to_string());
+        assert!(by_lock.len() == 1 && by_lock == said(root.path()), "{by_lock:?}");
+        apt.wait().unwrap();
+        assert!(said(root.path()).is_empty(), "yum was killed, and has left its file");
+    }
+}

@@ -1,0 +1,332 @@
+//! One call of the executor: isolated, limited, and never judged while it may still change the host.
+
+use std::time::Duration;
+
+use grayfin_agent_core::State;
+use grayfin_types::Code;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use crate::{
+    file_work::{Access, FileWork},
+    ledger::Ledger,
+    step_context::{Context, StepError, Stop, Why},
+    threads::may_block_in,
+};
+
+/// How long a step that was told to stop may go on until it notices. It looks often; the longest time in
+/// between is a system call on a slow disk, or one probe's own limit, which are some seconds.
+const GRACE: Duration = Duration::from_secs(20);
+
+/// An access to a disk that lasts so long is told, and again after as long.
+const HANGS: Duration = Duration::from_secs(10);
+
+/// Ends the file work of a call however the call ends, also with this host agent.
+struct Ending(FileWork);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+/// Runs a call to its end, its limit, or until `turned` says that it is not wanted any more.
+pub(super) async fn run<T, F>(
+    ledger: &Ledger,
+    ctx: &Context,
+    stop: &Stop,
+    turned: impl Fn(&State) -> bool,
+    call: impl FnOnce(Context) -> F,
+) -> Result<T, StepError>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, StepError>> + Send + 'static,
+{
+    let ctx = ctx.for_call(ctx.files());
+    let ending = Ending(ctx.files().clone());
+    let call = call(ctx.clone());
+    let whole = async {
+        let done = within_limit(ledger, &ctx, stop, turned, call).await;
+        let hangs = ctx.files().awaited();
+        if done.is_some() {
+            // Work that a dropped future has begun notices soon.
+            timeout(GRACE, ctx.quiet()).await.ok();
+        }
+        drop(ending);
+        ctx.files().unchanging().await;
+        done.unwrap_or_else(|| Err(given_up(&ctx, hangs)))
+    };
+    tokio::select! {
+        biased;
+        done = whole => done,
+        never = tell_what_hangs(&ctx) => match never {},
+    }
+}
+
+/// None if it was given up.
+async fn within_limit<T: Send + 'static>(
+    ledger: &Ledger,
+    ctx: &Context,
+    stop: &Stop,
+    turned: impl Fn(&State) -> bool,
+    call: impl Future<Output = Result<T, StepError>> + Send + 'static,
+) -> Option<Result<T, StepError>> {
+    let mut changed = ledger.watch();
+    // In a task of its own: a panic in a step is a failed step, not the end of the host agent.
+    // In a set, so that it ends at its next wait when we return or are dropped.
+    let mut tasks = JoinSet::new();
+    tasks.spawn(may_block_in(call));
+    let mut give_up = ctx.deadline() + GRACE;
+    let ended = loop {
+        // An undo is not turned round again.
+        if !ctx.undoes() && ledger.state(&turned) && stop.asked().is_none() {
+            stop.ask(Why::Aborted);
+            give_up = give_up.min(Instant::now() + GRACE);
+        }
+        tokio::select! {
+            Some(ended) = tasks.join_next() => break ended,
+            () = sleep_until(ctx.deadline()), if stop.asked().is_none() => stop.ask(Why::Deadline),
+            () = sleep_until(give_up) => return None,
+            Ok(()) = changed.changed() => {}
+        }
+    };
+    match ended {
+        Ok(result) => Some(result),
+        Err(e) if e.is_panic() => {
+            let why = format!("step `{}` broke off: {e}", ctx.step());
+            Some(Err(StepError::new(Code::Internal, why)))
+        }
+        // This process was told to end, and its runtime takes no more tasks. That says nothing about the step: the next
+        // start of the host agent finds out.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+async fn tell_what_hangs(ctx: &Context) -> std::convert::Infallible {
+    let mut pause = HANGS;
+    loop {
+        sleep(pause).await;
+        pause = match ctx.files().awaited() {
+            Some(access) if access.lasts() < HANGS => HANGS.saturating_sub(access.lasts()),
+            Some(access) => {
+                ctx.hangs(&access);
+                HANGS
+            }
+            None => HANGS,
+        };
+    }
+}
+
+fn given_up(ctx: &Context, hangs: Option<Access>) -> StepError {
+    let why = hangs.map_or_else(
+        || "see whether every volume of this host answers".to_owned(),
+        |access| format!("the volume of `{}` did not answer", access.path.display()),
+    );
+    let step = ctx.step();
+    let why = format!("step `{step}` did not end when it was told to, and was given up: {why}");
+    StepError::new(Code::StepTimeout, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        path::Path,
+        sync::{Arc, mpsc},
+    };
+
+    use grayfin_types::host_sequence::{Happened, Step};
+
+    use super::*;
+    use crate::{
+        step_context::Seen,
+        testing::{ForgetfulFile, PlayedSurroundings, work},
+    };
+
+    const LIMIT: Duration = Duration::from_secs(100);
+
+    fn ledger() -> Ledger {
+        let file = Box::new(ForgetfulFile::default());
+        Ledger::open_on(file, Path::new("/s/ledger"), &"h".parse().unwrap()).unwrap()
+    }
+
+    fn context() -> (Context, Stop) {
+        let stop = Stop::default();
+        let whole = Arc::new(PlayedSurroundings::default()).context(work(), Step::Stop);
+        (whole.for_step(Step::Stop, false, LIMIT, stop.clone()), stop)
+    }
+
+    async fn act<F: Future<Output = Result<Seen, StepError>> + Send + 'static>(
+        ctx: &Context,
+        stop: &Stop,
+        turned: bool,
+        call: impl FnOnce(Context) -> F,
+    ) -> Result<Seen, Code> {
+        run(&ledger(), ctx, stop, |_| turned, call).await.map_err(|e| e.code)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_is_told_to_stop_at_its_limit_and_given_up_after_the_grace() {
+        let begun = Instant::now();
+        let (ctx, stop) = context();
+        let obeys = |mine: Context| async move { mine.until(std::future::pending::<Seen>()).await };
+        assert_eq!(act(&ctx, &stop, false, obeys).await, Err(Code::StepTimeout));
+        assert_eq!(begun.elapsed().as_secs(), LIMIT.as_secs());
+
+        let begun = Instant::now();
+        let (ctx, stop) = context();
+        let deaf = |_| std::future::pending();
+        assert_eq!(act(&ctx, &stop, false, deaf).await, Err(Code::StepTimeout));
+        assert_eq!(begun.elapsed().as_secs(), (LIMIT + GRACE).as_secs());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_that_is_not_wanted_any_more_ends_at_once() {
+        let begun = Instant::now();
+        let (ctx, stop) = context();
+        let obeys = |mine: Context| async move { mine.until(std::future::pending::<Seen>()).await };
+        assert_eq!(act(&ctx, &stop, true, obeys).await, Err(Code::Aborted));
+        assert!(begun.elapsed() < Duration::from_secs(1));
+        // But its undoing is not turned round again.
+        let undo = ctx.for_step(Step::Stop, true, LIMIT, Stop::default());
+        let done = |_| async { Ok(Seen::default()) };
+        assert_eq!(act(&undo, &Stop::default(), true, done).await, Ok(Seen::default()));
+    }
+
+    #[tokio::test]
+    async fn a_panic_is_a_failed_step() {
+        let (ctx, stop) = context();
+        let panics = |_| async { panic!("because the test wants it") };
+        assert_eq!(act(&ctx, &stop, false, panics).await, Err(Code::Internal));
+    }
+
+    #[tokio::test]
+    async fn nothing_is_judged_while_blocking_work_goes_on() {
+        let (ctx, stop) = context();
+        let (end, ended) = mpsc::channel::<()>();
+        let (begun, has_begun) = tokio::sync::oneshot::channel();
+        // The step leaves its work behind, as a dropped future does.
+        let leaves = |mine: Context| async move {
+            let working = tokio::spawn(async move {
+                let work = mine.blocking(move |_| {
+                    begun.send(()).unwrap();
+                    let Err(_) = ended.recv() else { return Ok(()) };
+                    Ok(())
+                });
+                drop(work.await);
+            });
+            drop(has_begun.await);
+            drop(working);
+            Ok(Seen::default())
+        };
+        let acting = act(&ctx, &stop, false, leaves);
+        tokio::pin!(acting);
+        tokio::select! {
+            biased;
+            done = &mut acting => panic!("judged while the work goes on: {done:?}"),
+            () = tokio::task::yield_now() => {}
+        }
+        drop(end);
+        assert!(acting.await.is_ok());
+    }
+
+    /// The host agent is told to end just as a step begins: nothing may be written about the step then.
+    #[test]
+    fn a_step_that_the_end_of_the_process_cuts_off_is_not_judged() {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
+        let (begin, begun) = mpsc::channel();
+        let (go_on, goes_on) = mpsc::channel();
+        let (say, said) = mpsc::channel();
+        runtime.spawn(async move {
+            begin.send(()).unwrap();
+            goes_on.recv().unwrap();
+            let (ctx, stop) = context();
+            let done = |_| async { Ok(Seen::default()) };
+            say.send(act(&ctx, &stop, false, done).await).unwrap();
+        });
+        let (alive, dropped) = mpsc::channel::<()>();
+        runtime.spawn(async move {
+            let _alive = alive;
+            std::future::pending::<()>().await;
+        });
+        begun.recv().unwrap();
+        runtime.shutdown_background();
+        // The other worker has closed the runtime when it drops what waits there.
+        assert!(dropped.recv().is_err());
+        go_on.send(()).unwrap();
+        assert_eq!(said.recv().ok(), None, "a step that never ran was judged");
+    }
+
+    type Never = std::future::Pending<Result<Seen, StepError>>;
+
+    /// A call whose thread hangs in an access until the sender is dropped, and then says whether it may go on.
+    fn hanging(
+        changes: bool,
+    ) -> (impl FnOnce(Context) -> Never, mpsc::Sender<()>, mpsc::Receiver<bool>) {
+        let ((end, ended), (say, said)) = (mpsc::channel::<()>(), mpsc::channel());
+        let call = move |ctx: Context| {
+            let path = Path::new("/nfs/server/lib.so");
+            let access = if changes { ctx.files().change(path) } else { ctx.files().look(path) };
+            std::thread::spawn(move || {
+                ended.recv().unwrap_err();
+                drop(access);
+                say.send(ctx.files().change(path).is_ok() || ctx.journal("late", &1).is_ok())
+            });
+            std::future::pending()
+        };
+        (call, end, said)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_thread_that_only_reads_is_left_behind_and_its_volume_is_named() {
+        let (ctx, stop) = context();
+        let (call, end, goes_on) = hanging(false);
+        let error = run(&ledger(), &ctx, &stop, |_| false, call).await.unwrap_err();
+        assert!(
+            error.code == Code::StepTimeout && error.message.contains("/nfs/server"),
+            "{error}"
+        );
+        drop(end);
+        assert_eq!(goes_on.recv(), Ok(false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_follows_a_change_that_hangs_until_it_has_returned() {
+        let (double, stop) = (Arc::new(PlayedSurroundings::default()), Stop::default());
+        let ctx = double.context(work(), Step::Upgrade);
+        let (call, end, goes_on) = hanging(true);
+        let mut acting = Box::pin(act(&ctx, &stop, false, call));
+        assert!(timeout(Duration::from_hours(2), &mut acting).await.is_err());
+        let Some((_, _, Happened::Failed { code, message })) = double.passing().pop() else {
+            panic!("nobody was told");
+        };
+        assert_eq!(code, Code::VolumeSilent);
+        assert!(
+            message.contains("/nfs/server") && message.contains("nothing is undone"),
+            "{message}"
+        );
+        drop(end);
+        assert_eq!(goes_on.recv(), Ok(false));
+        assert_eq!(acting.await, Err(Code::StepTimeout));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_step_that_blocks_between_its_waits_is_given_up_too() {
+        let (ctx, stop) = context();
+        let late = Instant::now().checked_sub(GRACE).unwrap();
+        let ctx = ctx.ending_at(late + Duration::from_millis(50));
+        let (end, ended) = mpsc::channel::<()>();
+        let blocks = |_| async move {
+            ended.recv().unwrap_err();
+            Ok(Seen::default())
+        };
+        let done = timeout(Duration::from_secs(60), act(&ctx, &stop, false, blocks)).await;
+        drop(end);
+        assert_eq!(done, Ok(Err(Code::StepTimeout)));
+    }
+}

@@ -1,0 +1,194 @@
+//! A systemd scope for each node that we have started.
+//!
+//! Such a node lives in the host agent's service, which ends nobody but the host agent. At a reboot it would get its
+//! signal last of all, without a network and with 10 to 90 s to live. A node that somebody started over SSH has a scope,
+//! and is stopped in time. So ours are moved into one once they run: if that fails, they run all the same.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use grayfin_types::host::{NodeSpec, ProcessIdentity};
+use tokio::time::{Instant, sleep};
+
+use crate::process::{
+    self, Error,
+    installation::with_descendants,
+    units::{RUNS, Systemctl},
+};
+
+/// How the names of the scopes begin. Port and process follow: an alias may contain `dolphindb`, and no argument may.
+pub(super) const PREFIX: &str = "grayfin-node-";
+
+/// What stops after the nodes, beside each mount.
+const OUTLASTS: [&str; 4] =
+    ["network.target", "network-online.target", "local-fs.target", "remote-fs.target"];
+
+/// For systemd to move the processes.
+const MOVED_MAX: Duration = Duration::from_secs(20);
+
+/// Makes scopes. Each one is stopped before those of earlier calls of [`Self::give`].
+#[derive(Debug)]
+pub struct Scopes {
+    systemctl: Systemctl,
+    stop_limit: Duration,
+    /// The host agent's own service.
+    service: String,
+    /// Of the nodes so far.
+    names: Vec<String>,
+    pids: Vec<u32>,
+}
+
+impl Scopes {
+    /// None unless systemd runs the host agent as a service of Grayfin's: then nodes are where they would be without it.
+    pub fn new(systemctl: Systemctl, stop_limit: Duration) -> Option<Self> {
+        let own = process::cgroups_of(std::process::id()).ok()?;
+        let service = process::service_of(&own).filter(|name| name.contains("grayfin"))?.to_owned();
+        let scopes = Self { systemctl, stop_limit, service, names: Vec::new(), pids: Vec::new() };
+        Path::new(RUNS).is_dir().then_some(scopes)
+    }
+
+    /// Gives each of these nodes its scope, unless it has a place of the site's.
+    pub async fn give(&mut self, nodes: &[(NodeSpec, ProcessIdentity)]) -> Result<(), Error> {
+        let earlier = self.names.clone();
+        for (spec, node) in nodes {
+            let name = format!("{PREFIX}{}-{}.scope", spec.port, node.pid);
+            // One that has just ended needs none.
+            let Ok(groups) = process::cgroups_of(node.pid) else { continue };
+            let group = process::systemds_group(&groups).unwrap_or_default();
+            // A data node begins in the scope of its DolphinDB agent.
+            if process::service_of(&groups) != Some(&self.service) && !group.contains(PREFIX) {
+                continue;
+            }
+            let mut pids = family(node.pid);
+            pids.retain(|pid| !self.pids.contains(pid));
+            if !group.ends_with(&name) {
+                self.make(&name, spec, &pids, &earlier).await?;
+                // With version 1 of control groups systemd takes it out of the site's own, too.
+                for file in process::joins(&groups) {
+                    pids.iter().for_each(|pid| drop(fs::write(&file, pid.to_string())));
+                }
+            }
+            self.names.push(name);
+            self.pids.extend(pids);
+        }
+        Ok(())
+    }
+
+    async fn make(
+        &self,
+        name: &str,
+        spec: &NodeSpec,
+        pids: &[u32],
+        earlier: &[String],
+    ) -> Result<(), Error> {
+        let mounts = self.systemctl.call(&["show", "--property=Id", "--", "*.mount"]).await?;
+        write_addition(Path::new(RUNS), name, spec, &mounts)?;
+        let known = ["show", "--property=TasksMax,OOMPolicy", "--", "grayfin-none.scope"];
+        let known = self.systemctl.call(&known).await?;
+        let call = start_call(name, pids, earlier, self.stop_limit, &known);
+        Systemctl::new("busctl").call(&call.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+        let until = Instant::now() + MOVED_MAX;
+        let is_there =
+            |pid: &u32| process::cgroups_of(*pid).ok().is_none_or(|groups| groups.contains(name));
+        while !pids.iter().all(is_there) {
+            if Instant::now() >= until {
+                return Err(Error::Unknown(format!("`{}` is not in `{name}`", spec.alias)));
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    }
+}
+
+/// A process, and all that came of it.
+fn family(pid: u32) -> Vec<u32> {
+    let pids = process::pids().unwrap_or_default().into_iter();
+    let all: Vec<_> = pids.filter_map(|pid| process::stat(pid).ok().flatten()).collect();
+    with_descendants(&all, vec![pid])
+}
+
+/// Writes what may have `dolphindb` in it into an addition to the scope, and removes that of the node's last process.
+/// It is stopped before every mount: only the node knows all its folders.
+fn write_addition(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Result<(), Error> {
+    let of_node = format!("{PREFIX}{}-", spec.port);
+    for old in fs::read_dir(units).into_iter().flatten().flatten() {
+        if old.file_name().to_string_lossy().starts_with(&of_node) {
+            drop(fs::remove_dir_all(old.path()));
+        }
+    }
+    let mounts = mounts.lines().filter_map(|line| line.strip_prefix("Id="));
+    let after: String = mounts.map(|mount| format!("After={mount}\n")).collect();
+    let text = format!("[Unit]\nDescription={} {}\n{after}", spec.role, spec.alias);
+    let folder: PathBuf = units.join(format!("{name}.d"));
+    let written = fs::create_dir(&folder).and_then(|()| fs::write(folder.join("node.conf"), text));
+    written.map_err(Error::at("write", folder))
+}
+
+/// Returns the arguments of `busctl`. `known` is what systemd shows of any scope: one that has no limit of tasks, or no
+/// policy for lack of memory, ends nothing for these reasons, and would refuse the property.
+fn start_call(
+    name: &str,
+    pids: &[u32],
+    earlier: &[String],
+    stop_limit: Duration,
+    known: &str,
+) -> Vec<String> {
+    let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
+    let after: Vec<&str> = OUTLASTS.into_iter().chain(earlier.iter().map(String::as_str)).collect();
+    let mut properties = vec![
+        format!("PIDs au {} {}", pids.len(), pids.join(" ")),
+        format!("After as {} {}", after.len(), after.join(" ")),
+        format!("TimeoutStopUSec t {}", stop_limit.as_micros()),
+    ];
+    if known.contains("TasksMax=") {
+        properties.push(format!("TasksMax t {}", u64::MAX));
+    }
+    if known.contains("OOMPolicy=") {
+        properties.push("OOMPolicy s continue".to_owned());
+    }
+    let call = format!(
+        "call org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager \
+         StartTransientUnit ssa(sv)a(sa(sv)) {name} fail {} {} 0",
+        properties.len(),
+        properties.join(" ")
+    );
+    call.split_ascii_whitespace().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::ids::NodeRole;
+
+    use super::*;
+    use crate::host::config_files::Site;
+
+    #[test]
+    fn what_a_systemd_does_not_know_is_left_out() {
+        let call =
+            |known| start_call("n.scope", &[7], &[], Duration::from_secs(600), known).join(" ");
+        let (of_219, of_255) = (call(""), call("TasksMax=4915\nOOMPolicy=stop\n"));
+        assert!(of_219.contains("fail 3 PIDs au 1 7 After as 4 network.target"), "{of_219}");
+        assert!(of_219.ends_with("TimeoutStopUSec t 600000000 0"), "{of_219}");
+        assert!(of_255.contains("fail 5 "), "{of_255}");
+        assert!(
+            of_255.ends_with("TasksMax t 18446744073709551615 OOMPolicy s continue 0"),
+            "{of_255}"
+        );
+    }
+
+    #[test]
+    fn each_node_has_one_addition_that_names_the_mounts() {
+        let dir = tempfile::tempdir().unwrap();
+        let spec = Site::parse("h:8920:ctl43").unwrap().spec(NodeRole::Controller);
+        for name in ["grayfin-node-8920-5.scope", "grayfin-node-8920-6.scope"] {
+            write_addition(dir.path(), name, &spec, "Id=-.mount\n\nId=opt-dolphindb.mount\n")
+                .unwrap();
+        }
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        let text = fs::read_to_string(dir.path().join("grayfin-node-8920-6.scope.d/node.conf"));
+        assert!(text.unwrap().ends_with("ctl43\nAfter=-.mount\nAfter=opt-dolphindb.mount\n"));
+    }
+}

@@ -1,0 +1,52 @@
+//! The steps of a turn that another tool takes. They only look: the host agent runs nothing of that tool, and starts no
+//! node after it.
+
+use grayfin_types::{Code, host_sequence::Step, why::Probe};
+use serde_json::Value;
+
+use crate::{
+    step_context::{Context, Pauses, Seen, StepError},
+    steps::{HostSteps, guard::all_nodes},
+};
+
+impl HostSteps {
+    pub(super) async fn step_of_turn(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+        if step == Step::Guard {
+            return self.may_stop(ctx, &all_nodes(ctx)).await.map(|(_permit, seen)| seen);
+        }
+        let mut pauses = Pauses::default();
+        loop {
+            // After a reboot volumes and names may come late.
+            let why = match self.all_are_up(ctx).await {
+                Ok(seen) => return Ok(seen),
+                Err(error) => error.message,
+            };
+            if pauses.pause(ctx).await.is_err() {
+                let text = format!(
+                    "{why}: start the nodes of this host, Grayfin starts none after a turn"
+                );
+                return Err(StepError::new(Code::JoinFailed, text));
+            }
+        }
+    }
+
+    async fn all_are_up(&self, ctx: &Context) -> Result<Seen, StepError> {
+        let here = self.nodes_here(ctx, |_| true).await?;
+        let accepted = ctx.plan().down.as_deref().unwrap_or_default();
+        for alias in all_nodes(ctx).iter().filter(|alias| !accepted.contains(alias)) {
+            let node = here.iter().find(|node| node.spec.alias == *alias && node.process.is_some());
+            let why = match node {
+                None => "does not run",
+                Some(node) => {
+                    let look = ctx.until(self.nodes(ctx).look(ctx, node, &Value::Null)).await?;
+                    if look.ready == Probe::Known(true) {
+                        continue;
+                    }
+                    "is not ready"
+                }
+            };
+            return Err(StepError::new(Code::NodeDown, format!("`{alias}` {why}")));
+        }
+        Ok("the nodes of this host are ready".into())
+    }
+}

@@ -1,0 +1,148 @@
+//! Volumes that hang in the kernel: the link stays, `explain` names them, and nothing changes under a node that runs.
+//!
+//! Could run on a real cluster.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use grayfin_types::{
+    Code,
+    rollout::{Explanation, HostLine, RolloutState},
+    text::duration,
+};
+use integration_tests::suite::{self, CANARY, FROM, ROLLOUT_LIMIT, TO};
+use integration_tests::{Lab, Options, Target, wait};
+
+fn options() -> Options {
+    Options { version: FROM.to_owned(), ..Options::default() }
+}
+
+/// Waits until `explain` names a volume with these words. Once it names it at all, every host agent stays connected.
+async fn named(lab: &Lab, id: &str, volume: &Path, words: &str) -> anyhow::Result<()> {
+    let volume = volume.display().to_string();
+    let what = format!("`explain` to say `{words}`");
+    let explained = wait::until(&what, ROLLOUT_LIMIT, || async {
+        let said: Explanation =
+            lab.ask(&["explain", id, "--json"]).await.map_err(|e| format!("{e:#}"))?;
+        let hosts: Vec<HostLine> =
+            lab.ask(&["hosts", "--json"]).await.map_err(|e| format!("{e:#}"))?;
+        let hangs = said.waiting.iter().find(|why| why.code == Code::VolumeSilent);
+        let why = hangs.ok_or_else(|| format!("{:?}", said.waiting))?;
+        let linked = hosts.iter().all(|host| host.connected);
+        if linked && !why.evidence.contains(words) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            return Err(why.evidence.clone());
+        }
+        Ok((linked, why.evidence.clone()))
+    });
+    let (linked, evidence) = explained.await?;
+    ensure!(linked && evidence.contains(&volume), "connected: {linked}; {evidence}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_volume_of_backups_that_hangs_for_a_minute_costs_no_link_and_no_host() {
+    suite::in_lab(&options(), async |lab| {
+        let backups = |host| {
+            Ok::<_, anyhow::Error>(lab.paths().backups(&lab.host(host)?.name, lab.cluster()))
+        };
+        for host in &lab.topology().hosts {
+            lab.own_volume(host.number, &backups(host.number)?).await?;
+        }
+        // Before a step, with all nodes up; and within one, with none.
+        let hosts = lab.stand_at(&["ledger.finished.guard.after", "step.backup.locked"]).await?;
+        let observer = lab.observer()?;
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        for host in hosts.into_iter().take(2) {
+            lab.wait_agent_stands(host).await?;
+            let hanging = lab.hang(host, &backups(host)?).await?;
+            lab.agent_goes_on(host).await?;
+            let minute = duration(60_000);
+            named(lab, &id, &backups(host)?, minute.split(' ').next().context("a unit")?).await?;
+            drop(hanging);
+            lab.wait_runs(host, TO).await?;
+        }
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_rename_that_returns_after_its_limit_changes_nothing_under_a_node_that_runs() {
+    let policy_cfg = vec!["upgrade_timeout_ms=1000".to_owned()];
+    suite::in_lab(&Options { policy_cfg, ..options() }, async |lab| {
+        let host = *lab.order().await?.first().context("a host")?;
+        let name = &lab.host(host)?.name;
+        let server = lab.paths().server(name, lab.cluster());
+        let volume = server.parent().context("an installation lies in a folder")?;
+        lab.kill(&Target::Host(host)).await?;
+        lab.switch_on(name).await?;
+        lab.own_volume(host, volume).await?;
+        lab.restart(&Target::Agent(host)).await?;
+        lab.start_nodes(host).await?;
+        lab.restart_agent_with_stops(host, &["step.upgrade.listed".to_owned()]).await?;
+        let list = format!(
+            "cd {} && find . -path ./clusterDemo -prune -o -type f -printf '%p %i %s\\n' | sort",
+            server.display()
+        );
+        let before = lab.shell(host, &list).await?;
+        lab.wait_ready(TO, &CANARY).await?;
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_agent_stands(host).await?;
+        let hanging = lab.hang(host, volume).await?;
+        lab.agent_goes_on(host).await?;
+        named(lab, &id, volume, "nothing is undone").await?;
+        for node in lab.cluster().nodes.iter().filter(|node| node.host == host) {
+            ensure!(lab.node(node.alias())?.pid().is_none(), "`{}` runs", node.alias());
+        }
+        drop(hanging);
+        lab.wait_halted(&id, &["GF0501", "did not answer"]).await?;
+        lab.wait_runs(host, FROM).await?;
+        let now = lab.shell(host, &list).await?;
+        ensure!(now == before, "the software was {before} and is {now}");
+        lab.restart_agent(host).await?;
+        lab.retry(&id).await?;
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+/// That of a host which is asked for its promise.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_ledger_that_hangs_costs_no_link_and_lets_no_host_go_down() {
+    suite::in_lab(&options(), async |lab| {
+        let hosts = lab.order().await?;
+        let (first, other) = (hosts[0], hosts[2]);
+        let name = &lab.host(other)?.name;
+        let state = lab.paths().agent(name).join("state");
+        lab.kill(&Target::Agent(other)).await?;
+        lab.own_volume(other, &state).await?;
+        lab.restart_agent(other).await?;
+        lab.wait_ready(TO, &CANARY).await?;
+        let flags = [&CANARY[..], &["--pause-after", "first"]].concat();
+        let id = lab.start_rollout(TO, &flags).await?;
+        lab.wait_state(&id, RolloutState::Paused).await?;
+        lab.wait_runs(first, TO).await?;
+        let observer = lab.observer()?;
+        let hanging = lab.hang(other, &state).await?;
+        lab.steer("resume", &id).await?;
+        // Longer than the coordinator waits for a sign of life.
+        for _ in 0..45 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let hosts: Vec<HostLine> = lab.ask(&["hosts", "--json"]).await?;
+            ensure!(hosts.iter().all(|host| host.connected), "{hosts:?}");
+        }
+        let explained = lab.cli(&["explain", &id]).await?.out;
+        suite::say(&explained);
+        ensure!(explained.contains(name.as_str()) && explained.contains("the disk"), "{explained}");
+        suite::ensure_untouched(&observer).await?;
+        drop(hanging);
+        lab.wait_state(&id, RolloutState::Succeeded).await.map(drop)
+    })
+    .await;
+}

@@ -1,0 +1,170 @@
+//! Others who take hosts down: a planned reboot, nightly updates, and tools that take turns.
+//!
+//! Could run on a real cluster.
+
+use std::fs;
+use std::process::Stdio;
+
+use anyhow::{Context, ensure};
+use grayfin_types::{
+    Code,
+    host_sequence::SequenceState,
+    rollout::{RolloutState, RolloutStatus},
+};
+use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO, ensure_untouched, words};
+use integration_tests::{Lab, Options, wait};
+use tokio::process::Child;
+
+const PLAN_REBOOT: &str = "mkdir -p /run/systemd/shutdown && \
+    printf 'USEC=%s000000\\nMODE=reboot\\n' $(($(date +%s) + 600)) > /run/systemd/shutdown/scheduled";
+const CANCEL_REBOOT: &str = "rm /run/systemd/shutdown/scheduled";
+
+fn options() -> Options {
+    Options { version: FROM.to_owned(), ..Options::default() }
+}
+
+/// Runs a command on a host that gets a `/run` of its own first.
+async fn with_own_run(lab: &Lab, host: u8, command: &str) -> anyhow::Result<()> {
+    lab.shell(host, &format!("mount -t tmpfs none /run && {{ {command}; }}")).await.map(drop)
+}
+
+async fn waits_for_tool(lab: &Lab, id: &str, host: u8, words: &str) -> anyhow::Result<()> {
+    let name = &lab.host(host)?.name;
+    let waits = |status: &RolloutStatus| {
+        let of_tools = status.waiting.iter().filter(|why| why.code == Code::OtherTool);
+        of_tools.filter(|why| why.subject == *name).any(|why| why.evidence.contains(words))
+    };
+    lab.wait_status(id, &format!("to wait for `{words}`"), waits).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn no_host_goes_down_while_another_one_has_a_reboot_planned() {
+    suite::in_lab(&options(), async |lab| {
+        let other = *lab.order().await?.last().context("a host")?;
+        with_own_run(lab, other, PLAN_REBOOT).await?;
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        waits_for_tool(lab, &id, other, "a reboot is planned").await?;
+        ensure_untouched(&observer).await?;
+        lab.lose_power(other, &[].into()).await?;
+        lab.boot(other).await?;
+        let status = lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure!(observer.report().overlaps().is_empty(), "{}", suite::summary(&status));
+        Ok(())
+    })
+    .await;
+}
+
+/// It begins when the first host is locked already.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn no_host_goes_down_while_a_package_manager_works_on_another_one() {
+    suite::in_lab(&options(), async |lab| {
+        let hosts = lab.stand_at(&["act.execute.guard.before"]).await?;
+        let (first, other) = (hosts[0], hosts[2]);
+        let observer = lab.observer()?;
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        lab.wait_agent_stands(first).await?;
+        with_own_run(lab, other, "setsid sleep 900 > /dev/null 2>&1 & echo $! > /run/yum.pid")
+            .await?;
+        lab.cli(&["hosts"]).await?;
+        lab.restart_agent(first).await?;
+        waits_for_tool(lab, &id, other, "changes its software").await?;
+        ensure_untouched(&observer).await?;
+        lab.shell(other, "kill $(cat /run/yum.pid)").await?;
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+/// Takes a turn for a command that says when it has begun, and ends with its input.
+fn take_turn(lab: &Lab, host: u8) -> anyhow::Result<Child> {
+    let name = &lab.host(host)?.name;
+    let command = format!(": > {}/began-{host}; read -r _; exit 7", lab.paths().root().display());
+    let mut turn = lab.grayfin(["turn", name, "--", "sh", "-c", &command, "hunter2"]);
+    Ok(turn.stdin(Stdio::piped()).spawn()?)
+}
+
+fn has_begun(lab: &Lab, host: u8) -> bool {
+    lab.paths().root().join(format!("began-{host}")).exists()
+}
+
+/// Returns the id of the turn whose command has begun.
+async fn begun(lab: &Lab, host: u8) -> anyhow::Result<String> {
+    wait::until_true("the command to begin", NOTICE_LIMIT, || async { has_begun(lab, host) })
+        .await?;
+    fs::remove_file(lab.paths().root().join(format!("began-{host}")))?;
+    lab.rollout_ids().await?.into_iter().next().context("a turn is listed")
+}
+
+async fn says(lab: &Lab, command: &[&str], code: i32, wanted: &[&str]) -> anyhow::Result<()> {
+    let done = lab.cli(command).await?;
+    suite::say(&format!("$ grayfin {}\n{}{}", command.join(" "), done.out, done.err));
+    let said = words(&done).split_whitespace().collect::<Vec<_>>().join(" ");
+    let has_all = wanted.iter().all(|words| said.contains(words));
+    ensure!(done.code == Some(code) && has_all && !said.contains("hunter2"), "{wanted:?}: {said}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn tools_take_turns_and_a_turn_ends_by_proof() {
+    suite::in_lab(
+        &Options { controller_cfg: suite::restart_interval(), ..options() },
+        async |lab| {
+            lab.wait_ready(TO, &CANARY).await?;
+            let observer = lab.observer()?;
+            says(lab, &["turn", "nowhere", "--", "true"], 1, &["no host `nowhere`"]).await?;
+
+            // A reboot that takes its tool with it. Meanwhile nobody else gets a host.
+            let mut reboot = take_turn(lab, 1)?;
+            let id = begun(lab, 1).await?;
+            let mut update = take_turn(lab, 2)?;
+            says(lab, &["rollout", "start", "--to", TO, "--yes"], 3, &["GF0608", "for `sh`"])
+                .await?;
+            says(lab, &["turn", "host45", "--wait", "2s", "--", "true"], 3, &["host43", "GF0608"])
+                .await?;
+            lab.ensure_nothing_owed(suite::RESTART_INTERVAL_S).await?;
+            reboot.kill().await?;
+            lab.lose_power(1, &[].into()).await?;
+            let joins = |status: &RolloutStatus| {
+                matches!(status.hosts[0].sequence, Some(SequenceState::Running { .. }))
+            };
+            lab.wait_status(&id, "to wait for the nodes", joins).await?;
+            says(lab, &["rollout", "status", &id], 0, &["turn of host43", "waiting for the nodes"])
+                .await?;
+            ensure!(!has_begun(lab, 2), "two hosts have their turn");
+            lab.boot(1).await?;
+            lab.wait_state(&id, RolloutState::Succeeded).await?;
+            says(lab, &["rollout", "watch", &id], 0, &["is lent"]).await?;
+
+            // A tool that only plans its reboot keeps the turn until then.
+            let id = begun(lab, 2).await?;
+            with_own_run(lab, 2, PLAN_REBOOT).await?;
+            ensure!(update.wait().await?.code() == Some(7), "the exit code is the command's");
+            waits_for_tool(lab, &id, 2, "a reboot is planned").await?;
+            lab.shell(2, CANCEL_REBOOT).await?;
+            lab.wait_state(&id, RolloutState::Succeeded).await?;
+
+            // One that vanishes keeps it, whatever else is restarted or typed.
+            let mut gone = take_turn(lab, 3)?;
+            let id = begun(lab, 3).await?;
+            gone.kill().await?;
+            lab.restart_agent(3).await?;
+            says(lab, &["rollout", "abort", &id], 0, &[]).await?;
+            says(lab, &["explain"], 0, &["has its turn, for `sh`", "grayfin turn host45 --end"])
+                .await?;
+            says(lab, &["turn", "host45", "--end"], 0, &[]).await?;
+            lab.wait_state(&id, RolloutState::Aborted).await?;
+            says(lab, &["turn", "host45", "--end"], 1, &["nobody has the turn"]).await?;
+            says(lab, &["rollout", "list"], 0, &["turn of host44"]).await?;
+            ensure!(observer.report().overlaps().is_empty(), "two hosts were down at once");
+
+            lab.wait_ready(TO, &CANARY).await?;
+            let id = lab.start_rollout(TO, &CANARY).await?;
+            lab.wait_state(&id, RolloutState::Succeeded).await.map(drop)
+        },
+    )
+    .await;
+}
