@@ -86,6 +86,8 @@ impl Scopes {
     ) -> Result<(), Error> {
         let mounts = self.systemctl.call(&["show", "--property=Id", "--", "*.mount"]).await?;
         write_addition(Path::new(RUNS), name, spec, &mounts)?;
+        // Systemd remembers its folders, and only reads them anew when it looks for the file of a unit.
+        self.systemctl.call(&["show", "--property=Id", "--", "grayfin-none.service"]).await?;
         let known = ["show", "--property=TasksMax,OOMPolicy", "--", "grayfin-none.scope"];
         let known = self.systemctl.call(&known).await?;
         let call = start_call(name, pids, earlier, self.stop_limit, &known);
@@ -98,6 +100,10 @@ impl Scopes {
                 return Err(Error::Unknown(format!("`{}` is not in `{name}`", spec.alias)));
             }
             sleep(Duration::from_millis(20)).await;
+        }
+        if !self.systemctl.call(&["show", "--property=After", "--", name]).await?.contains(".mount")
+        {
+            return Err(Error::Unknown(format!("`{name}` is not stopped before the mounts")));
         }
         Ok(())
     }
