@@ -17,6 +17,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use grayfin_types::rollout::{HostPhase, RolloutState};
@@ -195,9 +196,11 @@ async fn refuses(lab: &Lab, part: &Target, build: &Path, words: &str) -> anyhow:
     let refused = wait::until(&format!("{part} to end or to work"), NOTICE_LIMIT, || async {
         let said = fs::read_to_string(&log).map_err(|error| error.to_string())?.contains(words);
         let running = lab.processes_of(part).await.map_err(|error| format!("{error:#}"))?;
+        // Not for long: it may be about to end.
+        let works = tokio::time::timeout(Duration::from_secs(5), lab.wait_hosts_connected());
         match (said, running.is_empty()) {
             (true, true) => Ok(true),
-            (false, false) if lab.wait_hosts_connected().await.is_ok() => Ok(false),
+            (false, false) if matches!(works.await, Ok(Ok(()))) => Ok(false),
             (said, ended) => Err(format!("said why: {said}, ended: {ended}")),
         }
     })
@@ -226,12 +229,15 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
         let observer = lab.observer()?;
         let id = start(lab).await?;
         ends_well(lab, &id, observer).await?;
+        lab.cli(&["turn", &lab.host(1)?.name, "--", "true"]).await?.answered()?;
+        let turn = lab.rollout_ids().await?.remove(0);
+        lab.wait_state(&turn, RolloutState::Succeeded).await?;
         ensure!(refuses_to_go_back(lab, &COORDINATOR, older).await?, "it reads a newer state");
         let mut agents = 0;
         for agent in AGENTS {
             agents += usize::from(refuses_to_go_back(lab, &agent, older).await?);
         }
-        // Who changed the cluster as a whole has written that down.
+        // A turn is written in the newest form.
         ensure!(agents > 0, "each of them reads a newer ledger");
         Ok(())
     })
