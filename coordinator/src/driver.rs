@@ -218,12 +218,7 @@ async fn halt_all(shared: &Shared, violations: &[Violation]) -> Result<Option<Du
     let commands: Vec<Cmd> = active
         .into_iter()
         .map(|rollout| Cmd::Halt {
-            reason: Reason {
-                code: Code::Internal,
-                subject: rollout.to_string(),
-                evidence: format!("an invariant of the coordinator is broken: {}", text.join("; ")),
-                remedy: "Grayfin has halted every rollout: keep the coordinators' state folders and logs, and report this fault".to_owned(),
-            },
+            reason: Reason::new(Code::Internal, rollout.to_string(), format!("an invariant of the coordinator is broken: {}", text.join("; ")), "Grayfin has halted every rollout: keep the coordinators' state folders and logs, and report this fault"),
             rollout,
         })
         .collect();

@@ -70,7 +70,7 @@ impl OperatorService {
     async fn plan(&self, request: Request<Document>) -> Result<Document, Status> {
         let by = calls::viewer(&request)?;
         let wanted: PlanRequest = read("PlanRequest", Some(request.get_ref()))?;
-        planning::plan(&self.shared, wanted, by).await.map(|answer| documents::wrap(&answer))
+        planning::plan(&self.shared, wanted, by).await.map(documents::wrap_with_facts)
     }
 
     async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {
@@ -99,7 +99,7 @@ impl OperatorService {
         if let Some(now) = &mut status.situation {
             now.unsent = self.shared.unsent.of(&status.id, acts);
         }
-        Ok(Aged { document: documents::wrap(&status), stale })
+        Ok(Aged { document: documents::wrap_with_facts(status), stale })
     }
 
     async fn list(&self, request: Request<Empty>) -> Result<Aged, Status> {
@@ -110,7 +110,7 @@ impl OperatorService {
             let live = (!stale).then(|| (view, monotonic_ms()));
             core_status::list_in_words(&state, live, wall_ms())
         });
-        Ok(Aged { document: documents::wrap(&list), stale })
+        Ok(Aged { document: documents::wrap_with_facts(list), stale })
     }
 
     async fn control(&self, request: Request<ControlRequest>) -> Result<ControlAnswer, Status> {
@@ -226,7 +226,7 @@ impl OperatorService {
         if let Some(now) = &mut explained.situation {
             now.unsent = self.shared.unsent.of(&id, acts);
         }
-        Ok(documents::wrap(&explained))
+        Ok(documents::wrap_with_facts(explained))
     }
 }
 

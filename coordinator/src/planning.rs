@@ -70,22 +70,18 @@ pub(crate) async fn start(
     if let Some(answer) = remembered(&shared.store.state(), &wish.request_id) {
         return Ok(answer);
     }
-    let mut answer = plan(shared, request, by.name.clone()).await?;
+    let answer = plan(shared, request, by.name.clone()).await?;
     let Some(plan) = answer.plan.clone().filter(|_| answer.ready) else {
-        return Ok(not_started(&answer));
+        return Ok(answered(String::new(), answer));
     };
     if !wish.plan_hash.is_empty() && wish.plan_hash != plan.hash {
-        let reason = Reason {
-            code: Code::WrongState,
-            subject: plan.cluster.to_string(),
-            evidence: "the cluster has changed since the plan was shown, and the plan with it"
-                .to_owned(),
-            remedy: format!(
-                "look at the new plan: `grayfin plan {} --to {}`",
-                plan.cluster, plan.target
-            ),
-        };
-        return Ok(refuse(&mut answer, reason));
+        let reason = Reason::new(
+            Code::WrongState,
+            plan.cluster.to_string(),
+            "the cluster has changed since the plan was shown, and the plan with it",
+            format!("look at the new plan: `grayfin plan {} --to {}`", plan.cluster, plan.target),
+        );
+        return Ok(refuse(answer, reason));
     }
     let command = Cmd::Start(Box::new(rollout::Start {
         request_id: wish.request_id.clone(),
@@ -100,14 +96,12 @@ pub(crate) async fn start(
         .await
         .map_err(|e| calls::refused(&e))?
     {
-        Response::Started { rollout } => {
-            Ok(StartAnswer { rollout: rollout.to_string(), answer: Some(documents::wrap(&answer)) })
-        }
+        Response::Started { rollout } => Ok(answered(rollout.to_string(), answer)),
         Response::Refused { code, why } => {
             let remedy =
                 format!("`grayfin preflight {} --to {}` says more", plan.cluster, plan.target);
             let subject = plan.cluster.to_string();
-            Ok(refuse(&mut answer, Reason { code, subject, evidence: why, remedy }))
+            Ok(refuse(answer, Reason::new(code, subject, why, remedy)))
         }
         other @ (Response::Done
         | Response::Ignored { .. }
@@ -125,14 +119,15 @@ fn remembered(state: &State, request_id: &str) -> Option<StartAnswer> {
     let plan = state.rollouts.get(rollout).map(|r| r.plan.clone());
     let answer =
         PlanAnswer { plan, findings: Vec::new(), ready: true, assessment: None, preflight: None };
-    Some(StartAnswer { rollout: rollout.to_string(), answer: Some(documents::wrap(&answer)) })
+    Some(answered(rollout.to_string(), answer))
 }
 
-fn not_started(answer: &PlanAnswer) -> StartAnswer {
-    StartAnswer { rollout: String::new(), answer: Some(documents::wrap(answer)) }
+/// `rollout` is empty where none was started.
+fn answered(rollout: String, answer: PlanAnswer) -> StartAnswer {
+    StartAnswer { rollout, answer: Some(documents::wrap_with_facts(answer)) }
 }
 
-fn refuse(answer: &mut PlanAnswer, reason: Reason) -> StartAnswer {
+fn refuse(mut answer: PlanAnswer, reason: Reason) -> StartAnswer {
     answer.ready = false;
     answer.findings.push(Finding {
         gate: "start".to_owned(),
@@ -141,7 +136,7 @@ fn refuse(answer: &mut PlanAnswer, reason: Reason) -> StartAnswer {
         overridden: None,
         note: None,
     });
-    not_started(answer)
+    answered(String::new(), answer)
 }
 
 /// Asks every host agent of the cluster for a deep look and waits until the answers are there. One question
@@ -189,11 +184,7 @@ pub(crate) async fn look_at_hosts(shared: &Shared) {
     if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
         return;
     }
-    let begin = || {
-        state.clusters().iter().for_each(|cluster| shared.agent_sessions.hurry(cluster));
-        // The driver asks them in its next round.
-        shared.view.update(|_| ());
-    };
+    let begin = || state.clusters().iter().for_each(|cluster| shared.agent_sessions.hurry(cluster));
     let asked_ms = shared.rounds.join(begin).await;
     let all_seen = || {
         shared.view.read(|view| {

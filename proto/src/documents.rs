@@ -1,6 +1,7 @@
 //! Typed JSON inside gRPC messages, and how large they may be; texts in any encoding.
 
 use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
+use grayfin_types::why::HasReasons;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::v1::Document;
@@ -43,6 +44,15 @@ pub fn wrap<T: Serialize>(value: &T) -> Document {
         schema: grayfin_types::SCHEMA,
         json: serde_json::to_vec(value).expect("plain data types always serialise"),
     }
+}
+
+/// The same for a reader of its reasons: each gets the facts of which its texts are made.
+pub fn wrap_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
+    for reason in value.reasons_mut() {
+        let facts = grayfin_language::facts([reason.evidence.as_str(), &reason.remedy]).into_iter();
+        reason.facts = Some(facts.map(|(name, it)| (name.to_owned(), it.to_owned())).collect());
+    }
+    wrap(&value)
 }
 
 /// Reads a document that must be there.

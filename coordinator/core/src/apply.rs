@@ -10,7 +10,7 @@ use grayfin_types::{
     events::{Body, Event},
     rollout::{HostPhase, RolloutState},
     rule::broken,
-    why::Reason,
+    why::{HasReasons, Reason},
 };
 
 use crate::{
@@ -288,9 +288,10 @@ impl Applier<'_> {
 // ----
 // The event log's chain: each event's hash covers the event and the hash of the one before.
 
-/// Computes an event's hash; the event's own `hash` field does not count.
+/// Computes an event's hash; the event's own `hash` field does not count, nor do the facts of its reasons.
 pub fn hash(event: &Event, hasher: Hasher<'_>) -> String {
-    let bare = Event { hash: String::new(), ..event.clone() };
+    let mut bare = Event { hash: String::new(), ..event.clone() };
+    bare.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
     hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
 }
 

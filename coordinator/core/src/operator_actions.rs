@@ -333,7 +333,7 @@ pub fn reason(
     evidence: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Reason {
-    Reason { code, subject: subject.into(), evidence: evidence.into(), remedy: remedy.into() }
+    Reason::new(code, subject, evidence, remedy)
 }
 
 /// Says how a host agent comes back that is not connected.

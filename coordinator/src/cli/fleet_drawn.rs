@@ -220,7 +220,7 @@ fn frozen(out: &mut Text, plan: &FleetPlan, width: usize) {
     for group in alike(late) {
         out.gap();
         let label = format!("not done before freeze {}: ", group.key);
-        out.names(Tone::Wait, &label, &names(&group.clusters), width);
+        out.paragraph_of_names(Tone::Wait, &label, &names(&group.clusters), width);
     }
 }
 
@@ -263,7 +263,7 @@ pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> 
     prediction(&mut out, all(), width);
     for cluster in all().filter(|it| !is_well(it)) {
         let text = coded(&cluster.text, cluster.code);
-        out.about(Tone::Wait, cluster.cluster.as_str(), &text, width);
+        out.paragraph_behind_name(Tone::Wait, cluster.cluster.as_str(), &text, width);
     }
     acts(&mut out, status, zone, width);
     out

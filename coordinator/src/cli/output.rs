@@ -7,7 +7,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::situation::together;
-use grayfin_language::{facts, say};
+use grayfin_language::say;
 use grayfin_proto::{command_line, v1::ControlAnswer};
 use grayfin_types::{ClusterId, Code, HostId, why::Reason};
 use serde::Serialize;
@@ -52,7 +52,9 @@ impl Output {
 
     /// Prints one document on one line.
     pub(crate) fn document<T: Serialize>(self, document: &T) -> Result<(), Error> {
-        self.drawn(&as_line(document)?)
+        let line =
+            serde_json::to_string(document).map_err(|e| Error::from_chain(Exit::Internal, &e))?;
+        self.drawn(&format!("{}\n", command_line::harmless_json(&line)))
     }
 
     /// Prints a result, as a document or for people.
@@ -71,7 +73,7 @@ impl Output {
         draw: impl FnOnce(usize) -> Text,
     ) -> Result<(), Error> {
         if self.json {
-            return self.drawn(&with_facts(&as_line(document)?));
+            return self.document(document);
         }
         self.drawn(&draw(self.width()).paint(self.colour))
     }
@@ -122,32 +124,6 @@ impl Output {
         io::stdin().lock().read_until(b'\n', &mut answer).map_err(failed)?;
         Ok(String::from_utf8_lossy(&answer).trim().to_owned())
     }
-}
-
-fn as_line<T: Serialize>(document: &T) -> Result<String, Error> {
-    let line =
-        serde_json::to_string(document).map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-    Ok(format!("{}\n", command_line::harmless_json(&line)))
-}
-
-/// Gives each reason in a document the `facts` of which its texts are made. All else stays, letter by letter: in a text
-/// the quotes of this beginning would be escaped.
-fn with_facts(document: &str) -> String {
-    let (mut out, mut rest) = (String::new(), document);
-    while let Some(at) = rest.find(r#"{"code":"GF"#) {
-        let (before, object) = rest.split_at(at);
-        let mut reasons = serde_json::Deserializer::from_str(object).into_iter::<Reason>();
-        let found = reasons.next().and_then(Result::ok);
-        let (open, behind) =
-            object.split_at(found.as_ref().map_or(1, |_| reasons.byte_offset() - 1));
-        out.extend([before, open]);
-        if let Some(Reason { evidence, remedy, .. }) = &found {
-            let facts = json!(facts([evidence.as_str(), remedy]));
-            out.extend([r#","facts":"#, &command_line::harmless_json(&facts.to_string())]);
-        }
-        rest = behind;
-    }
-    out + rest
 }
 
 /// Prints an error: for people, or as a document for programs.
@@ -461,11 +437,8 @@ hint: `grayfin help GF0705` explains: the rollout's state does not allow this
 
     #[test]
     fn what_is_the_same_on_many_hosts_is_said_once() {
-        let reason = |host: &str, evidence: &str, remedy: &str| Reason {
-            code: Code::PackageMissing,
-            subject: host.to_owned(),
-            evidence: evidence.to_owned(),
-            remedy: remedy.to_owned(),
+        let reason = |host: &str, evidence: &str, remedy: &str| {
+            Reason::new(Code::PackageMissing, host, evidence, remedy)
         };
         let mut reasons: Vec<Reason> = (1..=50)
             .map(|number| reason(&format!("db{number}"), "it has none", "add it"))

@@ -502,7 +502,7 @@ fn reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
         }
     }
     for (reason, hosts) in groups {
-        out.about(Tone::Plain, &names(&hosts), reason, width);
+        out.paragraph_behind_name(Tone::Plain, &names(&hosts), reason, width);
     }
 }
 
@@ -730,7 +730,7 @@ const INDENT: usize = 10;
 /// Writes an assessment in full.
 fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
     let mut out = Text::default();
-    out.line(Tone::Plain, format!("{}: {}", assessment.cluster, path(assessment)));
+    out.paragraph(Tone::Plain, "", &format!("{}: {}", assessment.cluster, path(assessment)), width);
     let level = format!("compatibility: {}", compatibility(&assessment.compatibility));
     labelled(&mut out, "", &level, width);
     for risk in &assessment.risks {
@@ -738,7 +738,7 @@ fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
         one(&mut out, risk, width);
     }
     out.gap();
-    out.line(Tone::Plain, conclusion(assessment));
+    out.paragraph(Tone::Plain, "", &conclusion(assessment), width);
     out
 }
 
@@ -747,7 +747,8 @@ fn short(assessment: &Assessment, width: usize) -> Text {
     let mut out = Text::default();
     let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
     let grave = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
-    out.line(Tone::Plain, format!("{}: {}", path(assessment), conclusion(assessment)));
+    let sum = format!("{}: {}", path(assessment), conclusion(assessment));
+    out.paragraph(Tone::Plain, "", &sum, width);
     for risk in grave {
         labelled(&mut out, word(risk.severity), &risk.what, width);
     }
@@ -755,7 +756,8 @@ fn short(assessment: &Assessment, width: usize) -> Text {
         let more =
             if notes > 0 { format!(", and has {}", some(notes, "note")) } else { String::new() };
         let command = format!("grayfin assess {} --to {}", assessment.cluster, assessment.to);
-        out.line(Tone::Plain, format!("`{command}` says what to do about each{more}"));
+        let hint = format!("`{command}` says what to do about each{more}");
+        out.paragraph(Tone::Plain, "", &hint, width);
     }
     out
 }

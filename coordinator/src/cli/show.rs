@@ -259,7 +259,7 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     let left = now.left.as_ref().map(|left| format!("about {} left", about(left.ms)));
     let times: Vec<String> = lasts(now, now.at_ms).into_iter().chain(left).collect();
     if !times.is_empty() {
-        out.line(Tone::Plain, times.join("; "));
+        out.paragraph(Tone::Plain, "", &times.join("; "), width);
     }
     if now.waits.is_empty() && now.standing != Standing::Ended {
         out.line(Tone::Plain, "Nothing blocks it.");
@@ -313,10 +313,15 @@ pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
                 some(all, "host"),
                 awaited.join(", ")
             );
-            out.about(Tone::Wait, name, &text, width);
+            out.paragraph_behind_name(Tone::Wait, name, &text, width);
         }
         for debt in &lock.debts {
-            out.about(Tone::Wait, name, &format!("not restored yet: {debt}"), width);
+            out.paragraph_behind_name(
+                Tone::Wait,
+                name,
+                &format!("not restored yet: {debt}"),
+                width,
+            );
         }
     }
     out
@@ -385,7 +390,7 @@ fn away(out: &mut Text, hosts: &[HostLine], width: usize) {
     away.truncate(NAMES_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let text = "the host agent is not connected. `systemctl start grayfin-agent` there starts it. If it ends again, `sudo grayfin-agent check-config` says what is wrong";
-    out.about(
+    out.paragraph_behind_name(
         Tone::Bad,
         &format!("{}{}", away.join(", "), grayfin_language::say(&more)),
         text,
@@ -399,7 +404,7 @@ fn notes(out: &mut Text, host: &HostLine, width: usize) {
         let text = format!(
             "is locked for an upgrade, token {token}; `grayfin explain` says what is done there"
         );
-        out.about(Tone::Plain, name, &text, width);
+        out.paragraph_behind_name(Tone::Plain, name, &text, width);
     }
     if let Some(age_ms) = host.facts_age_ms.filter(|age_ms| host.connected && *age_ms > OLD_MS) {
         out.line(Tone::Wait, format!("{name}: last seen {} ago", duration(age_ms)));
@@ -409,7 +414,7 @@ fn notes(out: &mut Text, host: &HostLine, width: usize) {
         let about = Some(&problem.subject).filter(|it| *it != host.host.as_str());
         let about = about.map(|it| format!("{it}: ")).unwrap_or_default();
         let text = format!("{about}{} ({})", problem.detail, problem.code);
-        out.about(Tone::Bad, name, &text, width);
+        out.paragraph_behind_name(Tone::Bad, name, &text, width);
     }
 }
 

@@ -62,7 +62,8 @@ pub(crate) fn rollout(status: &RolloutStatus, frame: Frame) -> Text {
     let took = duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
     let left = now.left.as_ref().map(|left| left.ms.saturating_sub(frame.later_ms));
     let left = left.map_or_else(String::new, |ms| format!(", about {} left", about(ms)));
-    out.line(Tone::Plain, format!("rollout {} by {}: {took}{left}", status.id, status.by));
+    let begun = format!("rollout {} by {}: {took}{left}", status.id, status.by);
+    out.paragraph(Tone::Plain, "", &begun, frame.width);
     if let Some(lasts) = lasts(now, now_ms) {
         out.line(Tone::Plain, lasts);
     }

@@ -97,11 +97,11 @@ impl Text {
 
     /// Adds a label with a text behind it, in lines of at most `width` columns.
     pub(crate) fn paragraph(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
-        self.names(tone, label, &say(text), width);
+        self.paragraph_of_names(tone, label, &say(text), width);
     }
 
     /// The same with names for its text, which stay as they are.
-    pub(crate) fn names(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
+    pub(crate) fn paragraph_of_names(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         let said = say(label);
         let is_closed = said.ends_with('：');
         if said == label || is_closed && !label.ends_with("  ") {
@@ -114,7 +114,13 @@ impl Text {
     }
 
     /// The same with a name for its label.
-    pub(crate) fn about(&mut self, tone: Tone, name: &str, text: &str, width: usize) {
+    pub(crate) fn paragraph_behind_name(
+        &mut self,
+        tone: Tone,
+        name: &str,
+        text: &str,
+        width: usize,
+    ) {
         self.fit(tone, &format!("{name}: "), &say(text), width);
     }
 

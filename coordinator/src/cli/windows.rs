@@ -279,7 +279,7 @@ pub(crate) fn shown(shown: &FleetShown, zone: &TimeZone, width: usize) -> Text {
         let partners: Vec<_> = declared.never_with.range::<ClusterId, _>(cluster..).collect();
         if !partners.is_empty() {
             let label = format!("{cluster} is never upgraded together with: ");
-            out.names(Tone::Plain, &label, &names(&partners), width);
+            out.paragraph_of_names(Tone::Plain, &label, &names(&partners), width);
         }
     }
     for (name, strategy) in &shown.settings.strategies {

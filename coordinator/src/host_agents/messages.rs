@@ -501,12 +501,12 @@ fn tell(out: &Outgoing, message: v1::ToHost) -> Result<(), Status> {
 }
 
 fn no_go(ask: &permit::Request, refused: &Refused) -> Reason {
-    Reason {
-        code: Code::NoGo,
-        subject: ask.host.to_string(),
-        evidence: refused.to_string(),
-        remedy: "it is asked again when a coordinator leads and has a majority".to_owned(),
-    }
+    Reason::new(
+        Code::NoGo,
+        ask.host.to_string(),
+        refused.to_string(),
+        "it is asked again when a coordinator leads and has a majority",
+    )
 }
 
 fn changes_the_cluster(command: &Cmd) -> bool {

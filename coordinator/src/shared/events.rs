@@ -140,8 +140,10 @@ impl Feed {
                 }
             };
             let full = events.len() == KEPT_MAX;
-            let encoded: Vec<_> =
-                events.iter().map(|event| (event.seq, documents::wrap(event))).collect();
+            let encoded: Vec<_> = events
+                .into_iter()
+                .map(|event| (event.seq, documents::wrap_with_facts(event)))
+                .collect();
             let mut kept = self.lock();
             kept.failed = false;
             for (seq, document) in encoded {
@@ -204,7 +206,7 @@ impl Follower {
             return Ok(kept);
         }
         let events = store.events_from(&self.feed.rollout, from, max)?;
-        Ok(events.iter().map(|event| (event.seq, documents::wrap(event))).collect())
+        Ok(events.into_iter().map(|event| (event.seq, documents::wrap_with_facts(event))).collect())
     }
 }
 

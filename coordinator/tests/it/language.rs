@@ -2,12 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
+use grayfin_coordinator::raft::sha256_hex;
+use grayfin_coordinator_core::apply;
+use grayfin_types::{Code, events::Event, why::HasReasons};
 use serde_json::Value;
 
 use crate::{
     cli::{command, grayfin, ran},
-    common::{self, Pki, until},
-    rollout::Lab,
+    common::{self, DEADLINE, Pki},
+    rollout::{Lab, follow},
     world::NEW,
 };
 
@@ -52,17 +55,16 @@ fn the_screens_of_a_rollout_that_waits_have_no_english_and_documents_have_no_chi
         assert!(facts.as_object().unwrap().values().any(|it| it == "2.00.9.4"), "{facts}");
 
         lab.fakes.iter().for_each(|fake| fake.refuses.store(true, Ordering::Relaxed));
-        lab.begin("wish").await;
-        let is_asked = || {
-            running
-                .shared()
-                .store
-                .state()
-                .rollouts
-                .values()
-                .find_map(|it| it.host_in_turn().map(drop))
-        };
-        until("promises to be asked for", is_asked).await;
+        let rollout = lab.begin("wish").await;
+        let is_refused =
+            |event: &Event| event.clone().reasons_mut().iter().any(|it| it.code == Code::LockOpen);
+        let events = tokio::time::timeout(DEADLINE, follow(&lab, &rollout, is_refused)).await;
+        let mut events = events.expect("a promise is refused");
+        events
+            .iter_mut()
+            .flat_map(Event::reasons_mut)
+            .for_each(|it| assert!(it.facts.is_some(), "{it:?}"));
+        apply::verify(0, String::new(), &events, &sha256_hex).expect("facts are not hashed");
         for line in ["explain", "rollout status", "rollout list", "lock show", "rollout abort"] {
             chinese(line, 0).await;
         }

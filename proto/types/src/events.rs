@@ -9,10 +9,10 @@ use crate::{
     plan::Plan,
     rollout::{CanaryStatus, RolloutState},
     temporary_settings::Effect,
-    why::{Finding, Reason},
+    why::{Finding, HasReasons, Reason},
 };
 
-/// One event. `hash` covers the event with `hash` empty and the hash of the one before.
+/// One event. `hash` covers the event as it is stored, with `hash` empty, and the hash of the one before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// The rollout.
@@ -32,6 +32,31 @@ pub struct Event {
     pub previous: String,
     /// SHA-256 in hex.
     pub hash: String,
+}
+
+impl HasReasons for Event {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        match &mut self.body {
+            Body::Gates { findings, .. } => findings.reasons_mut(),
+            Body::Go { reasons, .. } | Body::Waiting { reasons } => reasons.iter_mut().collect(),
+            Body::Started { .. }
+            | Body::Baseline { .. }
+            | Body::TokenAllotted { .. }
+            | Body::Promised { .. }
+            | Body::Granted { .. }
+            | Body::Reported { .. }
+            | Body::LeaderChanged { .. }
+            | Body::HostVerified { .. }
+            | Body::Released { .. }
+            | Body::Skipped { .. }
+            | Body::Operator { .. }
+            | Body::Canary { .. }
+            | Body::State { .. }
+            | Body::FinalVerification { .. }
+            | Body::Debt { .. }
+            | Body::Lease { .. } => Vec::new(),
+        }
+    }
 }
 
 const fn is_zero(count: &u64) -> bool {

@@ -7,6 +7,7 @@ use crate::{
     host::{BackupPart, MemoryObject, NodeSpec},
     host_sequence::Step,
     proofs::Compatibility,
+    why::{Finding, HasReasons, Reason},
 };
 
 /// How the software is replaced.
@@ -449,7 +450,7 @@ pub struct PlanAnswer {
     /// The plan, where one could be made.
     pub plan: Option<Plan>,
     /// Every gate that was looked at.
-    pub findings: Vec<crate::why::Finding>,
+    pub findings: Vec<Finding>,
     /// A rollout could start now.
     pub ready: bool,
     /// What is known to speak against the path; none from coordinators that cannot assess one.
@@ -458,6 +459,12 @@ pub struct PlanAnswer {
     /// What all of it comes to, in words; none from coordinators that do not make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<crate::situation::Preflight>,
+}
+
+impl HasReasons for PlanAnswer {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        self.findings.reasons_mut()
+    }
 }
 
 // ----

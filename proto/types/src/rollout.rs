@@ -7,7 +7,7 @@ use crate::{
     host_sequence::{SequenceState, Step},
     plan::Turn,
     situation::Situation,
-    why::{Finding, Reason},
+    why::{Finding, HasReasons, Reason},
 };
 
 /// Where a rollout stands.
@@ -218,6 +218,12 @@ pub struct RolloutStatus {
     pub situation: Option<Situation>,
 }
 
+impl HasReasons for RolloutStatus {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        self.waiting.iter_mut().collect()
+    }
+}
+
 /// A line of `grayfin hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostLine {
@@ -300,4 +306,10 @@ pub struct Explanation {
     /// What is going on, in words; none from coordinators that do not make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<Situation>,
+}
+
+impl HasReasons for Explanation {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        self.waiting.iter_mut().chain(self.gates.reasons_mut()).collect()
+    }
 }

@@ -1,6 +1,6 @@
 //! Why something waits, is refused or is not known: [`Code`], [`Reason`], [`Probe`], and what a gate says.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -278,6 +278,33 @@ pub struct Reason {
     pub evidence: String,
     /// What clears it, with the exact command where there is one.
     pub remedy: String,
+    /// The facts of which evidence and remedy are made, by name. A coordinator names them when it hands the reason out.
+    /// They are not stored: what a command makes of the state must not depend on a build's catalogue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub facts: Option<BTreeMap<String, String>>,
+}
+
+/// A document with reasons in it.
+pub trait HasReasons {
+    /// Returns all of them.
+    fn reasons_mut(&mut self) -> Vec<&mut Reason>;
+}
+
+impl HasReasons for Finding {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        match &mut self.decision {
+            Decision::Pass => Vec::new(),
+            Decision::Wait { reasons } | Decision::Block { reasons } => {
+                reasons.iter_mut().collect()
+            }
+        }
+    }
+}
+
+impl<T: HasReasons> HasReasons for Vec<T> {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        self.iter_mut().flat_map(T::reasons_mut).collect()
+    }
 }
 
 /// What a reason is about. It can only be compared with that of another reason.
@@ -285,6 +312,17 @@ pub struct Reason {
 pub struct About<'a>(&'a str);
 
 impl Reason {
+    /// Makes one.
+    pub fn new(
+        code: Code,
+        subject: impl Into<String>,
+        evidence: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        let (subject, evidence, remedy) = (subject.into(), evidence.into(), remedy.into());
+        Self { code, subject, evidence, remedy, facts: None }
+    }
+
     /// Returns what it is about, to tell it from others with the same code.
     pub const fn about(&self) -> About<'_> {
         About(self.subject.as_str())

@@ -3,15 +3,13 @@
 use grayfin_types::{known_problems::Evidence, why::Reason};
 
 use super::*;
-use crate::cli::tests::plans::sample_plan;
+use crate::cli::tests::{
+    ensure_fits_in_chinese,
+    plans::{answer, sample_plan},
+};
 
 fn finding(stop: bool, code: Code) -> Finding {
-    let reasons = vec![Reason {
-        code,
-        subject: "db1".to_owned(),
-        evidence: "seen".to_owned(),
-        remedy: "do".to_owned(),
-    }];
+    let reasons = vec![Reason::new(code, "db1", "seen", "do")];
     let decision = if stop { Decision::Block { reasons } } else { Decision::Wait { reasons } };
     Finding { gate: "g".to_owned(), rule: "S4".to_owned(), decision, overridden: None, note: None }
 }
@@ -140,4 +138,16 @@ fn nothing_speaks_against_it_only_if_all_is_known() {
     let both = assessment(vec![risk(Severity::Unknown), risk(Severity::Note)]);
     let short = short(&both, 80).paint(false);
     assert!(short.contains("UNKNOWN   the cache") && short.contains("and has 1 note\n"), "{short}");
+}
+
+#[test]
+fn a_plan_and_a_preflight_fit_in_chinese() {
+    let assessed = assessment(vec![risk(Severity::Unknown), risk(Severity::Note)]);
+    let answer = PlanAnswer { assessment: Some(assessed.clone()), ..answer(sample_plan()) };
+    ensure_fits_in_chinese(|width| shown(&answer, false, width));
+    ensure_fits_in_chinese(|width| shown(&answer, true, width));
+    ensure_fits_in_chinese(|width| draw_assessment(&assessed, width));
+    let findings = vec![finding(true, Code::NodeDown), finding(false, Code::FactStale)];
+    let refused = PlanAnswer { findings, ready: false, preflight: None, ..answer };
+    ensure_fits_in_chinese(|width| situation::draw_preflight(&refused, width));
 }

@@ -3,13 +3,18 @@
 use grayfin_types::{
     Code, RolloutId, Seq, Token,
     events::{Body, Event},
+    host::Problem,
     host_sequence::{Happened, Report, SequenceState, Step},
-    rollout::{CanaryStatus, Explanation, HostPhase, LockStatus, RolloutState, RolloutStatus},
+    rollout::{
+        CanaryStatus, Explanation, HostLine, HostPhase, LockStatus, RolloutState, RolloutStatus,
+    },
     why::Reason,
 };
 use jiff::tz::TimeZone;
 
-use super::{START_MS, halted as halted_in_words, running, status as halted, waiting};
+use super::{
+    START_MS, ensure_fits_in_chinese, halted as halted_in_words, running, status as halted, waiting,
+};
 use crate::cli::{
     show, situation,
     tests::plans::sample_plan,
@@ -33,12 +38,12 @@ fn events() -> Vec<Event> {
         },
     };
     let db2 = || "db2".parse().unwrap();
-    let reason = Reason {
-        code: Code::ChunksRecovering,
-        subject: "/db/1".to_owned(),
-        evidence: "chunk c1 is RECOVERING at version 3".to_owned(),
-        remedy: "it is waited for".to_owned(),
-    };
+    let reason = Reason::new(
+        Code::ChunksRecovering,
+        "/db/1",
+        "chunk c1 is RECOVERING at version 3",
+        "it is waited for",
+    );
     let bodies = vec![
         (0, Body::Started { plan: Box::new(sample_plan()) }),
         (100, Body::State { state: RolloutState::Running }),
@@ -204,6 +209,34 @@ this step: 10 s, 1h 00m at most; about 7 min left
     assert!(text.starts_with(head), "{text}");
     let wait = "\nWaiting for a stable DolphinDB leader: 6 of 16 s (GF0409)\n  wait: it catches";
     assert!(text.contains(wait), "{text}");
+    for status in [waiting(), halted_in_words()] {
+        explained.situation = status.situation;
+        ensure_fits_in_chinese(|width| show::draw_explanation(&explained, width));
+    }
+}
+
+#[test]
+fn hosts_fit_in_chinese() {
+    let host = |name: &str, connected: bool| {
+        let node = |kind, role| {
+            [format!("{kind}-{name}").as_str(), role, "up", "2.00.8.12"].map(String::from).into()
+        };
+        let detail = "its agent is awaited: this coordinator has just been started. Look again in half a minute";
+        let (code, subject) = (Code::AgentMissing, name.to_owned());
+        let problem = Problem { code, subject, detail: detail.to_owned() };
+        HostLine {
+            host: name.parse().unwrap(),
+            clusters: vec!["trade".parse().unwrap()],
+            connected,
+            agent_version: "0.1.0".to_owned(),
+            facts_age_ms: connected.then_some(1_200),
+            nodes: vec![node("ctl", "controller"), node("dn", "data node")],
+            open_lock: connected.then_some(Token(7)),
+            problems: if connected { Vec::new() } else { vec![problem] },
+        }
+    };
+    let hosts = [host("shanghai-db1", true), host("shanghai-db2", false)];
+    ensure_fits_in_chinese(|width| show::draw_hosts(&hosts, width));
 }
 
 #[test]

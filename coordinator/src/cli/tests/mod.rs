@@ -5,6 +5,7 @@ pub(crate) mod fleets;
 pub(crate) mod plans;
 mod rollouts;
 
+use grayfin_language::Language;
 use grayfin_types::{
     Code, Seq,
     host_sequence::{SequenceState, Step},
@@ -26,6 +27,19 @@ fn ensure_fits(drawn: impl Fn(usize) -> String) {
         let text = drawn(width);
         assert!(text.split_whitespace().eq(usual.split_whitespace()), "{width} columns:\n{text}");
         assert!(text.lines().all(|line| line.width() <= width), "{width} columns:\n{text}");
+    }
+}
+
+/// Checks that a screen is Chinese for its reader, in lines that fit.
+pub(crate) fn ensure_fits_in_chinese(draw: impl Fn(usize) -> Text) {
+    for width in [60, 80, 200] {
+        let text = Language::Chinese.speaking(|| draw(width)).paint(false);
+        assert!(!text.is_ascii(), "{text}");
+        // A digest is never broken.
+        let has_digest =
+            |line: &str| line.split(' ').any(|word| word.len() == 64 && word.is_ascii());
+        let fits = |line: &str| line.width() <= width || has_digest(line);
+        assert!(text.lines().all(fits), "{width} columns:\n{text}");
     }
 }
 
@@ -71,12 +85,12 @@ pub(crate) fn status() -> RolloutStatus {
         plan_hash: "0".repeat(64),
         state: RolloutState::Halted,
         hosts: vec![done, failed, host_status("db1", HostPhase::Staged, None)],
-        waiting: vec![Reason {
-            code: Code::StartFailed,
-            subject: "db3".to_owned(),
-            evidence: "node3 exited".to_owned(),
-            remedy: "`grayfin rollout retry 4f1c`".to_owned(),
-        }],
+        waiting: vec![Reason::new(
+            Code::StartFailed,
+            "db3",
+            "node3 exited",
+            "`grayfin rollout retry 4f1c`",
+        )],
         waiting_since_ms: Some(START_MS + 430_000),
         canary: CanaryStatus {
             state: "writing".to_owned(),

@@ -101,16 +101,11 @@ fn finding(gate: &str, decision: Decision) -> Finding {
 }
 
 fn reason(code: Code, subject: &str, evidence: &str, remedy: &str) -> Reason {
-    Reason {
-        code,
-        subject: subject.to_owned(),
-        evidence: evidence.to_owned(),
-        remedy: remedy.to_owned(),
-    }
+    Reason::new(code, subject, evidence, remedy)
 }
 
 /// What a coordinator answers that says how long it takes.
-fn answer(plan: Plan) -> PlanAnswer {
+pub(crate) fn answer(plan: Plan) -> PlanAnswer {
     let findings = vec![finding("agents-connected", Decision::Pass)];
     let answer =
         PlanAnswer { plan: Some(plan), findings, ready: true, assessment: None, preflight: None };

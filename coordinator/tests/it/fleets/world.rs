@@ -40,12 +40,7 @@ pub(crate) fn target() -> DdbVersion {
 }
 
 pub(crate) fn reason(code: Code) -> Reason {
-    Reason {
-        code,
-        subject: "db1".to_owned(),
-        evidence: format!("it is {code}"),
-        remedy: "mend it".to_owned(),
-    }
+    Reason::new(code, "db1", format!("it is {code}"), "mend it")
 }
 
 /// A cluster as it is out there.

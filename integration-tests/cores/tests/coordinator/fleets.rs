@@ -86,12 +86,12 @@ fn next_stage(world: &mut World) -> Option<Stage> {
 #[test]
 fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
     let mut world = launched();
-    let why = Reason {
-        code: Code::PackageMissing,
-        subject: "db1".to_owned(),
-        evidence: "no file is in its package folder".to_owned(),
-        remedy: "`grayfin package add FILE`".to_owned(),
-    };
+    let why = Reason::new(
+        Code::PackageMissing,
+        "db1",
+        "no file is in its package folder",
+        "`grayfin package add FILE`",
+    );
     let findings = vec![Finding {
         gate: Gate::Package.name().to_owned(),
         rule: Gate::Package.rule().to_owned(),

@@ -169,12 +169,12 @@ fn whoever_decides_learns_whether_the_host_is_down_and_rows_still_arrive() {
 fn what_halted_a_rollout_is_told_in_its_own_words_and_needs_a_person() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_phase(2, HostPhase::Recovering);
-    let reason = Reason {
-        code: Code::NotCaughtUp,
-        subject: "ctl2".to_owned(),
-        evidence: "the cluster has not become healthy in 1h 00m".to_owned(),
-        remedy: "see its log".to_owned(),
-    };
+    let reason = Reason::new(
+        Code::NotCaughtUp,
+        "ctl2",
+        "the cluster has not become healthy in 1h 00m",
+        "see its log",
+    );
     let rollout = world.id.clone();
     world.apply(Cmd::Halt { rollout, reason });
     let now = now(&world);

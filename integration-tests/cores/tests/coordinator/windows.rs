@@ -133,12 +133,12 @@ fn a_host_that_was_late_and_may_go_after_all_is_not_tried_again_when_it_fails() 
     let mut world = World::started(3, CanarySpec::Off);
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Undo(Step::Backup));
     world.until("db2 is held", |w| w.held() == Some(host(2)));
-    let why = Reason {
-        code: Code::CampaignHeld,
-        subject: String::new(),
-        evidence: "the campaign is paused".to_owned(),
-        remedy: "`grayfin fleet resume`".to_owned(),
-    };
+    let why = Reason::new(
+        Code::CampaignHeld,
+        String::new(),
+        "the campaign is paused",
+        "`grayfin fleet resume`",
+    );
     let denied = GoDecided {
         rollout: world.id.clone(),
         host: host(2),
