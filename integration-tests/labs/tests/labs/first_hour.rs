@@ -39,6 +39,16 @@ fn first_page(address: &str) -> Vec<String> {
     typed.map(|line| line.replace("sudo ", "").replace(db1, address).replace(version, TO)).collect()
 }
 
+/// Makes every host a server on which only Grayfin's programs are. Says that the test is skipped where that cannot be.
+pub(crate) async fn has_new_servers(lab: &Lab) -> anyhow::Result<bool> {
+    if let Some(why) = lab.not_fresh() {
+        say(&format!("!!! SKIPPED: {why}"));
+        return Ok(false);
+    }
+    lab.add_programs().await?;
+    lab.make_fresh().await.map(|()| true)
+}
+
 /// Types a line on a host; `token` comes by a variable, as Ansible would do it.
 async fn typed(lab: &Lab, host: u8, line: &str, token: &str) -> anyhow::Result<Finished> {
     let variables = [("GRAYFIN_TOKEN", token), ("NO_COLOR", "1")];
@@ -268,12 +278,9 @@ async fn the_lines_of_the_first_page_lead_to_the_first_rollout() {
 async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
     let options = Options { no_grayfin: true, ..Options::default() };
     suite::in_lab(&options, async |lab| {
-        if let Some(why) = lab.not_fresh() {
-            say(&format!("!!! SKIPPED: {why}"));
+        if !has_new_servers(lab).await? {
             return Ok(());
         }
-        lab.add_programs().await?;
-        lab.make_fresh().await?;
         let before = nodes(lab)?;
         let address = format!("{}:7430", lab.host(1)?.address);
         let own = |host: u8| Ok::<_, anyhow::Error>(lab.own_root(&lab.host(host)?.name));

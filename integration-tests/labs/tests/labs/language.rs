@@ -10,7 +10,7 @@ use integration_tests::{Lab, Options, wait};
 use standin::package::Release;
 use standin::{config::Role, faults::Kind};
 
-use crate::first_hour::{token, works};
+use crate::first_hour::{has_new_servers, token, works};
 
 const LINE_LIMIT: Duration = Duration::from_secs(300);
 
@@ -36,12 +36,9 @@ async fn shows(
 async fn a_chinese_terminal_is_spoken_to_in_chinese_from_setup_to_the_end() {
     let options = Options { no_grayfin: true, version: FROM.to_owned(), ..Options::default() };
     suite::in_lab(&options, async |lab| {
-        if let Some(why) = lab.not_fresh() {
-            say(&format!("!!! SKIPPED: {why}"));
+        if !has_new_servers(lab).await? {
             return Ok(());
         }
-        lab.add_programs().await?;
-        lab.make_fresh().await?;
         let address = format!("{}:7430", lab.host(1)?.address);
         shows(lab, 1, "grayfin help GF0303", &[], "该怎么做").await?;
         shows(lab, 1, "LC_ALL=zh_CN.GB18030 grayfin help GF0303", &[], "Whattodo").await?;

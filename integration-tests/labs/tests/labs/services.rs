@@ -11,7 +11,7 @@ use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, 
 use integration_tests::{Lab, Options, Target, wait};
 use standin::{config::Role, package::Release};
 
-use crate::first_hour::{put, token, wait_connected, works};
+use crate::first_hour::{has_new_servers, put, token, wait_connected, works};
 
 fn options() -> Options {
     Options { version: FROM.to_owned(), ..Options::default() }
@@ -43,12 +43,9 @@ async fn start_with_own_mounts(lab: &Lab, number: u8, mount: &str) -> anyhow::Re
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn nodes_with_mounts_of_their_own_are_found_and_upgraded() {
     suite::in_lab(&Options { no_grayfin: true, ..options() }, async |lab| {
-        if let Some(why) = lab.not_fresh() {
-            say(&format!("!!! SKIPPED: {why}"));
+        if !has_new_servers(lab).await? {
             return Ok(());
         }
-        lab.add_programs().await?;
-        lab.make_fresh().await?;
         // The lab itself must stay in sight.
         let private = if lab.paths().root().starts_with("/tmp") { "/var/tmp" } else { "/tmp" };
         start_with_own_mounts(lab, 1, &format!("mount -t tmpfs none {private}")).await?;
