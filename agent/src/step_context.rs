@@ -25,6 +25,7 @@ use tokio::{sync::watch, time::Instant};
 use crate::{
     config::Installation,
     file_work::{Access, Accessing, FileWork},
+    files::Writes,
     process,
 };
 
@@ -593,23 +594,45 @@ const LONGEST: Duration = Duration::from_millis(200);
 /// lost to looking too late, and waiting a second takes about forty looks.
 const PART: u32 = 10;
 
-/// Pauses that grow, within the step's limits.
+/// A line in a log ends it after this part at the earliest: a node may write thousands in a second, also for our looks.
+const PART_AFTER_LINE: u32 = 100;
+
+/// Pauses that grow, within the step's limits. That a node answers on its port is no event, but mostly it says so in
+/// its log.
 #[derive(Debug)]
 pub(crate) struct Pauses {
     begun: Instant,
+    logs: Writes,
 }
 
 impl Default for Pauses {
     fn default() -> Self {
-        Self { begun: Instant::now() }
+        Self { begun: Instant::now(), logs: Writes::default() }
     }
 }
 
 impl Pauses {
-    /// Waits a little longer than the last time; fails when the step has to stop.
-    pub(crate) async fn pause(&mut self, ctx: &Context) -> Result<(), StepError> {
-        let next = (self.begun.elapsed() / PART).clamp(SHORTEST, LONGEST);
-        ctx.until(tokio::time::sleep(next)).await
+    /// Makes some that a line in one of these logs ends.
+    pub(crate) fn until_lines_in<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
+        Self { begun: Instant::now(), logs: Writes::to(logs) }
+    }
+
+    /// Begins with the shortest one again.
+    pub(crate) fn begin_anew(&mut self) {
+        self.begun = Instant::now();
+    }
+
+    /// Waits a little longer than the last time, and tells whether a line has ended that. Fails when the step has to stop.
+    pub(crate) async fn pause(&mut self, ctx: &Context) -> Result<bool, StepError> {
+        let (now, waited) = (Instant::now(), self.begun.elapsed());
+        let next = (waited / PART).clamp(SHORTEST, LONGEST);
+        let line = async {
+            self.logs.next().await;
+            if next > SHORTEST {
+                tokio::time::sleep_until(now + waited / PART_AFTER_LINE).await;
+            }
+        };
+        Ok(ctx.until(tokio::time::timeout_at(now + next, line)).await?.is_ok())
     }
 }
 

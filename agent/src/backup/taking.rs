@@ -18,8 +18,8 @@ use crate::{
     backup,
     files::{
         Attributes, Content, Control, Copier, Disk, Early, Entry, Error as FilesError, Error,
-        Found, Kind, LookAt, Stamp, Tree, WORKERS, copy_early, create_dir_durably, mirror,
-        read_manifest, remove_tree, rename_durably, settle_rename, write_manifest,
+        Found, Kind, LookAt, Stamp, Tree, copy_early, create_dir_durably, mirror, read_manifest,
+        remove_tree, rename_durably, settle_rename, workers_while_down, write_manifest,
     },
     host::state_folders::{LeftOut, Part},
 };
@@ -29,9 +29,6 @@ pub const MANIFEST: &str = "MANIFEST.jsonl";
 
 /// The folder of the copies in a backup.
 pub const TREE: &str = "tree";
-
-/// More threads than this only wait for the disk.
-const WORKERS_MAX: usize = 8;
 
 /// What the names of backups that are not complete begin with.
 pub const PARTIAL_PREFIX: &str = ".partial-";
@@ -183,10 +180,7 @@ fn fill(taking: &Taking<'_>, partial: &Path, copies: &Copies) -> Result<Taken, b
     let ids: Vec<&str> = present().map(|(part, _)| part.id.as_str()).collect();
     let known =
         |number: usize, found: &Found, copy: &Metadata| copies.of(ids.get(number)?, found, copy);
-    // The nodes are down: nobody waits for the processors, and everybody for the backup.
-    let processors = std::thread::available_parallelism().map_or(WORKERS, usize::from);
-    let workers = processors.clamp(WORKERS, WORKERS_MAX);
-    let copier = Copier { workers, ..Copier::new(disk, taking.control) };
+    let copier = Copier { workers: workers_while_down(), ..Copier::new(disk, taking.control) };
     let mut copied = mirror(&copier, &trees, &known, taking.expect)?.into_iter();
     let mut lines = Vec::new();
     for (number, part) in header.parts.iter_mut().enumerate().filter(|(_, part)| part.present) {

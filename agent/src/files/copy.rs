@@ -11,10 +11,10 @@ use std::{
 use rustix::{fs::SeekFrom, io::Errno};
 
 use crate::files::{
-    Attributes, Control, Disk, Error, Hand, Hasher, Kind, Owners, Stamp, WORKERS,
+    Attributes, Control, Disk, Error, Hand, Kind, Owners, Stamp, WORKERS,
     folder::modified_ns,
     in_parallel,
-    manifest::{Quick, quick_open},
+    manifest::{Digests, quick_open},
 };
 
 /// Up to this many names are flushed one by one, many at a time, so that the file system's journal
@@ -87,20 +87,6 @@ impl Content {
     }
 }
 
-/// Both digests of what is copied.
-#[derive(Debug, Default)]
-struct Digests {
-    sha256: Hasher,
-    quick: Quick,
-}
-
-impl Digests {
-    fn update(&mut self, bytes: &[u8]) {
-        self.sha256.update(bytes);
-        self.quick.update(bytes);
-    }
-}
-
 /// Copies files.
 #[derive(Debug)]
 pub struct Copier<'a> {
@@ -133,7 +119,7 @@ impl<'a> Copier<'a> {
         let done = self.transfer(&mut Hand::default(), (&source, from), (&target, to), &found)?;
         self.give(&target, to, attributes)?;
         self.disk.sync_file(&target, to).map_err(Error::at("make durable", to))?;
-        Ok(done.sha256.finish())
+        Ok(done.finish().0)
     }
 
     /// Reads a file that was found, and tells whether it has what its copy has. Fails if it is another one by now.
@@ -192,7 +178,7 @@ impl<'a> Copier<'a> {
             return Err(changed(from, "it was written"));
         }
         self.give(&target, to, &attributes)?;
-        let (sha256, quick) = (done.sha256.finish(), done.quick.finish());
+        let (sha256, quick) = done.finish();
         Ok(Content { size: metadata.len(), sha256, quick, attributes })
     }
 

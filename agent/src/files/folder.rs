@@ -289,6 +289,16 @@ pub enum Kind {
     Special,
 }
 
+impl Kind {
+    /// Returns the size of a file; 0 for anything else.
+    pub const fn bytes(&self) -> u64 {
+        match self {
+            Self::File { size, .. } => *size,
+            Self::Folder | Self::Link { .. } | Self::Special => 0,
+        }
+    }
+}
+
 impl Entry {
     /// Returns the path below the root; none if the text is damaged or leaves the root.
     pub fn relative(&self) -> Option<PathBuf> {

@@ -5,7 +5,8 @@
 //! whose last line is missing or does not fit is damaged and never used.
 
 use std::{
-    collections::BTreeSet,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{BufRead, BufReader, Read},
     path::{Path, PathBuf},
@@ -18,8 +19,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
 use crate::files::{
-    Attributes, Control, Disk, Entry, Error, Hand, Kind, WORKERS, encode_path, in_parallel_with,
-    walk, write_durably,
+    Attributes, BIG, Control, Disk, Entry, Error, Hand, Kind, WORKERS, encode_path,
+    in_parallel_with, walk, write_durably,
 };
 
 /// The form of the lines; a reader refuses another one.
@@ -184,6 +185,10 @@ pub struct Comparison<'a> {
     pub from_disk: bool,
     /// Also find names that the manifest does not have, except where this says yes.
     pub extra: Option<&'a (dyn Fn(&Path) -> bool + Sync)>,
+    /// Contents that are named here are compared by the quicker digest.
+    pub quick: Option<&'a QuickBySha256>,
+    /// How many threads read.
+    pub workers: usize,
 }
 
 /// One thing that is not as the manifest says.
@@ -221,7 +226,15 @@ impl std::fmt::Debug for Comparison<'_> {
 impl<'a> Comparison<'a> {
     /// Content and attributes of what the manifest names.
     pub fn new(disk: &'a dyn Disk, control: &'a Control) -> Self {
-        Self { disk, control, attributes: true, from_disk: false, extra: None }
+        Self {
+            disk,
+            control,
+            attributes: true,
+            from_disk: false,
+            extra: None,
+            quick: None,
+            workers: WORKERS,
+        }
     }
 
     /// Compares. What cannot be read is a difference; only a request to stop is an error.
@@ -229,7 +242,9 @@ impl<'a> Comparison<'a> {
         let result = Mutex::new(Compared::default());
         // Memory has no device behind it, and would look for one at length.
         let from_disk = self.from_disk && !is_in_memory(root);
-        in_parallel_with(entries, WORKERS, Hand::default, |hand, _, entry| {
+        let mut ordered: Vec<&Entry> = entries.iter().collect();
+        ordered.sort_by_key(|entry| Reverse(entry.kind.bytes() / BIG));
+        in_parallel_with(&ordered, self.workers, Hand::default, |hand, _, entry| {
             self.control.check()?;
             let (difference, bytes) = self.one(hand, root, entry, from_disk)?;
             let mut all = result.lock().unwrap_or_else(PoisonError::into_inner);
@@ -296,13 +311,15 @@ impl<'a> Comparison<'a> {
             }
             Kind::File { sha256, .. } => {
                 let file = open_again(self.disk, hand, path, from_disk);
+                let quick = self.quick.and_then(|quick| quick.get(sha256));
+                let read = if quick.is_some() { quick_open } else { hash_open };
                 let hashed = file.and_then(|file| {
-                    hash_open(self.disk, (&file, path), &mut hand.buffer, self.control)
+                    read(self.disk, (&file, path), &mut hand.buffer, self.control)
                 });
                 match hashed {
                     Ok((digest, length)) => {
                         bytes = length;
-                        (&digest != sha256)
+                        (&digest != quick.unwrap_or(sha256))
                             .then(|| "has another content (SHA-256 differs)".to_owned())
                     }
                     Err(Error::Stopped) => return Err(Error::Stopped),
@@ -402,19 +419,41 @@ impl Hasher {
 /// A running BLAKE3. Where the processor has no instructions for SHA-256, this takes a tenth of the time, and a host is
 /// down while its files are hashed.
 #[derive(Debug, Clone, Default)]
-pub struct Quick(blake3::Hasher);
+struct Quick(blake3::Hasher);
 
 impl Quick {
-    /// Adds bytes.
-    pub fn update(&mut self, bytes: &[u8]) {
+    fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
     /// Returns the digest in hex.
-    pub fn finish(self) -> String {
+    fn finish(self) -> String {
         HEXLOWER.encode(self.0.finalize().as_bytes())
     }
 }
+
+/// Both digests of the same bytes.
+#[derive(Debug, Default)]
+pub struct Digests {
+    sha256: Hasher,
+    quick: Quick,
+}
+
+impl Digests {
+    /// Adds bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.sha256.update(bytes);
+        self.quick.update(bytes);
+    }
+
+    /// Returns SHA-256 and BLAKE3 in hex.
+    pub fn finish(self) -> (String, String) {
+        (self.sha256.finish(), self.quick.finish())
+    }
+}
+
+/// The BLAKE3 of contents, by their SHA-256.
+pub type QuickBySha256 = BTreeMap<String, String>;
 
 /// Hashes a regular file without following a link at its name. Returns digest and length.
 pub fn hash_file(disk: &dyn Disk, path: &Path, control: &Control) -> Result<(String, u64), Error> {

@@ -14,7 +14,7 @@ use std::{
 use rustix::io::Errno;
 
 use crate::files::{
-    Attributes, Content, Copier, Disk, Entry, Error, Found, Hand, Kind, Stamp,
+    Attributes, BIG, Content, Copier, Disk, Entry, Error, Found, Hand, Kind, Stamp,
     copy::{ONE_BY_ONE_MAX, changed, make_each_durable, make_names_durable},
     encode_path,
     folder::{parent, walk_alive},
@@ -22,9 +22,6 @@ use crate::files::{
     manifest::{is_in_memory, quick_again},
     walk,
 };
-
-/// Files of this size and more are begun first, so that no thread has one alone at the end.
-const BIG: u64 = 8 << 20;
 
 /// How many times trees are gone through at most while somebody writes there. A watchdog of the site writes to its log
 /// now and then, also when no node runs; what is written each time is in use.
@@ -172,10 +169,7 @@ impl<'a> Mirror<'a> {
 
     /// Returns what was copied.
     fn copied(self) -> Vec<Copied> {
-        let bytes = |entry: &Entry| match &entry.kind {
-            Kind::File { size, .. } => *size,
-            Kind::Folder | Kind::Link { .. } | Kind::Special => 0,
-        };
+        let bytes = |entry: &Entry| entry.kind.bytes();
         let copied =
             |entries: Vec<Entry>| Copied { bytes: entries.iter().map(bytes).sum(), entries };
         self.entries.into_iter().map(copied).collect()

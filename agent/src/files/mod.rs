@@ -19,6 +19,7 @@ mod manifest;
 mod mirror;
 pub mod volumes;
 mod ways;
+mod writes;
 
 use std::{
     fmt,
@@ -47,13 +48,14 @@ pub use folder::{
 };
 pub(crate) use manifest::BLOCK;
 pub use manifest::{
-    Compared, Comparison, Difference, Hasher, ManifestError, Quick, hash_file, read_manifest,
-    write_manifest,
+    Compared, Comparison, Difference, Digests, Hasher, ManifestError, QuickBySha256, hash_file,
+    read_manifest, write_manifest,
 };
 pub use mirror::{Copied, Early, Known, Tree, copy_early, mirror};
 pub(crate) use volumes::Patient;
 pub use volumes::{Need, Shortage, Space, answers, volume_root};
 pub use ways::{belongs_to, changeable, changeable_folder, read_own};
+pub(crate) use writes::Writes;
 
 /// Shows a path in a message.
 pub(crate) fn shown(path: &Path) -> String {
@@ -135,9 +137,18 @@ pub(crate) fn below(root: &Path, relative: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { root.to_path_buf() } else { root.join(relative) }
 }
 
+/// Files of this size and more are begun first, so that no thread has one alone at the end.
+const BIG: u64 = 8 << 20;
+
 /// How many threads copy and hash at once. Two keep a disk and a core busy; more would only press
 /// harder on the machine's other work.
 pub const WORKERS: usize = 2;
+
+/// How many do so while the nodes are down: nobody waits for the processors then, and everybody for this work. More than
+/// eight only wait for the disk.
+pub(crate) fn workers_while_down() -> usize {
+    std::thread::available_parallelism().map_or(WORKERS, usize::from).clamp(WORKERS, 8)
+}
 
 /// Runs `work` for each item on a few threads; the first error ends it.
 pub(crate) fn in_parallel<T: Sync, E: Send>(

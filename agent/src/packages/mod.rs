@@ -36,7 +36,7 @@ use crate::{
 };
 
 pub use arriving::{Fetched, PackageToFetch, Part, Trouble};
-pub use unpacked::{STAGE_PREFIX, Staged, Unpack, is_stage, own_folder, stage_place, unpack};
+pub use unpacked::{STAGE_PREFIX, Staged, Unpack, is_stage, own_folder, stage_place};
 
 /// The top folder of every package.
 pub const TOP: &str = "server";

@@ -426,6 +426,7 @@ fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
         version: "2.00.8.12".parse().unwrap(),
         sha256: String::new(),
         entries: files.iter().map(entry).collect(),
+        quick: crate::files::QuickBySha256::new(),
     };
     let write = |file: &str, needs: &[u8]| {
         fs::write(dir.path().join(file), library(needs)).unwrap();

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{
-        Attributes, Compared, Comparison, Control, Disk, Entry, Error as FilesError, Hasher, Kind,
-        ManifestError, Owners, below, create_dir_durably, encode_path, read_manifest, remove_tree,
-        rename_durably, volumes::mount_id, write_manifest,
+        Attributes, Compared, Comparison, Control, Digests, Disk, Entry, Error as FilesError, Kind,
+        ManifestError, Owners, QuickBySha256, below, create_dir_durably, encode_path,
+        read_manifest, remove_tree, rename_durably, volumes::mount_id, write_manifest,
     },
     packages::{BINARY, Error, SafeEntry, TOP, check_entries, corrupt, open_package, read_entry},
 };
@@ -39,9 +39,13 @@ pub struct Unpack<'a> {
 }
 
 /// Unpacks a package into `target/server`; `target` must be an existing, empty folder. Returns the
-/// entries below `target`, parents first. Files are durable when this returns; a failure leaves
+/// entries below `target`, parents first, and their quicker digests. Files are durable when this returns; a failure leaves
 /// what there is for the caller to remove.
-pub fn unpack(how: &Unpack<'_>, package: &Path, target: &Path) -> Result<Vec<Entry>, Error> {
+fn unpack(
+    how: &Unpack<'_>,
+    package: &Path,
+    target: &Path,
+) -> Result<(Vec<Entry>, QuickBySha256), Error> {
     let metadata = std::fs::metadata(package).map_err(FilesError::at("look at", package))?;
     let mut archive = open_package(how.disk, package)?;
     let safe = check_entries(package, metadata.len(), &mut archive)?;
@@ -54,7 +58,7 @@ pub fn unpack(how: &Unpack<'_>, package: &Path, target: &Path) -> Result<Vec<Ent
         ..Attributes::default()
     };
     let top = target.join(TOP);
-    let mut entries = Vec::new();
+    let (mut entries, mut quick) = (Vec::new(), QuickBySha256::new());
     for (folder, mode) in folders(&safe) {
         let path = below(&top, &folder);
         how.disk.create_dir(&path, FOLDER_MODE).map_err(FilesError::at("create", &path))?;
@@ -64,7 +68,7 @@ pub fn unpack(how: &Unpack<'_>, package: &Path, target: &Path) -> Result<Vec<Ent
     for (at, entry) in safe.iter().filter(|(_, entry)| !entry.is_dir) {
         let path = top.join(&entry.path);
         let file = how.disk.create_file(&path, 0o600).map_err(FilesError::at("create", &path))?;
-        let mut hasher = Hasher::default();
+        let mut hasher = Digests::default();
         read_entry(package, &mut archive, *at, entry, &mut |bytes| {
             hasher.update(bytes);
             how.disk.write_all(&file, &path, bytes).map_err(FilesError::at("write", &path))?;
@@ -73,7 +77,9 @@ pub fn unpack(how: &Unpack<'_>, package: &Path, target: &Path) -> Result<Vec<Ent
         let attributes = attributes(mode_of(entry));
         set(how.disk, &path, &attributes)?;
         how.disk.sync_file(&file, &path).map_err(FilesError::at("make durable", &path))?;
-        let kind = Kind::File { size: entry.bytes, sha256: hasher.finish() };
+        let (sha256, quicker) = hasher.finish();
+        quick.insert(sha256.clone(), quicker);
+        let kind = Kind::File { size: entry.bytes, sha256 };
         let path = encode_path(&Path::new(TOP).join(&entry.path));
         entries.push(Entry { path, kind, attributes });
     }
@@ -83,7 +89,7 @@ pub fn unpack(how: &Unpack<'_>, package: &Path, target: &Path) -> Result<Vec<Ent
         how.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
     }
     how.disk.sync_dir(target).map_err(FilesError::at("make durable", target))?;
-    Ok(entries)
+    Ok((entries, quick))
 }
 
 /// The vendor's zips do not mark the binary as executable; without that nothing would start.
@@ -143,6 +149,9 @@ const CONTENTS: &str = "CONTENTS.jsonl";
 struct Header {
     sha256: String,
     version: DdbVersion,
+    /// Empty if an older host agent has unpacked it.
+    #[serde(default)]
+    quick: QuickBySha256,
 }
 
 /// A package that was unpacked as a whole.
@@ -156,6 +165,8 @@ pub struct Staged {
     pub sha256: String,
     /// What was unpacked, as paths below the folder: `server/…`.
     pub entries: Vec<Entry>,
+    /// The quicker digests of its files: they are read once more while the host is down.
+    pub quick: QuickBySha256,
 }
 
 /// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own
@@ -233,8 +244,8 @@ impl Staged {
                     entry.attributes.mode &= 0o777;
                     entry.attributes.xattrs.clear();
                 }
-                let (version, sha256) = (header.version, header.sha256);
-                Ok(Some(Self { root: place.to_path_buf(), version, sha256, entries }))
+                let Header { version, sha256, quick } = header;
+                Ok(Some(Self { root: place.to_path_buf(), version, sha256, entries, quick }))
             }
             Err(ManifestError::Files(e)) => Err(e.into()),
             // Written last and durably: if it is damaged, so may be the rest. Unpack again.
@@ -255,13 +266,13 @@ impl Staged {
         let partial = PathBuf::from(partial);
         remove_tree(how.disk, &partial)?;
         remove_tree(how.disk, place)?;
-        let entries = Self::fill(how, package, sha256, version, &partial).inspect_err(|_| {
-            // Room is what is missing most often: give back at once what was used.
-            drop(remove_tree(how.disk, &partial));
-        })?;
+        let (Header { sha256, version, quick }, entries) =
+            Self::fill(how, package, sha256, version, &partial).inspect_err(|_| {
+                // Room is what is missing most often: give back at once what was used.
+                drop(remove_tree(how.disk, &partial));
+            })?;
         rename_durably(how.disk, &partial, place)?;
-        let (sha256, version) = (sha256.to_owned(), version.clone());
-        Ok(Self { root: place.to_path_buf(), version, sha256, entries })
+        Ok(Self { root: place.to_path_buf(), version, sha256, entries, quick })
     }
 
     fn fill(
@@ -270,18 +281,22 @@ impl Staged {
         sha256: &str,
         version: &DdbVersion,
         partial: &Path,
-    ) -> Result<Vec<Entry>, Error> {
+    ) -> Result<(Header, Vec<Entry>), Error> {
         create_dir_durably(how.disk, partial, 0o755)?;
-        let entries = unpack(how, package, partial)?;
-        let header = Header { sha256: sha256.to_owned(), version: version.clone() };
+        let (entries, quick) = unpack(how, package, partial)?;
+        let header = Header { sha256: sha256.to_owned(), version: version.clone(), quick };
         write_manifest(how.disk, &partial.join(CONTENTS), &header, &entries)?;
-        Ok(entries)
+        Ok((header, entries))
+    }
+
+    /// Makes a comparison with the contents of its files.
+    pub fn comparison<'a>(&'a self, disk: &'a dyn Disk, control: &'a Control) -> Comparison<'a> {
+        Comparison { attributes: false, quick: Some(&self.quick), ..Comparison::new(disk, control) }
     }
 
     /// Hashes everything again and fails at the first difference.
     pub fn verify(&self, disk: &dyn Disk, control: &Control) -> Result<Compared, Error> {
-        let compared = Comparison { attributes: false, ..Comparison::new(disk, control) }
-            .run(&self.root, &self.entries)?;
+        let compared = self.comparison(disk, control).run(&self.root, &self.entries)?;
         match compared.differences.first() {
             None => Ok(compared),
             Some(first) => Err(corrupt(&self.root, format!("unpacked, it is not whole: {first}"))),

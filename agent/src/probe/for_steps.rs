@@ -27,7 +27,7 @@ use crate::{
     ddb::{Call, catalogue::count_own_chunks},
     host::{logs, state_folders::NodeSource},
     probe::{CommandError, Prober, Topology, cluster::LiveSettings, off_thread},
-    step_context::{Boxed, Context, Seen, StepError},
+    step_context::{Boxed, Context, Pauses, Seen, StepError},
 };
 
 /// A node of this host and its process.
@@ -158,8 +158,6 @@ const LICENCE_GATE: &str = "licence";
 const FLUSH_MAX: Duration = Duration::from_secs(75);
 /// The part of a step's remaining time that waiting for them may take.
 const FLUSH_SHARE: u32 = 4;
-/// Between two looks at pending transactions.
-const FLUSH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The nodes of one installation, for the steps.
 #[derive(Debug, Clone)]
@@ -283,6 +281,7 @@ impl ProbedNodes {
             Ok(refused) => refused,
             Err(error) => return Ok(Err(error.to_string())),
         };
+        let mut pauses = Pauses::default();
         loop {
             match ctx.until(self.0.pending_transactions(node)).await? {
                 Ok(now) if now.is_past(&before) => return Ok(Ok(told(alias, &refused))),
@@ -290,7 +289,9 @@ impl ProbedNodes {
                     let left = now.flush;
                     return Ok(Ok(format!("`{alias}` still has {left} transactions to write out")));
                 }
-                Ok(_) => ctx.until(tokio::time::sleep(FLUSH_PAUSE)).await?,
+                Ok(_) => {
+                    pauses.pause(ctx).await?;
+                }
                 Err(why) => return Ok(Err(why)),
             }
         }

@@ -387,7 +387,7 @@ fn text(path: &Path) -> String {
 // Ending exactly one process, and waiting until it is gone.
 
 /// Between two looks at a process on kernels that cannot tell us of its end (before 5.3).
-const POLL: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(5);
 
 /// How a process is asked to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -262,7 +262,9 @@ impl HostSteps {
                     let text = format!("what {LIVE} says is unknown: {why}");
                     return Err(StepError::new(Code::FactUnknown, text));
                 }
-                (_, Some(_)) => pauses.pause(ctx).await?,
+                (_, Some(_)) => {
+                    pauses.pause(ctx).await?;
+                }
             }
         }
     }

@@ -53,7 +53,8 @@ impl HostSteps {
     }
 
     pub(crate) async fn join(&self, ctx: &Context) -> Result<Seen, StepError> {
-        let (mut pauses, mut still) = (Pauses::default(), Still::new(ctx, ctx.remaining()));
+        let mut pauses = self.pauses_until_logs_grow(ctx).await?;
+        let mut still = Still::new(ctx, ctx.remaining());
         let (mut ready, mut loaded) = (BTreeSet::new(), BTreeMap::new());
         let scopes = self.give_scopes(ctx).await;
         loop {

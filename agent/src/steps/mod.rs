@@ -194,6 +194,7 @@ pub struct HostSteps {
     launcher: Launcher,
     /// The staged package that was read through last; see [`Proven`].
     proven: Arc<Mutex<Option<Proven>>>,
+    hashed: Arc<upgrade::Hashed>,
 }
 
 /// A staged package that the precheck has just read through. Its verification is next and need not read
@@ -220,6 +221,7 @@ impl HostSteps {
             disk: Arc::new(RealDisk),
             launcher: Launcher::default(),
             proven: Arc::default(),
+            hashed: Arc::default(),
         }
     }
 
@@ -316,6 +318,12 @@ impl HostSteps {
                 Err(e) => return Err(e),
             }
         }
+    }
+
+    /// Makes pauses that end when a node of this host writes to its log.
+    async fn pauses_until_logs_grow(&self, ctx: &Context) -> Result<Pauses, StepError> {
+        let here = self.nodes_here(ctx, |_| true).await?;
+        Ok(Pauses::until_lines_in(here.iter().filter_map(|node| node.log.as_deref())))
     }
 
     /// Those of them that have a process.

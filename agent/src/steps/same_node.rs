@@ -218,7 +218,9 @@ impl HostSteps {
                     let text = format!("in which Raft groups the nodes are now is unknown: {why}");
                     return Err(StepError::new(Code::JoinFailed, text));
                 }
-                Err(_) => pauses.pause(ctx).await?,
+                Err(_) => {
+                    pauses.pause(ctx).await?;
+                }
             }
         }
     }

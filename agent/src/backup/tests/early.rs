@@ -205,7 +205,7 @@ fn other_bytes_are_found_whatever_size_and_times_say() {
     let copy = early.join("tree/HActl43-raft/raftWAL");
     fs::write(&copy, "old").unwrap();
     let (digest, _) = hash_file(&RealDisk, &copy, &Control::default()).unwrap();
-    let mut quick = files::Quick::default();
+    let mut quick = files::Digests::default();
     quick.update(b"old");
     let list = early.join("EARLY.jsonl");
     let (header, mut lines, _): (serde_json::Value, Vec<serde_json::Value>, String) =
@@ -213,7 +213,7 @@ fn other_bytes_are_found_whatever_size_and_times_say() {
     let stamp = files::Stamp::of(&fs::metadata(&copy).unwrap());
     let line = lines.iter_mut().find(|line| line[1] == "raftWAL").unwrap();
     (line[2], line[3]) = (serde_json::to_value(stamp).unwrap(), digest.into());
-    line[4] = quick.finish().into();
+    line[4] = quick.finish().1.into();
     files::write_manifest(&RealDisk, &list, &header, &lines).unwrap();
     host.take_after_early();
     let copy = host.path("backups/one/tree/HActl43-raft/raftWAL");

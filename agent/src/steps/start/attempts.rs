@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::{
     checks::network::{address_of, sockets_of},
     process::{self, Family, HowRun, installation::describe},
-    step_context::{Context, Pauses, StepError},
+    step_context::{Context, StepError},
     steps::{
         HostSteps,
         start::{Still, has_failed, last_command},
@@ -170,7 +170,8 @@ impl HostSteps {
         limit: Duration,
     ) -> Result<Waited, StepError> {
         let deadline = ctx.now() + limit;
-        let (mut pauses, mut still) = (Pauses::default(), Still::new(ctx, limit));
+        let (mut pauses, mut still) =
+            (self.pauses_until_logs_grow(ctx).await?, Still::new(ctx, limit));
         let mut seen: Option<ProcessIdentity> = None;
         let mut why = "it does not answer".to_owned();
         // When something of the start command was last seen, and whether its last words were passed on.

@@ -54,9 +54,12 @@ pub(super) fn environment_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
 const ASK_AGAIN: Duration = Duration::from_secs(3);
 
 /// The same if it did not take it, because nobody leads at that moment or the agent is not connected
-/// yet: the first of several pauses that grow to [`ASK_AGAIN`]. A node that it started in spite of its
-/// words has a process by then.
+/// yet: at least. A node that it started in spite of its words has a process by then.
 const NOT_TAKEN_AGAIN: Duration = Duration::from_millis(20);
+
+/// Beyond that it is this part of the time that was waited, up to [`ASK_AGAIN`]; and a quarter of that once a node of this
+/// host has written to its log, as when it has found the leader.
+const NOT_TAKEN_PART: u32 = 8;
 
 /// A node that has lived for so long has its port, though it may load for long before it answers. One whose port is
 /// taken is gone within a moment.
@@ -252,11 +255,11 @@ impl HostSteps {
         let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
         let (deadline, mut still) = (ctx.now() + limit, Still::new(ctx, limit));
         let mut asked_at: Option<Instant> = None;
-        let (mut again, mut growing, mut apart) = (ASK_AGAIN, NOT_TAKEN_AGAIN, ASK_AGAIN);
+        let (mut again, mut after_line, mut apart) = (ASK_AGAIN, ASK_AGAIN, ASK_AGAIN);
         let (attempts, mut taken) = (ctx.plan().policy.start_attempts.max(1), 0);
         let mut pace = Pace::new(ctx, limit);
         let mut why = String::new();
-        let (mut pauses, mut up_since) = (Pauses::default(), None);
+        let (mut pauses, mut up_since) = (self.pauses_until_logs_grow(ctx).await?, None);
         loop {
             let (mut missing, mut up) = (Vec::new(), Vec::new());
             for spec in specs {
@@ -299,25 +302,29 @@ impl HostSteps {
                     }
                 }
                 let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
-                (why, again) = match ctx.until(self.nodes(ctx).ask_start(ctx, &wanted)).await? {
-                    Asked::Taken => {
-                        taken += 1;
-                        ("; it took the order".to_owned(), apart)
-                    }
-                    Asked::NotTaken(text) => {
-                        let pause = growing;
-                        growing = (growing * 2).min(ASK_AGAIN);
-                        (format!("; it did not take the order: {text}"), pause)
-                    }
-                    Asked::Unknown(text) => {
-                        (format!("; it is unknown what it did: {text}"), ASK_AGAIN)
-                    }
-                };
+                (why, again, after_line) =
+                    match ctx.until(self.nodes(ctx).ask_start(ctx, &wanted)).await? {
+                        Asked::Taken => {
+                            taken += 1;
+                            ("; it took the order".to_owned(), apart, apart)
+                        }
+                        Asked::NotTaken(text) => {
+                            let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
+                            let [again, after_line] =
+                                [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
+                            (format!("; it did not take the order: {text}"), again, after_line)
+                        }
+                        Asked::Unknown(text) => {
+                            (format!("; it is unknown what it did: {text}"), ASK_AGAIN, ASK_AGAIN)
+                        }
+                    };
                 asked_at = Some(ctx.now());
-                pauses = Pauses::default();
+                pauses.begin_anew();
             }
             still.tell(ctx, missing.iter().map(|node| (node, "it has no process yet")));
-            pauses.pause(ctx).await?;
+            if pauses.pause(ctx).await? {
+                again = after_line;
+            }
         }
     }
 
@@ -390,7 +397,8 @@ impl HostSteps {
 
     /// After an undo: every node of the host answers with the version that it had, and is ready.
     pub(super) async fn old_version_answers(&self, ctx: &Context) -> Result<Seen, StepError> {
-        let (mut pauses, mut still) = (Pauses::default(), Still::new(ctx, ctx.remaining()));
+        let mut pauses = self.pauses_until_logs_grow(ctx).await?;
+        let mut still = Still::new(ctx, ctx.remaining());
         loop {
             let mut waiting = Vec::new();
             let here = self.nodes_here(ctx, |_| true).await?;

@@ -14,6 +14,7 @@ use grayfin_proto::calling::chain;
 use grayfin_types::{Code, host_sequence::Step, plan::UpgradeMode, rule::broken};
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::plan::Hashed;
 use self::{
     operations::{Ground, Operation, Stuck, all_done, apply, placed, take_back},
     plan::{Comparing, Notes, Obstacle},
@@ -22,7 +23,8 @@ use crate::{
     backup::Backup,
     files::{
         Comparison, Entry, LookAt, ManifestError, create_dir_durably, encode_path, fresh_name,
-        read_manifest, remove_tree, shown, volumes::mounts_below, write_manifest,
+        read_manifest, remove_tree, shown, volumes::mounts_below, workers_while_down,
+        write_manifest,
     },
     host::state_folders::Part,
     packages::{self, Error, Staged, own_folder},
@@ -182,7 +184,10 @@ impl HostSteps {
             }
         }
         let control = control(ctx);
-        let comparison = Comparison { attributes: false, ..Comparison::new(&*self.disk, &control) };
+        let comparison = Comparison {
+            workers: workers_while_down(),
+            ..staged.comparison(&*self.disk, &control)
+        };
         let failed = |e| file_error(ctx, Code::UpgradeFailed, &e);
         let compared = comparison.run(&installation.server_dir, &others).map_err(failed)?;
         let one = comparison.run(&executable, &binary).map_err(failed)?;
@@ -377,6 +382,8 @@ struct List {
 impl HostSteps {
     /// Plans without changing anything: what is in the way is found before anything is stopped.
     pub(super) fn try_native(&self, ctx: &Context, staged: &Staged) -> Result<String, StepError> {
+        // Each attempt reads all of them, whatever was wrong with the one before.
+        self.hashed.forget();
         let change = self.compare(ctx, staged)?;
         Ok(format!("{} operations; {}", change.operations.len(), change.notes.text()))
     }
@@ -539,6 +546,7 @@ impl HostSteps {
         let comparing = Comparing {
             disk: &*self.disk,
             control: &control(ctx),
+            hashed: &self.hashed,
             ground: &ground,
             executable,
             entries: &staged.entries,

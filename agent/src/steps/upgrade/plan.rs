@@ -1,17 +1,19 @@
 //! Which operations turn the installed software into the staged one.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::Metadata,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{
-        Attributes, Control, Disk, Entry, Error as FilesError, Kind, LookAt, encode_path, hash_file,
+        Attributes, Control, Disk, Entry, Error as FilesError, Kind, LookAt, Stamp, encode_path,
+        hash_file,
     },
     packages::{BINARY, TOP},
     process::installation::OWN_PREFIX,
@@ -91,11 +93,29 @@ pub(super) enum Obstacle {
     },
 }
 
+/// The SHA-256 of installed files as they were read before the nodes stopped, when the list was made as a trial. One
+/// that nobody has touched since is not read again for the list. That proves nothing: afterwards every file is read, and
+/// compared with the package.
+#[derive(Debug, Default)]
+pub(in crate::steps) struct Hashed(Mutex<BTreeMap<PathBuf, (Stamp, String)>>);
+
+impl Hashed {
+    /// Forgets all of them.
+    pub(in crate::steps) fn forget(&self) {
+        self.all().clear();
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (Stamp, String)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// What is compared.
 #[derive(Debug)]
 pub(super) struct Comparing<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) control: &'a Control,
+    pub(super) hashed: &'a Hashed,
     pub(super) ground: &'a Ground,
     /// Where the executable is now.
     pub(super) executable: &'a Path,
@@ -164,8 +184,7 @@ impl Comparing<'_> {
             Kind::File { size, sha256 } => {
                 let mut attributes = entry.attributes.clone();
                 if let Some(metadata) = &there {
-                    let same = metadata.len() == *size
-                        && hash_file(self.disk, &here, self.control)?.0 == *sha256;
+                    let same = metadata.len() == *size && self.sha256(&here, metadata)? == *sha256;
                     let runs = *path != *self.ground.executable || metadata.mode() & 0o111 != 0;
                     if same && runs {
                         change.notes.unchanged += 1;
@@ -189,6 +208,16 @@ impl Comparing<'_> {
             Kind::Link { .. } | Kind::Special => {}
         }
         Ok(())
+    }
+
+    fn sha256(&self, file: &Path, metadata: &Metadata) -> Result<String, FilesError> {
+        let stamp = Stamp::of(metadata);
+        if let Some((_, known)) = self.hashed.all().get(file).filter(|(then, _)| *then == stamp) {
+            return Ok(known.clone());
+        }
+        let (sha256, _) = hash_file(self.disk, file, self.control)?;
+        self.hashed.all().insert(file.to_owned(), (stamp, sha256.clone()));
+        Ok(sha256)
     }
 
     /// Files that are not in the new package: software of the old one is retired, others are noted. A folder that

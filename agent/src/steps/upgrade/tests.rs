@@ -14,8 +14,8 @@ use crate::{
     files::{Control, RealDisk, walk},
     packages::{Staged, Unpack},
     steps::upgrade::{
-        operations::{Ground, Operation, Stuck, all_done, apply, take_back},
-        plan::{Change, Comparing, Obstacle, expected},
+        operations::{Ground, Operation, Stuck, all_done, apply, retire, take_back},
+        plan::{Change, Comparing, Hashed, Obstacle, expected},
     },
     testing::{Fault, FaultyDisk},
 };
@@ -69,6 +69,7 @@ type Snapshot = BTreeMap<PathBuf, (u32, Vec<u8>)>;
 struct Scene {
     dir: tempfile::TempDir,
     staged: Staged,
+    hashed: Hashed,
 }
 
 impl Scene {
@@ -96,7 +97,7 @@ impl Scene {
         let version = "2.00.8.12".parse().unwrap();
         let stage = dir.path().join("stage");
         let staged = Staged::make(&how, &package, "ab", &version, &stage).unwrap();
-        Self { dir, staged }
+        Self { dir, staged, hashed: Hashed::default() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -127,6 +128,7 @@ impl Scene {
         Comparing {
             disk: &RealDisk,
             control: &control,
+            hashed: &self.hashed,
             ground: &ground,
             executable: &ground.held,
             entries: &self.staged.entries,
@@ -404,4 +406,29 @@ fn somebody_elses_changes_are_never_overwritten() {
     let bad = [Operation::Retire { path: "../../etc/passwd".into() }];
     assert!(matches!(scene.run(&disk, &bad), Err(Stuck::BadPath(_))));
     assert!(Path::new("/etc/passwd").exists());
+}
+
+#[test]
+fn a_file_that_was_replaced_since_the_trial_is_read_again() {
+    let scene = Scene::new();
+    let trial = scene.change();
+    assert_eq!(scene.change(), trial);
+    fs::write(scene.path("other"), "SAME").unwrap();
+    fs::rename(scene.path("other"), scene.path("server/libSame.so")).unwrap();
+    let replaces = |change: &Change| change.operations.contains(&retire(Path::new("libSame.so")));
+    assert!(!replaces(&trial) && replaces(&scene.change()));
+}
+
+#[test]
+fn other_bytes_are_found_by_the_quicker_digest_and_without_it() {
+    let quick = Scene::new();
+    let mut older = Scene::new();
+    assert!(!older.staged.quick.is_empty());
+    older.staged.quick.clear();
+    for scene in [quick, older] {
+        let verify = || scene.staged.verify(&RealDisk, &Control::default());
+        verify().unwrap();
+        fs::write(scene.path("stage/server/libSame.so"), "SAME").unwrap();
+        assert!(verify().unwrap_err().to_string().contains("libSame.so`: has another content"));
+    }
 }
