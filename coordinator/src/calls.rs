@@ -13,7 +13,7 @@ use grayfin_proto::{
     v1::{ControlAnswer, Document},
 };
 use grayfin_types::{Code, Generation, HostId, RolloutId};
-use hyper::body::{Body as Frames, Bytes, Frame, SizeHint};
+use hyper::body::{Body as Frames, Bytes, Frame};
 use serde::de::DeserializeOwned;
 use tonic::{
     Request, Response, Status,
@@ -377,6 +377,9 @@ const AT_ONCE: usize = 4;
 /// In front of each message: whether it is compressed, and its length.
 const HEAD: usize = 5;
 
+/// So much fits into the buffer that a stream begins with.
+const SHORT: usize = 128;
+
 /// The body of a request, whose large messages are counted.
 pub(crate) struct Counted {
     body: Body,
@@ -387,13 +390,15 @@ pub(crate) struct Counted {
     /// What is still to come of this message.
     left: usize,
     place: Option<Place>,
+    /// What came behind a head that was handed on alone.
+    held: Bytes,
 }
 
 impl Counted {
     /// Counts the large messages in a body together with all others of the same sender.
     pub(crate) fn new(body: Body, who: &str, large: &Arc<CallLimits>) -> Self {
         let (who, large) = (who.to_owned(), Arc::clone(large));
-        Self { body, who, large, head: Vec::new(), left: 0, place: None }
+        Self { body, who, large, head: Vec::new(), left: 0, place: None, held: Bytes::new() }
     }
 
     /// Reads where messages begin. False if a large one begins, and its sender brings too many already.
@@ -431,23 +436,29 @@ impl Frames for Counted {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
-        if let Poll::Ready(Some(Ok(frame))) = &polled
-            && let Some(data) = frame.data_ref()
-            && !self.takes(data)
+        if !self.held.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.held)))));
+        }
+        let mut polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(data) = frame.data_mut()
         {
-            let why = format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
-            return Poll::Ready(Some(Err(Status::unavailable(why))));
+            let begins = self.left == 0 && self.head.is_empty();
+            if !self.takes(data) {
+                let why =
+                    format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
+                return Poll::Ready(Some(Err(Status::unavailable(why))));
+            }
+            // Tonic makes room for a whole message behind what it has of it, and keeps that for as long as the session.
+            if begins && data.len() > SHORT {
+                self.held = data.split_off(HEAD);
+            }
         }
         polled
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.held.is_empty() && self.body.is_end_stream()
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -10,7 +13,7 @@ use grayfin_coordinator_core::{
     Cmd, Decision, Response, State, View,
     apply::Violation,
     decide,
-    decide::Look,
+    decide::{Look, Wanted},
     state::{HostRun, Rollout, Staging},
 };
 use grayfin_types::{
@@ -23,12 +26,20 @@ use crate::{
     coordinators, fleet,
     narrate::Narrator,
     raft::{Leadership, Refused, monotonic_ms},
-    shared::{Shared, host_agents::Tempo},
+    shared::{
+        Shared,
+        host_agents::{LARGE_FLEET, Tempo},
+    },
     windows::{self, Windows},
 };
 
 /// Time alone changes something: facts get too old, limits are passed, answers are late.
 const TICK: Duration = Duration::from_millis(200);
+
+/// While nothing is under way it changes little, and a round goes through every host: the next one comes after so many
+/// times what this one took, at the latest after [`IDLE_TICK_MAX`].
+const IDLE_ROUNDS: u32 = 300;
+const IDLE_TICK_MAX: Duration = Duration::from_secs(2);
 
 /// The longest rest between two rounds; a round of a small group takes far less than 1 ms.
 const REST_MAX: Duration = Duration::from_millis(100);
@@ -60,6 +71,7 @@ pub async fn run(shared: Arc<Shared>) {
         tracing::info!(term = %lead.term, "this coordinator leads");
         let end = drive(&shared, lead.term).await;
         shared.driving.send_replace(None);
+        DOZES.store(false, Ordering::Relaxed);
         shared.agent_sessions.end_all(&shared.sent_on());
         // What was seen is the next leader's business; for this one it is old by the time it leads
         // again.
@@ -116,6 +128,7 @@ async fn rounds(shared: &Arc<Shared>, term: Term) {
                 tokio::select! {
                     _ = changes.changed() => {}
                     _ = seen.changed() => {}
+                    () = shared.agent_sessions.hurried() => {}
                     () = tokio::time::sleep(tick) => {}
                 }
             }
@@ -154,7 +167,7 @@ async fn take_over(shared: &Shared, term: Term) -> Result<(), Refused> {
 
 /// One round. Returns when the next one should follow at the latest; none for at once.
 async fn round(shared: &Shared, windows: &mut Windows) -> Result<Option<Duration>, Refused> {
-    let state = shared.store.state();
+    let (begun, state) = (Instant::now(), shared.store.state());
     let openings = windows.renewed(&state);
     let look_interval = shared.config.look_interval;
     let (Decision { commands, wanted, waiting }, tempo) = shared.view.update_silently(|view| {
@@ -175,7 +188,12 @@ async fn round(shared: &Shared, windows: &mut Windows) -> Result<Option<Duration
     }
     let next = shared.agent_sessions.send_due(&wanted, &state, &shared.authority(), &tempo);
     // Whatever is seen or recorded begins a round by itself: only the next look has to be asked for on time.
-    let tick = next.map_or(TICK, |at| at.saturating_duration_since(Instant::now()).min(TICK));
+    let rests = wanted == Wanted::default() && state.unfinished().next().is_none();
+    DOZES.store(rests && state.hosts.len() >= LARGE_FLEET, Ordering::Relaxed);
+    let is_idle = rests && state.fleet.active().is_none();
+    let tick =
+        if is_idle { (begun.elapsed() * IDLE_ROUNDS).clamp(TICK, IDLE_TICK_MAX) } else { TICK };
+    let tick = next.map_or(tick, |at| at.saturating_duration_since(Instant::now()).min(tick));
     drop(state);
     if commands.is_empty() {
         return Ok(Some(tick));
@@ -226,6 +244,24 @@ async fn halt_all(shared: &Shared, violations: &[Violation]) -> Result<Option<Du
         shared.store.propose_all(commands).await?;
     }
     Ok(Some(TICK))
+}
+
+// ----
+// A large fleet at rest: some host agent says something every millisecond, and waking up for it costs more than what it
+// says. So what arrives is left to gather for a moment, as network cards do it.
+
+/// So much later anybody may be heard.
+const DOZE: Duration = Duration::from_millis(10);
+
+/// This process leads a large fleet in which nothing is under way, and nobody waits for a look.
+static DOZES: AtomicBool = AtomicBool::new(false);
+
+/// For a thread of the runtime that has nothing left to do.
+#[expect(clippy::disallowed_methods, reason = "it would sleep anyway")]
+pub(crate) fn doze() {
+    if DOZES.load(Ordering::Relaxed) {
+        std::thread::sleep(DOZE);
+    }
 }
 
 // ----

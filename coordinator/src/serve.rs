@@ -277,8 +277,9 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
 // ----
 // The port of calls: operators, host agents and the other coordinators, all over mTLS.
 
-/// A silent connection is asked whether it lives after this time.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// A silent connection is asked whether it lives after this time. That is for processes that hang: a machine that is gone
+/// is noticed sooner, by the kernel. Each connection is woken so often, also one that is not silent.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(11);
 
 /// One that does not answer in this time is dropped, and its host agent counts as gone.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);

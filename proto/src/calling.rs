@@ -14,6 +14,7 @@ use std::{
 
 use grayfin_types::text;
 use hyper_util::rt::TokioIo;
+use rustix::net::sockopt::set_tcp_user_timeout;
 use rustls::{AlertDescription, Error as Tls, pki_types::ServerName};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -44,6 +45,9 @@ const FIRST_WORD_MAX: Duration = Duration::from_millis(500);
 /// A connection that was accepted; what has been read of it is not lost.
 type Accepted = BufReader<TlsStream<TcpStream>>;
 
+/// For the other machine to acknowledge what was sent, where pings are seldom.
+const ACKNOWLEDGED_MAX_MS: u32 = 5_000;
+
 /// Somebody's certificate and key, and whom to trust, as the files had them when this was made. What happens to the
 /// files later changes nothing for whoever holds it.
 #[derive(Debug, Clone)]
@@ -52,9 +56,17 @@ pub struct Caller {
     ca: String,
     cert: String,
     ends_ms: u64,
+    ping_after: Duration,
 }
 
 impl Caller {
+    /// Asks a silent coordinator whether it lives after this time, if that is later than usual. A machine or a link that
+    /// is gone is noticed all the same, when it does not acknowledge what is sent.
+    #[must_use]
+    pub fn pinging_after(self, time: Duration) -> Self {
+        Self { ping_after: time.max(KEEPALIVE_INTERVAL), ..self }
+    }
+
     /// Makes a lazily connecting channel to a coordinator at `address` (host:port). One whose certificate has one of
     /// these serial numbers is refused.
     pub fn channel_without(
@@ -62,18 +74,25 @@ impl Caller {
         address: &str,
         revoked: Arc<BTreeSet<String>>,
     ) -> Result<Channel, Error> {
-        let endpoint = endpoint(address)?;
+        let endpoint = endpoint(address)?.http2_keep_alive_interval(self.ping_after);
         let told = Arc::new(Told {
             address: address.to_owned(),
             ca: self.ca.clone(),
             cert: self.cert.clone(),
             ends_ms: self.ends_ms,
         });
-        let config = Arc::clone(&self.config);
+        let (config, is_seldom) = (Arc::clone(&self.config), self.ping_after > KEEPALIVE_INTERVAL);
         Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let (config, told) = (Arc::clone(&config), Arc::clone(&told));
             let revoked = Arc::clone(&revoked);
-            async move { dial(config, &told, &revoked).await.map(TokioIo::new) }
+            async move {
+                let stream = dial(config, &told, &revoked).await?;
+                if is_seldom {
+                    // Without it the pings notice, later.
+                    set_tcp_user_timeout(stream.get_ref().get_ref().0, ACKNOWLEDGED_MAX_MS).ok();
+                }
+                Ok::<_, Trouble>(TokioIo::new(stream))
+            }
         })))
     }
 }
@@ -86,6 +105,7 @@ impl Files {
             ca: format!("`{}`", self.ca.display()),
             cert: self.cert.display().to_string(),
             ends_ms: self.lifetime().map_or(0, |life| life.until_ms),
+            ping_after: KEEPALIVE_INTERVAL,
         })
     }
 

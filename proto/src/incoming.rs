@@ -14,6 +14,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use rustix::net::sockopt;
 use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore,
     ServerConfig, SignatureScheme,
@@ -318,6 +319,11 @@ impl Guests {
         let place = self.connections.take(who, max);
         let place =
             place.ok_or_else(|| refused(format!("`{who}` has {max} connections open already")))?;
+        if !der.is_empty()
+            && let Err(error) = probe_when_silent(stream.get_ref().0)
+        {
+            tracing::debug!(who, %error, "set SO_KEEPALIVE");
+        }
         let revoked = Arc::clone(&self.revoked);
         Ok(Connection { stream, names, revoked, ends: None, _places: vec![place] })
     }
@@ -336,6 +342,15 @@ impl Guests {
         let ends = Some(Box::pin(tokio::time::sleep(JOINING_LASTS)));
         Ok(Connection { stream, names, revoked, ends, _places: vec![of_this, of_all] })
     }
+}
+
+/// Has the kernel end a connection whose other machine has been gone for 9 s. That wakes nobody here, as a ping would;
+/// and a host agent that tells of a look every 5 s is never asked.
+fn probe_when_silent(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(6))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(1))?;
+    sockopt::set_tcp_keepcnt(stream, 3)?;
+    sockopt::set_socket_keepalive(stream, true)
 }
 
 /// Tells whether a client has gone away by itself.

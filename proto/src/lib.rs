@@ -4,10 +4,12 @@
 pub mod calling;
 pub mod certificate_files;
 pub mod certificates;
+mod codec;
 pub mod command_line;
 pub mod documents;
 pub mod incoming;
 pub mod joining;
+pub mod looks;
 pub mod outgoing;
 pub mod packages;
 pub mod recovery_act;

@@ -11,7 +11,7 @@ use std::{
 
 use grayfin_proto::{
     documents,
-    v1::{self, CalendarWanted, from_host::Message, host_agent_link_client::HostAgentLinkClient},
+    v1::{self, CalendarWanted, host_agent_link_client::HostAgentLinkClient},
 };
 use grayfin_types::{
     ClusterId,
@@ -73,6 +73,15 @@ impl Ask {
             (newer, Some(_) | None) => newer,
         }
     }
+}
+
+/// What a look has found.
+#[derive(Debug)]
+pub(super) enum Found {
+    /// The session knows how much of it has to be told.
+    Host(Box<HostFacts>),
+    /// It may have megabytes, and is written here.
+    Cluster(v1::Document),
 }
 
 /// A look that runs has an entry here, with the request that came meanwhile and is next.
@@ -200,12 +209,12 @@ impl<L: Look> Looks<L> {
                     chunks: unless_known(facts.chunks, known_scan),
                     ..facts
                 });
-                facts.map(|facts| Message::ClusterFacts(documents::wrap(&facts)))
+                facts.map(|facts| Found::Cluster(documents::wrap(&facts)))
             }
         };
         match found {
             // Without a session there is nobody to tell, and the next look is fresher anyway.
-            Ok(message) => drop(self.link.looks.try_send(message)),
+            Ok(found) => drop(self.link.looks.try_send(found)),
             Err(_) => {
                 tracing::warn!(%cluster, "a check took too long and was ended; the next one follows");
             }
@@ -228,12 +237,12 @@ impl<L: Look> Looks<L> {
     }
 
     /// Adds what the link knows.
-    fn of_host(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> Message {
+    fn of_host(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> Found {
         (facts.look, facts.asked_ms) = (look, asked_ms);
         facts.boot_id.clone_from(&self.link.boot_id);
         facts.problems.extend(self.double.problem(&self.link.settings.tls.cert));
         facts.temporary = self.link.said.borrow().get(&facts.cluster).map(|(_, said)| said.clone());
-        Message::HostFacts(documents::wrap(&facts))
+        Found::Host(Box::new(facts))
     }
 }
 

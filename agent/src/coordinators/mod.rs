@@ -39,7 +39,7 @@ use tokio::{
 use tonic::{Request, transport::Channel};
 
 use self::{
-    looks::Looks,
+    looks::{Found, Looks},
     session::{Ended, Session},
     temporary_settings::Keeper,
 };
@@ -113,7 +113,7 @@ pub struct Link {
     numbers: AtomicU64,
     passing: mpsc::Sender<Report>,
     canary: mpsc::Sender<v1::CanaryReport>,
-    looks: mpsc::Sender<v1::from_host::Message>,
+    looks: mpsc::Sender<Found>,
     /// The temporary settings of this host's controllers: what is wanted, and what is said of them.
     wanted: watch::Sender<temporary_settings::SettingsToKeep>,
     said: watch::Sender<temporary_settings::Said>,
@@ -127,9 +127,11 @@ pub struct Link {
 struct Queues {
     passing: mpsc::Receiver<Report>,
     canary: mpsc::Receiver<v1::CanaryReport>,
-    looks: mpsc::Receiver<v1::from_host::Message>,
+    looks: mpsc::Receiver<Found>,
     desk: desk::Desk,
     credentials: credentials::Reader,
+    /// How seldom the last leader wanted its pings.
+    ping_after: Duration,
 }
 
 /// Keeps the link up; made together with [`Link`].
@@ -176,6 +178,7 @@ impl Link {
             looks: looks_queue,
             desk: desk::Desk::default(),
             credentials: credentials::Reader::default(),
+            ping_after: Duration::ZERO,
         };
         (Arc::clone(&link), LinkLoop { link, queues })
     }
@@ -369,6 +372,11 @@ impl Dialler {
             Ended::Full { why } => {
                 self.tell(address, why);
                 self.pause = FULL_PAUSE;
+            }
+            Ended::TooEager => {
+                self.pause = BACK_OFF_MIN;
+                self.redirected = true;
+                self.hint = Some(address.to_owned());
             }
             Ended::Displaced => {
                 self.tell(address, WHY.to_owned());

@@ -7,6 +7,7 @@ use grayfin_proto::{
     MESSAGE_MAX, WIRE,
     calling::Trouble,
     documents,
+    looks::Told,
     v1::{self, from_host, host_agent_link_client::HostAgentLinkClient, to_host},
 };
 use grayfin_types::{
@@ -25,7 +26,7 @@ use crate::{
     coordinators::{
         Connected, Link, Queues,
         desk::{self, Done, Job},
-        looks::{Ask, Looks},
+        looks::{Ask, Found, Looks},
         orders,
     },
     host_sequence::{ReadmissionRequest, Trust},
@@ -41,6 +42,9 @@ const SEND_MAX: Duration = Duration::from_secs(10);
 
 /// For a coordinator to read that it is not followed.
 const HEARD_MAX: Duration = Duration::from_secs(1);
+
+/// Whatever a coordinator asks for: a permit is waited for for 30 s, in which another leader has to be found.
+const PING_AFTER_MAX: Duration = Duration::from_secs(15);
 
 /// Messages on their way; a report is about 300 bytes, facts some 20 KiB.
 const OUTGOING_MAX: usize = 64;
@@ -73,6 +77,8 @@ pub(super) enum Ended {
         /// In its words.
         why: String,
     },
+    /// The leader wants its pings more seldom than this connection makes them.
+    TooEager,
     /// Another host agent has taken this one's place.
     Displaced,
     /// The ledger takes no more.
@@ -111,6 +117,8 @@ pub(super) struct Session<'a, L> {
     readmission: Option<String>,
     /// Reports up to this ledger position were sent, or are committed.
     reported: u64,
+    /// What the coordinator has of this host's facts.
+    told: Told,
     /// Within which time to come back when the session is lost, as the coordinator said.
     pub(super) come_back_within: Duration,
 }
@@ -131,6 +139,7 @@ impl<'a, L: Look> Session<'a, L> {
             stale_ledger: false,
             readmission: None,
             reported: 0,
+            told: Told::default(),
             come_back_within: Duration::ZERO,
         }
     }
@@ -169,6 +178,9 @@ impl<'a, L: Look> Session<'a, L> {
     async fn whole(&mut self, address: &str) -> Result<std::convert::Infallible, Ended> {
         let read = self.queues.credentials.read(self.link).await;
         let caller = read.map_err(|why| self.broken(why))?;
+        // A host that is held has to know at once that it needs another leader.
+        let is_held = self.link.ledger.state(|state| state.open_lock().is_some());
+        let caller = if is_held { caller } else { caller.pinging_after(self.queues.ping_after) };
         let revoked = self.link.revoked.names().map_err(|e| self.broken(e))?;
         let channel = caller.channel_without(address, revoked).map_err(|e| self.broken(e))?;
         self.queues.desk.session_begins();
@@ -203,6 +215,10 @@ impl<'a, L: Look> Session<'a, L> {
         self.coordinators.clone_from(&welcome.coordinators);
         if !welcome.leads {
             return Err(Ended::NotLeader { leader: welcome.leader_address });
+        }
+        let wanted = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
+        if std::mem::replace(&mut self.queues.ping_after, wanted) < wanted && !is_held {
+            return Err(Ended::TooEager);
         }
         let is_new = match self.judge(&welcome).await {
             Ok(is_new) => is_new,
@@ -276,6 +292,7 @@ impl<'a, L: Look> Session<'a, L> {
         }
         self.worked = true;
         self.reported = welcome.committed_position;
+        self.told = Told::after(welcome);
         self.come_back_within = Duration::from_millis(welcome.come_back_within_ms.into());
         Ok(news.is_some())
     }
@@ -392,7 +409,13 @@ impl<'a, L: Look> Session<'a, L> {
                 Some(report) = self.queues.canary.recv() => {
                     self.send(&to, from_host::Message::Canary(report)).await?;
                 }
-                Some(facts) = self.queues.looks.recv() => self.send(&to, facts).await?,
+                Some(found) = self.queues.looks.recv() => {
+                    let message = match found {
+                        Found::Host(facts) => self.told.message(*facts),
+                        Found::Cluster(facts) => from_host::Message::ClusterFacts(facts),
+                    };
+                    self.send(&to, message).await?;
+                }
                 _ = looking.tick() => {
                     for installation in &self.link.settings.installations {
                         self.looks.ask(&installation.cluster, Ask::Host);
@@ -482,7 +505,7 @@ impl<'a, L: Look> Session<'a, L> {
                 tracing::debug!(position = committed.position, "reports committed");
             }
             to_host::Message::Go(answer) => self.link.answer_go(answer),
-            // We only ever answer pings; HTTP/2 keepalive finds a dead coordinator in 3 s.
+            // We only ever answer pings; HTTP/2 keepalive finds a dead coordinator.
             to_host::Message::Ping(ping) => self.send(to, from_host::Message::Ping(ping)).await?,
         }
         Ok(())

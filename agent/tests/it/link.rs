@@ -85,6 +85,22 @@ async fn a_certificate_that_ends_soon_is_renewed_by_itself() {
     agent.kill().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_wants_fewer_pings_is_called_once_more_and_not_again() {
+    let site = Site::new();
+    let coordinator = Coordinator::start(&site).await;
+    coordinator.world(|world| world.ping_after_ms = 12_000);
+    let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
+    let hellos =
+        coordinator.until("a look", |world| world.host_facts.first().map(|_| world.hellos.len()));
+    assert_eq!(hellos.await, 2);
+    coordinator.cut_until_hello().await;
+    let stage = coordinator.order(OrderKind::Stage, 0, Some(&plan()));
+    assert!(coordinator.answer(stage).await.accepted);
+    assert_eq!(coordinator.world(|world| world.hellos.len()), 3);
+    agent.kill().await;
+}
+
 /// Opening a pipe that nobody writes to hangs as a dead volume does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_link_comes_back_while_its_key_cannot_be_read() {

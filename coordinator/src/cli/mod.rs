@@ -160,7 +160,10 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         Command::Relied { config } => setup::relied(config, output),
         Command::Serve { config } => {
             grayfin_proto::running::start_logging();
-            let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+            let runtime = tokio::runtime::Builder::new_multi_thread()
+                .enable_all()
+                .on_thread_park(crate::driver::doze)
+                .build();
             runtime
                 .map_err(|e| no_runtime(&e))?
                 .block_on(crate::serve::run(config))

@@ -61,6 +61,9 @@ pub(crate) enum Error {
     /// It is malformed.
     #[error("GF0703: {0}")]
     Malformed(String),
+    /// It rests on facts that are not here. Its next session begins with all of them.
+    #[error("the look that it names is not known here: connect again")]
+    LookUnknown,
 }
 
 impl Error {
@@ -69,6 +72,7 @@ impl Error {
         match self {
             Self::Identity(_) => Status::permission_denied(self.to_string()),
             Self::Malformed(_) => Status::invalid_argument(self.to_string()),
+            Self::LookUnknown => Status::unavailable(self.to_string()),
         }
     }
 }
@@ -289,7 +293,8 @@ impl Peer {
         }
     }
 
-    fn cluster(&self, text: &str) -> Result<ClusterId, Error> {
+    /// Reads the name of one of its clusters.
+    pub(crate) fn cluster(&self, text: &str) -> Result<ClusterId, Error> {
         self.clusters.iter().find(|cluster| cluster.as_str() == text).cloned().ok_or_else(|| {
             Error::Identity(format!(
                 "`{}` has records of cluster `{}`, which its agent.toml does not name: if the cluster was renamed there, change it back",
@@ -343,7 +348,7 @@ const BATCH_MAX: usize = 256;
 /// less than the 10 s after which the host agent asks again.
 const PERMIT_WAITS_MAX: Duration = Duration::from_secs(8);
 
-/// Between two looks at whether they are there.
+/// They are asked for again after this.
 const PERMIT_AGAIN: Duration = Duration::from_millis(250);
 
 /// Something that a host agent said.
@@ -455,6 +460,18 @@ impl Committer {
         tell(&self.out, to_host(to_host::Message::Go(answer)))
     }
 
+    /// Waits until nothing is missing any more that a judgement needs.
+    async fn facts_for(&self, ask: &permit::Request) {
+        let Shared { store, view, .. } = &*self.shared;
+        let mut seen = view.changes();
+        while seen.changed().await.is_ok() {
+            let state = store.state();
+            if !view.read(|view| permit(&state, view, ask, monotonic_ms())).wait {
+                return;
+            }
+        }
+    }
+
     /// Judges, and commits the judgement. None when facts were missing all the time.
     async fn judge(&self, ask: &permit::Request) -> Result<Option<(bool, Vec<Reason>)>, Refused> {
         let store = &self.shared.store;
@@ -472,7 +489,7 @@ impl Committer {
                     return Ok(None);
                 }
                 self.shared.agent_sessions.hurry(&ask.cluster);
-                tokio::time::sleep(PERMIT_AGAIN).await;
+                tokio::time::timeout(PERMIT_AGAIN, self.facts_for(ask)).await.ok();
                 continue;
             }
             let Some(record) = answer.record else {
@@ -491,7 +508,7 @@ impl Committer {
 
 /// Sends an answer. Nothing may be missing behind it, and nobody waits for a host agent that does not read: its session
 /// ends. One that is gone has nobody to be told; what it has said is committed all the same.
-fn tell(out: &Outgoing, message: v1::ToHost) -> Result<(), Status> {
+fn tell(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> {
     match out.try_send(Ok(message)) {
         Ok(()) | Err(TrySendError::Closed(_)) => Ok(()),
         Err(TrySendError::Full(_)) => {
@@ -509,12 +526,13 @@ fn no_go(ask: &permit::Request, refused: &Refused) -> Reason {
     )
 }
 
+/// That a node is on its way up or down changes nothing yet, and looks would only be in its way.
 fn changes_the_cluster(command: &Cmd) -> bool {
-    matches!(
-        command,
-        Cmd::Reported { report }
-            if matches!(report.happened, Happened::State { .. } | Happened::Node { .. })
-    )
+    let Cmd::Reported { report } = command else { return false };
+    if let Happened::Node { state, .. } = &report.happened {
+        return ["stopped", "started", "ready"].contains(&state.as_str());
+    }
+    matches!(report.happened, Happened::State { .. })
 }
 
 // ----

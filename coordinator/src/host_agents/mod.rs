@@ -2,7 +2,7 @@
 
 mod messages;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{Cmd, State, state::commands::CanaryReported, view::Connection};
 use grayfin_proto::{
@@ -24,8 +24,8 @@ use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
     task::JoinHandle,
 };
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
+use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
 use self::messages::{Error, Holder, Item, Peer};
 use crate::{
@@ -34,7 +34,7 @@ use crate::{
     raft::monotonic_ms,
     shared::{
         Shared,
-        host_agents::{Outgoing, come_back_within, to_host},
+        host_agents::{Outgoing, come_back_within, ping_after, to_host},
     },
     windows,
 };
@@ -61,7 +61,7 @@ impl HostAgentLinkService {
 
 #[tonic::async_trait]
 impl HostAgentLink for HostAgentLinkService {
-    type SessionStream = ReceiverStream<Result<ToHost, Status>>;
+    type SessionStream = BoxStream<ToHost>;
 
     async fn session(
         &self,
@@ -76,7 +76,7 @@ impl HostAgentLink for HostAgentLinkService {
             run(shared, holder, request.into_inner(), out).await;
             drop(counted);
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(|next| next.map(|it| *it)))))
     }
 
     type FetchPackageStream = ReceiverStream<Result<PackageChunk, Status>>;
@@ -162,7 +162,7 @@ async fn run(
 ) {
     let host = holder.host.clone();
     let who = Identity::HostAgent { host: host.clone(), generation: holder.generation };
-    let end = match greet(&shared, holder, &mut incoming, &out).await {
+    let end = match Box::pin(greet(&shared, holder, &mut incoming, &out)).await {
         Ok(Some(session)) => session.serve(&mut incoming).await,
         Ok(None) => return,
         Err(status) => {
@@ -295,11 +295,11 @@ async fn drives(shared: &Shared) -> bool {
 }
 
 /// Makes the welcome; one without an enrolment sends to the leader.
-fn welcome(shared: &Shared, enrolled: Option<&Enrolled>) -> ToHost {
+fn welcome(shared: &Shared, enrolled: Option<&Enrolled>) -> Box<ToHost> {
     let leads = enrolled.is_some();
     let leader = shared.leadership().leader.map(|(_, address)| address);
-    let interval = millis(shared.config.look_interval);
-    let come_back = come_back_within(shared.store.state().hosts.len());
+    let hosts = shared.store.state().hosts.len();
+    let ms = |time| u32::try_from(millis(time)).unwrap_or(u32::MAX);
     to_host(to_host::Message::Welcome(Welcome {
         authority: Some(shared.authority()),
         coordinator: shared.store.id(),
@@ -307,13 +307,15 @@ fn welcome(shared: &Shared, enrolled: Option<&Enrolled>) -> ToHost {
         leader_address: leader.filter(|_| !leads).unwrap_or_default(),
         coordinators: shared.store.members().into_iter().map(|m| m.address).collect(),
         committed_position: enrolled.map_or(0, |e| e.committed_position),
-        look_interval_ms: u32::try_from(interval).unwrap_or(u32::MAX),
+        look_interval_ms: ms(shared.config.look_interval),
         membership: shared.store.membership(),
         recovery_act: shared.store.state().coordinators.recovery_act.as_ref().map(documents::wrap),
         stale_ledger: enrolled.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
         readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::wrap),
         revoked: shared.store.state().coordinators.revoked.iter().cloned().collect(),
-        come_back_within_ms: u32::try_from(millis(come_back)).unwrap_or(u32::MAX),
+        come_back_within_ms: ms(come_back_within(hosts)),
+        takes_looked_again: true,
+        ping_after_ms: ms(ping_after(hosts)),
     }))
 }
 
@@ -330,7 +332,7 @@ async fn open(
     // First of all, so that nothing can be in front of it.
     send(out, welcome(shared, Some(enrolled))).await?;
     let registered =
-        shared.agent_sessions.add(&peer.host, out.clone(), enrolled.stale_ledger.is_none());
+        shared.agent_sessions.add(&peer.host, out.clone(), enrolled.stale_ledger.is_none(), seat);
     if !shared.drives() {
         // When the lead was lost, all sessions were ended. Nobody would end this one, and the next leader would wait
         // for the host.
@@ -355,11 +357,10 @@ async fn open(
         ended: registered.ended,
         out: out.clone(),
         last_ping: None,
-        _seat: seat,
     })
 }
 
-async fn send(out: &Outgoing, message: ToHost) -> Result<(), Status> {
+async fn send(out: &Outgoing, message: Box<ToHost>) -> Result<(), Status> {
     out.send(Ok(message)).await.map_err(|_| Status::cancelled("the host agent is gone"))
 }
 
@@ -370,7 +371,6 @@ struct Session {
     ended: tokio::sync::oneshot::Receiver<Status>,
     out: Outgoing,
     last_ping: Option<u64>,
-    _seat: Option<OwnedSemaphorePermit>,
 }
 
 /// Commits what a host agent says for good. Most of them only ever look, so it begins with the first item. It
@@ -410,29 +410,32 @@ impl Committer {
 impl Session {
     async fn serve(mut self, incoming: &mut Streaming<FromHost>) -> Status {
         let mut committer: Option<Committer> = None;
+        // Made once: with thousands of sessions, getting in line for each message again is a cost of its own.
+        let shared = Arc::clone(&self.shared);
+        let (mut stopped, mut silent) =
+            (pin!(shared.stopped()), pin!(tokio::time::sleep(SILENT_MAX)));
         let end = loop {
             let message = tokio::select! {
                 ended = &mut self.ended => {
                     break ended.unwrap_or_else(|_| Status::aborted("the session was removed"));
                 }
                 failed = Committer::failed(&mut committer) => break failed,
-                () = self.shared.stopped() => break Status::unavailable("the coordinator stops"),
-                message = tokio::time::timeout(SILENT_MAX, incoming.message()) => message,
+                () = &mut stopped => break Status::unavailable("the coordinator stops"),
+                () = &mut silent => break Status::deadline_exceeded("the host agent was silent for too long"),
+                message = incoming.message() => message,
             };
             match message {
-                Err(_) => {
-                    break Status::deadline_exceeded("the host agent was silent for too long");
-                }
-                Ok(Err(status)) => break status,
-                Ok(Ok(None)) => break Status::cancelled("the host agent closed its session"),
-                Ok(Ok(Some(FromHost { message: Some(message) }))) => {
+                Err(status) => break status,
+                Ok(None) => break Status::cancelled("the host agent closed its session"),
+                Ok(Some(FromHost { message: Some(message) })) => {
                     if let Err(status) = self.take(message, &mut committer).await {
                         break status;
                     }
                 }
                 // A newer host agent's message that this build does not know.
-                Ok(Ok(Some(FromHost { message: None }))) => {}
+                Ok(Some(FromHost { message: None })) => {}
             }
+            silent.as_mut().reset(tokio::time::Instant::now() + SILENT_MAX);
         };
         self.shared.agent_sessions.remove(&self.peer.host, self.serial);
         let (host, session) = (&self.peer.host, self.serial);
@@ -500,6 +503,10 @@ impl Session {
                 shared.view.notice(|view| view.host_facts(&state, facts, monotonic_ms()));
                 None
             }
+            from_host::Message::LookedAgain(again) => {
+                self.looked_again(&again)?;
+                None
+            }
             from_host::Message::Report(report) => {
                 let report = self.peer.report(&report)?;
                 if report.position == 0 && matches!(report.happened, Happened::Progress { .. }) {
@@ -541,6 +548,22 @@ impl Session {
             | from_host::Message::ClusterFacts(_)
             | from_host::Message::Refusal(_) => None,
         })
+    }
+
+    fn looked_again(&self, again: &v1::LookedAgain) -> Result<(), Error> {
+        let (shared, host, cluster) =
+            (&self.shared, &self.peer.host, self.peer.cluster(&again.cluster)?);
+        shared.agent_sessions.looked(host, &cluster, false);
+        let (state, mut is_known) = (shared.store.state(), false);
+        shared.view.notice(|view| {
+            let Some(mut facts) = view.take_facts(host, &cluster, again.same_as) else {
+                return false;
+            };
+            is_known = true;
+            again.renew(&mut facts);
+            view.host_facts(&state, facts, monotonic_ms())
+        });
+        is_known.then_some(()).ok_or(Error::LookUnknown)
     }
 
     fn echo(&mut self, ping: &v1::Ping) -> Result<(), Status> {

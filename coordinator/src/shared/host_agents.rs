@@ -1,7 +1,7 @@
 //! The connected host agents, and what is sent to them until they answer.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
@@ -24,7 +24,7 @@ use grayfin_types::{
     plan::{Plan, Policy},
     rollout::HostLine,
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
 
 use crate::{
@@ -47,11 +47,17 @@ const BACK_EACH: Duration = Duration::from_millis(1);
 /// The longest time over which they are spread: no rollout should wait longer for them.
 const BACK_MAX: Duration = Duration::from_secs(15);
 
+/// So many host agents are a large fleet. Answering a ping of each every two seconds would be most of a coordinator's
+/// work at rest, so they ask after [`SELDOM`]: in 15 s they notice that it hangs, and still find another leader within
+/// the 30 s for which a permit is waited for.
+pub(crate) const LARGE_FLEET: usize = 500;
+const SELDOM: Duration = Duration::from_secs(12);
+
 /// Looks out of turn are not asked for more often: a look of a host costs its nodes some 10 ms.
 const HURRY_GAP: Duration = Duration::from_millis(50);
 
-/// What goes out on a session's stream.
-pub(crate) type Outgoing = mpsc::Sender<Result<ToHost, Status>>;
+/// What goes out on a session's stream. In boxes: an empty channel has room for 32 of them.
+pub(crate) type Outgoing = mpsc::Sender<Result<Box<ToHost>, Status>>;
 
 /// What was sent, so that it is not sent again at once.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,12 +108,14 @@ struct Link {
     /// Its host agent was told that it may work.
     works: bool,
     sent: BTreeMap<Key, Sent>,
+    /// None where one that is needed came when all were taken.
+    seat: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     serial: u64,
-    agent_sessions: BTreeMap<HostId, Link>,
+    agent_sessions: HashMap<HostId, Link>,
     /// Those to which something was sent that may have to be sent again.
     asked: BTreeSet<HostId>,
     hurry: BTreeSet<ClusterId>,
@@ -119,6 +127,7 @@ struct Inner {
 pub struct AgentSessions {
     inner: Mutex<Inner>,
     seats: Arc<Semaphore>,
+    hurrying: Notify,
 }
 
 /// A session's entry.
@@ -145,6 +154,7 @@ impl AgentSessions {
         Self {
             inner: Mutex::default(),
             seats: Arc::new(Semaphore::new(seats.min(Semaphore::MAX_PERMITS))),
+            hurrying: Notify::new(),
         }
     }
 
@@ -158,15 +168,24 @@ impl AgentSessions {
         self.lock().agent_sessions.contains_key(host)
     }
 
-    /// Registers a session; one that the host has already ends. `works` says whether its host agent was
+    /// Registers a session; one that the host has already ends, and leaves it its seat. `works` says whether its host agent was
     /// told that it may work.
-    pub(crate) fn add(&self, host: &HostId, out: Outgoing, works: bool) -> Registered {
+    pub(crate) fn add(
+        &self,
+        host: &HostId,
+        out: Outgoing,
+        works: bool,
+        seat: Option<OwnedSemaphorePermit>,
+    ) -> Registered {
         let (end, ended) = oneshot::channel();
         let mut inner = self.lock();
         inner.serial += 1;
         let serial = inner.serial;
-        let link = Link { serial, out, end, works, sent: BTreeMap::new() };
-        if let Some(old) = inner.agent_sessions.insert(host.clone(), link) {
+        let mut old = inner.agent_sessions.remove(host);
+        let seat = seat.or_else(|| old.as_mut()?.seat.take()).or_else(|| self.take_seat());
+        let link = Link { serial, out, end, works, sent: BTreeMap::new(), seat };
+        inner.agent_sessions.insert(host.clone(), link);
+        if let Some(old) = old {
             old.end(Status::aborted("the host agent has opened another session"));
         }
         Registered { serial, ended }
@@ -184,6 +203,12 @@ impl AgentSessions {
     /// their turn.
     pub fn hurry(&self, cluster: &ClusterId) {
         self.lock().hurry.insert(cluster.clone());
+        self.hurrying.notify_one();
+    }
+
+    /// Waits for the next [`Self::hurry`]; for the driver alone.
+    pub(crate) async fn hurried(&self) {
+        self.hurrying.notified().await;
     }
 
     /// A host agent answered a look, at its own host or at the whole cluster.
@@ -210,7 +235,8 @@ impl AgentSessions {
         let mut by_host = by_host(wanted);
         let mut inner = self.lock();
         let hurry = inner.take_hurry(now);
-        let Inner { agent_sessions, asked, .. } = &mut *inner;
+        let Inner { agent_sessions, asked, hurry: later, hurried, .. } = &mut *inner;
+        let mut next = later.iter().filter_map(|it| Some(*hurried.get(it)? + HURRY_GAP)).min();
         // Thousands of others are waiting for nothing.
         let mut hosts: BTreeSet<HostId> = by_host.keys().map(|host| (*host).clone()).collect();
         hosts.append(asked);
@@ -218,7 +244,6 @@ impl AgentSessions {
             hosts.extend(state.hosts_of(cluster).map(|enrolment| enrolment.host.clone()));
         }
         let mut stuck = Vec::new();
-        let mut next: Option<Instant> = None;
         for host in &hosts {
             let Some(link) = agent_sessions.get_mut(host) else { continue };
             let wanted = by_host.remove(host).unwrap_or_default();
@@ -317,6 +342,11 @@ impl Inner {
 /// coordinator takes up some thousands in a second.
 pub(crate) fn come_back_within(hosts: usize) -> Duration {
     BACK_EACH.saturating_mul(u32::try_from(hosts).unwrap_or(u32::MAX)).min(BACK_MAX)
+}
+
+/// Returns after which time so many host agents should ask a silent coordinator whether it lives; zero for as usual.
+pub(crate) const fn ping_after(hosts: usize) -> Duration {
+    if hosts >= LARGE_FLEET { SELDOM } else { Duration::ZERO }
 }
 
 fn by_host(wanted: &Wanted) -> BTreeMap<&HostId, OfHost<'_>> {
@@ -462,12 +492,12 @@ impl Link {
 }
 
 /// Makes a message for a host agent.
-pub(crate) const fn to_host(message: Message) -> ToHost {
-    ToHost { message: Some(message) }
+pub(crate) fn to_host(message: Message) -> Box<ToHost> {
+    Box::new(ToHost { message: Some(message) })
 }
 
 /// Makes the notice that reports up to a position are in the event log.
-pub(crate) const fn committed(position: u64) -> ToHost {
+pub(crate) fn committed(position: u64) -> Box<ToHost> {
     to_host(Message::Committed(v1::ReportsCommitted { position }))
 }
 
@@ -812,6 +842,17 @@ mod tests {
         refusals.doubles.lock().unwrap().get_mut(&host()).unwrap().since -= DOUBLE_MIN;
         refusals.note_double(&host(), "there are two");
         assert_eq!(shown()[0].detail, "there are two");
+    }
+
+    #[test]
+    fn a_host_agent_that_calls_again_keeps_its_seat() {
+        let (sessions, (out, _stream)) = (AgentSessions::new(1), mpsc::channel(1));
+        let first = sessions.add(&host(), out.clone(), true, sessions.take_seat());
+        let second = sessions.add(&host(), out, true, sessions.take_seat());
+        sessions.remove(&host(), first.serial);
+        assert!(sessions.take_seat().is_none());
+        sessions.remove(&host(), second.serial);
+        assert!(sessions.take_seat().is_some());
     }
 
     #[test]

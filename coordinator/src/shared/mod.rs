@@ -18,7 +18,7 @@ use tonic::Status;
 
 use self::{
     events::Feeds,
-    host_agents::{AgentSessions, Refusals, come_back_within},
+    host_agents::{AgentSessions, Refusals, come_back_within, ping_after},
     package_files::Shelf,
 };
 use crate::{
@@ -115,7 +115,8 @@ impl Shared {
         if state.hosts.get(host)?.gone.is_some() {
             return None;
         }
-        let within_ms = millis(come_back_within(state.hosts.len()) + FINDS_WITHIN);
+        let hosts = state.hosts.len();
+        let within_ms = millis(ping_after(hosts) + come_back_within(hosts) + FINDS_WITHIN);
         let left_ms = self.view.read(|view| {
             let began_ms = view.fleet.since_ms.unwrap_or_else(monotonic_ms);
             let left_ms = (began_ms + within_ms).saturating_sub(monotonic_ms());

@@ -14,6 +14,7 @@ use grayfin_coordinator_core::{
 use grayfin_proto::{
     certificates::Identity,
     documents,
+    looks::Told,
     v1::{
         self, ControlAction, ControlRequest, Empty, FetchPackageRequest, HostName, RolloutName,
         WatchRequest, admission_client::AdmissionClient, from_host::Message,
@@ -23,6 +24,7 @@ use grayfin_proto::{
 use grayfin_types::{
     Generation, RolloutId, Token,
     events::Event,
+    host::HostFacts,
     plan::{PlanAnswer, PlanRequest},
     rollout::{HostLine, LockStatus, RolloutState, RolloutStatus},
 };
@@ -138,6 +140,54 @@ fn a_host_agent_that_speaks_for_another_host_loses_its_session() {
             (!shared.view.read(|view| view.is_connected(&host("db1")))).then_some(())
         })
         .await;
+    });
+}
+
+#[test]
+fn a_look_that_finds_the_same_is_told_in_short_and_kept_in_full() {
+    let setup = Setup::new();
+    common::process(async {
+        let running = setup.up().await;
+        let fake = setup.fake("db1");
+        let (out, mut stream, welcome) = fake.connect(fake.hello()).await.unwrap();
+        let first = HostFacts { look: 1, ..setup.world.host_facts(&host("db1")) };
+        let mut written = HostFacts { look: 3, asked_ms: Some(7), ..first.clone() };
+        written.volumes[0].free_bytes -= 1;
+        let other = |look| HostFacts { look, boot_id: "another".to_owned(), ..written.clone() };
+        let (mut told, mut told_older) = (Told::after(&welcome), Told::default());
+        // The look that began second ends third.
+        for (facts, is_short, kept) in [
+            (first.clone(), false, first.clone()),
+            (written.clone(), true, written.clone()),
+            (other(2), false, written.clone()),
+            (other(4), false, other(4)),
+            (other(5), true, other(5)),
+        ] {
+            assert!(matches!(told_older.message(facts.clone()), Message::HostFacts(_)));
+            let message = told.message(facts);
+            assert_eq!(matches!(message, Message::LookedAgain(_)), is_short, "{message:?}");
+            for message in
+                [message, Message::Ping(v1::Ping { nonce: kept.look * 2 + u64::from(is_short) })]
+            {
+                out.send(v1::FromHost { message: Some(message) }).await.unwrap();
+            }
+            let is_echo =
+                |it: v1::ToHost| matches!(it.message, Some(v1::to_host::Message::Ping(_)));
+            while !is_echo(stream.message().await.unwrap().unwrap()) {}
+            let view = &running.shared().view;
+            assert_eq!(
+                view.read(|view| view.facts(&kept.host, &kept.cluster).unwrap().value.clone()),
+                kept
+            );
+        }
+        told.message(other(6));
+        out.send(v1::FromHost { message: Some(told.message(other(7))) }).await.unwrap();
+        let end = end_of(&mut stream).await;
+        assert_eq!(
+            end.code(),
+            Code::Unavailable,
+            "nothing rests on a look that did not come: {end}"
+        );
     });
 }
 

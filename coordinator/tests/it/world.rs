@@ -186,8 +186,8 @@ impl played_agent::World for World {
         self.change(host, change)
     }
 
-    fn host_document(&self, host: &HostId, dialect: Dialect) -> v1::Document {
-        dialect.wrap(&self.host_facts(host))
+    fn looked(&self, host: &HostId) -> HostFacts {
+        self.host_facts(host)
     }
 
     fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts {

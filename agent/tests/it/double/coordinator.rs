@@ -61,6 +61,7 @@ pub(crate) struct World {
     pub(crate) term: u64,
     pub(crate) leads: bool,
     pub(crate) leader_address: String,
+    pub(crate) ping_after_ms: u32,
     pub(crate) go: Go,
     /// What comes with the answer to a permit.
     pub(crate) reasons: Option<v1::Document>,
@@ -119,6 +120,7 @@ impl Coordinator {
             reports: BTreeMap::new(),
             arrivals: Vec::new(),
             passing: Vec::new(),
+            ping_after_ms: 0,
             hellos: Vec::new(),
             outbox: Vec::new(),
             answers: BTreeMap::new(),
@@ -388,6 +390,8 @@ impl World {
             readmit: self.readmit.clone(),
             revoked: Vec::new(),
             come_back_within_ms: 0,
+            takes_looked_again: true,
+            ping_after_ms: self.ping_after_ms,
         }
     }
 }
@@ -395,7 +399,12 @@ impl World {
 struct Service(Shared);
 
 impl Service {
-    fn take(&self, message: v1::FromHost) -> Option<to_host::Message> {
+    /// `newest` is the look of this session that began last, for each cluster.
+    fn take(
+        &self,
+        message: v1::FromHost,
+        newest: &mut BTreeMap<String, HostFacts>,
+    ) -> Option<to_host::Message> {
         let mut world = lock(&self.0);
         let answer = match message.message.unwrap() {
             from_host::Message::Hello(_) => panic!("a second hello"),
@@ -404,7 +413,18 @@ impl Service {
                 None
             }
             from_host::Message::HostFacts(facts) => {
-                world.host_facts.push(documents::read("facts", Some(&facts)).unwrap());
+                let facts: HostFacts = documents::read("facts", Some(&facts)).unwrap();
+                if newest.get(facts.cluster.as_str()).is_none_or(|it| it.look <= facts.look) {
+                    newest.insert(facts.cluster.to_string(), facts.clone());
+                }
+                world.host_facts.push(facts);
+                None
+            }
+            from_host::Message::LookedAgain(again) => {
+                let facts = newest.get_mut(&again.cluster).unwrap();
+                assert_eq!(facts.look, again.same_as);
+                again.renew(facts);
+                world.host_facts.push(facts.clone());
                 None
             }
             from_host::Message::ClusterFacts(facts) => {
@@ -536,8 +556,10 @@ impl HostAgentLink for Service {
         let service = Self(Arc::clone(&self.0));
         let to = to.downgrade();
         tokio::spawn(async move {
+            let mut newest = BTreeMap::new();
             while let Ok(Some(message)) = from.message().await {
-                if let (Some(answer), Some(to)) = (service.take(message), to.upgrade()) {
+                if let (Some(answer), Some(to)) = (service.take(message, &mut newest), to.upgrade())
+                {
                     drop(to.send(Ok(v1::ToHost { message: Some(answer) })).await);
                 }
             }

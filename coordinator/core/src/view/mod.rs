@@ -195,6 +195,19 @@ impl View {
         newer
     }
 
+    /// Takes the facts of a host's look with this number out, for those of a later one to be made of them. None if it is
+    /// not the look that is kept.
+    pub fn take_facts(
+        &mut self,
+        host: &HostId,
+        cluster: &ClusterId,
+        look: u64,
+    ) -> Option<HostFacts> {
+        let all = &mut self.hosts.get_mut(host)?.facts;
+        all.get(cluster).filter(|seen| seen.value.look == look)?;
+        Some(Arc::unwrap_or_clone(all.remove(cluster)?).value)
+    }
+
     /// Keeps an observer's facts about a cluster; not if it is not the designated one (S9).
     pub(crate) fn keep_cluster(&mut self, state: &State, facts: ClusterFacts, now_ms: u64) -> bool {
         let Some(entry) = self.clusters.get_mut(&facts.cluster) else { return false };

@@ -19,11 +19,13 @@ use std::{
 
 use grayfin_proto::{
     MESSAGE_MAX, WIRE, certificate_files, documents,
-    v1::{self, Document, FromHost, OrderKind, ToHost, from_host, to_host},
+    looks::Told,
+    v1::{self, FromHost, OrderKind, ToHost, from_host, to_host},
 };
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, Token,
     cluster::ClusterFacts,
+    host::HostFacts,
     host_sequence::{Happened, Report, SequenceState, Step},
     known_problems::SettingValue,
     plan::{CanaryOrder, Plan},
@@ -35,6 +37,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     IntoStreamingRequest, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery,
+    transport::Channel,
 };
 
 pub use self::dialect::Dialect;
@@ -100,7 +103,7 @@ pub trait World: std::fmt::Debug + Send + Sync + 'static {
     /// Reads or changes a host.
     fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T;
     /// What a host agent says of its host.
-    fn host_document(&self, host: &HostId, dialect: Dialect) -> Document;
+    fn looked(&self, host: &HostId) -> HostFacts;
     /// What it says of the cluster, when it is asked so.
     fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts;
 }
@@ -117,6 +120,7 @@ pub struct Agent<W> {
     files: certificate_files::Files,
     address: String,
     disk: Mutex<Disk>,
+    told: Mutex<Told>,
     /// Its sequence goes no further.
     pub stuck: watch::Sender<bool>,
     /// It promises nothing.
@@ -182,6 +186,7 @@ impl<W: World> Agent<W> {
             files,
             address: address.to_owned(),
             disk: Mutex::default(),
+            told: Mutex::default(),
             stuck: watch::Sender::new(false),
             refuses: AtomicBool::new(false),
             yields: AtomicBool::new(false),
@@ -244,7 +249,21 @@ impl<W: World> Agent<W> {
 
     /// Opens a stream and says hello. Returns the coordinator's first message as well.
     pub async fn connect(&self, hello: v1::Hello) -> Result<Session, Status> {
-        let channel = self.files.channel(&self.address).unwrap();
+        self.connect_over(self.channel(Duration::ZERO), hello).await
+    }
+
+    /// Makes a connection, which begins with its first call, and pings no sooner than this.
+    pub fn channel(&self, ping_after: Duration) -> Channel {
+        let caller = self.files.caller().unwrap().pinging_after(ping_after);
+        caller.channel_without(&self.address, Arc::default()).unwrap()
+    }
+
+    /// Does what [`Self::connect`] does, over this connection.
+    pub async fn connect_over(
+        &self,
+        channel: Channel,
+        hello: v1::Hello,
+    ) -> Result<Session, Status> {
         let (out, outgoing) = mpsc::channel(64);
         out.send(from_host(from_host::Message::Hello(hello))).await.unwrap();
         let mut client = Grpc::new(channel)
@@ -277,6 +296,7 @@ impl<W: World> Agent<W> {
             // A message of a kind that nobody knows here.
             drop(out.send(FromHost { message: None }).await);
         }
+        *self.told.lock().await = Told::after(&welcome);
         self.resend(&out, welcome.committed_position).await;
         let goes: Arc<Goes> = Arc::default();
         let mut work = tokio::task::JoinSet::new();
@@ -330,8 +350,12 @@ impl<W: World> Agent<W> {
 
     /// Says what is true of its host.
     pub async fn send_facts(&self, out: &Out) {
-        let facts = self.world.host_document(&self.host, self.dialect());
-        drop(out.send(from_host(from_host::Message::HostFacts(facts))).await);
+        let (mut told, facts) = (self.told.lock().await, self.world.looked(&self.host));
+        let message = match self.dialect() {
+            Dialect::Same => told.message(facts),
+            other => from_host::Message::HostFacts(other.wrap(&facts)),
+        };
+        drop(out.send(from_host(message)).await);
     }
 
     async fn observe(&self, observe: &v1::Observe, out: &Out) {

@@ -8,13 +8,18 @@ use anyhow::Context;
 use grayfin_proto::{
     certificate_files::Files,
     certificates::{self, Identity},
-    v1::{Document, FromHost, Observe, Ping, from_host},
+    documents,
+    v1::{
+        FromHost, Observe, Ping, Welcome, from_host, host_agent_link_client::HostAgentLinkClient,
+        packages_client::PackagesClient,
+    },
 };
-use grayfin_types::{ClusterId, Generation, HostId, cluster::ClusterFacts};
+use grayfin_types::{ClusterId, Generation, HostId, cluster::ClusterFacts, host::HostFacts};
 use played_agent::{Agent, Dialect, Machine, Out, World};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tonic::Status;
+use tokio_stream::StreamExt;
+use tonic::{Status, transport::Channel};
 
 use super::facts::Cluster;
 use super::site::Site;
@@ -23,6 +28,8 @@ use crate::{suite::FROM, wait};
 
 /// How often each of them looks, as real ones do.
 const LOOK: Duration = Duration::from_secs(5);
+/// How often each asks whether a calendar is wanted.
+const CALENDARS: Duration = Duration::from_mins(1);
 /// How often those that measure ask for an echo.
 const PING: Duration = Duration::from_millis(100);
 /// Who calls waits for its turn: machines are not switched on in the same second, and a coordinator drops further
@@ -55,9 +62,6 @@ struct Host {
     cluster: Arc<RwLock<Cluster>>,
     at: usize,
     machine: Mutex<Machine>,
-    /// What it has said since its last full look, and when that was asked for. Writing it each time would cost the
-    /// machine as much as the coordinator takes to read it.
-    said: Mutex<Option<(u64, Document)>>,
     /// In this session.
     has_looked: AtomicBool,
 }
@@ -129,7 +133,6 @@ impl Fleet {
             cluster: Arc::clone(cluster),
             at,
             machine: Mutex::new(Machine::new(FROM.parse()?)),
-            said: Mutex::default(),
             has_looked: AtomicBool::new(false),
         });
         let agent = Agent::new(&host, name, certificate(site, name)?, &self.address, Dialect::Same);
@@ -183,7 +186,7 @@ impl Fleet {
         let cluster = Cluster::new("late", 1)?;
         let host = cluster.hosts.first().context("one host")?.clone();
         let played = self.played(site, &Arc::new(RwLock::new(cluster)), (0, &host), false)?;
-        match tokio::time::timeout(LOOK * 2, played.session(&mut Duration::default())).await {
+        match tokio::time::timeout(LOOK * 2, played.session(&mut Welcome::default())).await {
             Ok(Err(status)) => Ok(status),
             Ok(Ok(())) | Err(_) => anyhow::bail!("it was taken"),
         }
@@ -226,16 +229,19 @@ impl World for Host {
         change(&mut self.machine.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn host_document(&self, host: &HostId, dialect: Dialect) -> Document {
+    fn looked(&self, host: &HostId) -> HostFacts {
         if !self.has_looked.swap(true, Ordering::Relaxed) {
             self.fleet.looked.fetch_add(1, Ordering::Relaxed);
         }
-        let full_ms = self.change(host, |machine| machine.weighed.0);
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.take_if(|(at_ms, _)| *at_ms != full_ms);
-        let facts =
-            || (full_ms, dialect.wrap(&read(&self.cluster).host_facts(self.at, host, full_ms)));
-        said.get_or_insert_with(facts).1.clone()
+        let (look, full_ms) = self.change(host, |machine| {
+            machine.look += 1;
+            (machine.look, machine.weighed.0)
+        });
+        let mut facts =
+            HostFacts { look, ..read(&self.cluster).host_facts(self.at, host, full_ms) };
+        // Its database is written to.
+        facts.volumes.iter_mut().for_each(|volume| volume.free_bytes -= look);
+        facts
     }
 
     fn observed(&self, from: &HostId, asked: &Observe) -> ClusterFacts {
@@ -246,20 +252,27 @@ impl World for Host {
 impl Played {
     /// Comes back again and again, as real ones do: at any moment within the time that it was told.
     async fn live(self) {
-        let mut within = Duration::ZERO;
+        let mut last = Welcome::default();
         loop {
             // The reason is the coordinator's log's.
-            drop(self.session(&mut within).await);
+            drop(self.session(&mut last).await);
+            let within = Duration::from_millis(last.come_back_within_ms.into());
             let part = rand::random_range(0.0..1.0);
             tokio::time::sleep(Duration::from_millis(100) + within.mul_f64(part)).await;
         }
     }
 
-    async fn session(&self, within: &mut Duration) -> Result<(), Status> {
+    async fn session(&self, last: &mut Welcome) -> Result<(), Status> {
         let fleet = &self.host.fleet;
         let turn = fleet.calling.acquire().await;
-        let session = self.agent.connect(self.agent.hello()).await?;
-        *within = Duration::from_millis(session.2.come_back_within_ms.into());
+        let (channel, session) = loop {
+            let channel = self.agent.channel(Duration::from_millis(last.ping_after_ms.into()));
+            let session = self.agent.connect_over(channel.clone(), self.agent.hello()).await?;
+            // A real one calls again, too, if it is to ping more seldom.
+            if std::mem::replace(last, session.2.clone()).ping_after_ms >= last.ping_after_ms {
+                break (channel, session);
+            }
+        };
         drop(turn);
         fleet.connected.fetch_add(1, Ordering::Relaxed);
         let _here = Here(&self.host);
@@ -267,6 +280,8 @@ impl Played {
         tokio::select! {
             ended = self.agent.follow(session, first_look) => ended,
             () = self.ask_for_echoes(out), if self.measures => Ok(()),
+            ended = follow_packages(channel.clone()) => ended,
+            ended = ask_for_calendars(channel) => ended,
         }
     }
 
@@ -289,6 +304,25 @@ impl Played {
             }
             fleet.echoes.lock().unwrap_or_else(PoisonError::into_inner).push(asked.elapsed());
         }
+    }
+}
+
+/// Keeps the stream open on which real ones hear of packages.
+async fn follow_packages(channel: Channel) -> Result<(), Status> {
+    let said = tokio_stream::once(documents::wrap(&[(); 0])).chain(tokio_stream::pending());
+    let mut offered = PackagesClient::new(channel).follow(said).await?.into_inner();
+    while offered.message().await?.is_some() {}
+    Ok(())
+}
+
+/// Asks which calendars are wanted, as often as real ones do.
+async fn ask_for_calendars(channel: Channel) -> Result<(), Status> {
+    let first = tokio::time::Instant::now() + CALENDARS.mul_f64(rand::random_range(0.0..1.0));
+    let (mut client, mut times) =
+        (HostAgentLinkClient::new(channel), tokio::time::interval_at(first, CALENDARS));
+    loop {
+        times.tick().await;
+        client.calendars(documents::wrap(&[(); 0])).await?;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use grayfin_types::text::millis;
 
 use super::agents::Fleet;
@@ -11,6 +11,7 @@ use super::site::Site;
 use super::{Arguments, idle, one_plan, tell};
 use crate::bench::table::{Aim, Figure, Row, kib, ms};
 use crate::demo::say;
+use crate::processes::ProcessId;
 
 /// The row that says how many sessions ended while nothing was wrong.
 pub const LOST: &str = "sessions lost while nothing happens";
@@ -36,16 +37,21 @@ pub(super) async fn measure(arguments: &Arguments, site: &mut Site) -> anyhow::R
     fleet.all_looked().await?;
     let lost = || fleet.lost.load(Ordering::Relaxed);
     let before = lost();
-    let many = idle::watch_one(site.process()?, calm).await?;
+    let own = ProcessId::of(std::process::id().try_into()?).context("find this process")?;
+    let [many, played] = idle::watch(&[site.process()?, own], calm).await?[..] else {
+        bail!("two processes were to be watched");
+    };
     let ended = u32::try_from(lost() - before)?;
     let beside = format!("{FEW} hosts");
     let row = |what: &str, few: Figure, many: Figure| {
         Row::new(format!("coordinator with {hosts} hosts, {what}"), many).beside(&beside, Some(few))
     };
     let memory = row("resident", kib(few.memory.resident), kib(many.memory.resident));
-    tell(&mut rows, memory.aim(Aim::Below(kib(1 << 20))));
+    tell(&mut rows, memory.aim(Aim::AtMost(kib(800 << 10))));
     let (few, many) = (Figure::Percent(few.cpu_percent), Figure::Percent(many.cpu_percent));
-    tell(&mut rows, row("part of one processor while nothing happens", few, many));
+    let busy = row("part of one processor while nothing happens", few, many);
+    let busy = busy.beside("the played hosts", Some(Figure::Percent(played.cpu_percent)));
+    tell(&mut rows, busy.aim(Aim::AtMost(Figure::Percent(20.0))));
     let none = Aim::AtMost(Figure::Count(0.0));
     tell(&mut rows, Row::new(LOST, Figure::Count(f64::from(ended))).aim(none));
     all_there?;
@@ -53,12 +59,21 @@ pub(super) async fn measure(arguments: &Arguments, site: &mut Site) -> anyhow::R
     ensure!(refused.message().contains("GF0711"), "one more than allowed was told: {refused}");
     say("    one more than allowed was refused, and told why");
 
-    let (began, before) = (Instant::now(), lost());
+    let (began, before, played_before) = (Instant::now(), lost(), idle::used_ms(own)?);
     site.replace().await?;
     fleet.all_lost(before, hosts).await?;
     fleet.all_connected(hosts).await?;
     let what = format!("kill -9 of the coordinator until all {hosts} hosts are back");
-    tell(&mut rows, Row::new(what, ms(millis(began.elapsed()))));
+    let (coordinator, played) =
+        (idle::used_ms(site.process()?)?, idle::used_ms(own)? - played_before);
+    let back = Row::new(what, ms(millis(began.elapsed()))).aim(Aim::AtMost(ms(60_000)));
+    let (coordinator, played) = (ms(coordinator), ms(played));
+    tell(
+        &mut rows,
+        back.note(format!(
+            "processor time: the coordinator {coordinator}, the played hosts {played}"
+        )),
+    );
     // It works: whoever asks for something gets it.
     one_plan(site, "few0").await.context("a plan after the coordinator was replaced")?;
     Ok(rows)

@@ -126,8 +126,8 @@ fn free_addresses() -> anyhow::Result<(String, String)> {
 
 /// Each connection is an open file here, and another one of the coordinator, which raises its own limit.
 fn allow_connections(host_agents: usize) -> anyhow::Result<()> {
-    // As many as the coordinator wants, and the watchers'.
-    let needed = u64::try_from(host_agents + host_agents / 4)?.saturating_add(8_192);
+    // As many as the coordinator wants with its 4,000 browsers.
+    let needed = u64::try_from(host_agents + host_agents / 4)?.saturating_add(6_144);
     let now = getrlimit(Resource::Nofile);
     if now.current.is_none_or(|limit| limit >= needed) {
         return Ok(());

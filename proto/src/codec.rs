@@ -1,0 +1,39 @@
+//! Protobuf with small buffers. A stream keeps two of them for as long as it lasts, and each host agent has two streams:
+//! with tonic's own size they would be a third of what a coordinator takes for it.
+
+use std::marker::PhantomData;
+
+use prost::Message;
+use tonic::codec::{BufferSettings, Codec};
+use tonic_prost::ProstCodec;
+
+/// What a buffer begins with; it grows with a larger message.
+const FIRST_BYTES: usize = 256;
+
+/// Messages that are ready are sent together up to this, as in tonic.
+const TOGETHER_BYTES: usize = 32 << 10;
+
+/// Writes `T`, and reads `U`.
+#[derive(Debug)]
+pub(crate) struct Small<T, U>(PhantomData<(T, U)>);
+
+impl<T, U> Default for Small<T, U> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<T: Message + 'static, U: Message + Default + 'static> Codec for Small<T, U> {
+    type Encode = T;
+    type Decode = U;
+    type Encoder = <ProstCodec<T, U> as Codec>::Encoder;
+    type Decoder = <ProstCodec<T, U> as Codec>::Decoder;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(FIRST_BYTES, TOGETHER_BYTES))
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(FIRST_BYTES, TOGETHER_BYTES))
+    }
+}
