@@ -1,8 +1,8 @@
 //! The tutorial's steps as a script, by somebody who never sleeps: what the database itself takes.
 //!
 //! All nodes of a host are told to stop at once, as the vendor's script does it; the metadata are copied with
-//! `cp -r`; the nodes are started, the controller first. There is no new software, no guard, no proof of the
-//! copy, no lock. Between two looks there is a millisecond, so that next to nothing of what is measured is
+//! `cp -r`; the vendor's `upgrade.sh` runs, or nothing does; the nodes are started, the controller first. There is no
+//! guard, no proof of the copy or of the software, no lock, and nothing waits for the disk. Between two looks there is a millisecond, so that next to nothing of what is measured is
 //! waiting for a look.
 
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use grayfin_types::text::millis;
 use rustix::process::Signal;
-use standin::config::Role;
+use standin::{config::Role, package::Release};
 
 use super::down::BALLAST;
 use crate::Lab;
@@ -32,32 +32,29 @@ pub(super) struct Taken {
     pub(super) stop_ms: u64,
     /// For the copy of the metadata.
     pub(super) copy_ms: u64,
+    /// For `upgrade.sh`.
+    pub(super) upgrade_ms: u64,
     /// From the first start until every node answers and is ready.
     pub(super) start_ms: u64,
     /// From there until the cluster is whole: all on line, one leader, every chunk complete.
     pub(super) whole_ms: u64,
 }
 
-impl Taken {
-    /// All of it.
-    pub(super) fn total(self) -> u64 {
-        self.stop_ms + self.copy_ms + self.start_ms + self.whole_ms
-    }
-}
-
-/// Restarts the nodes of every host of the first cluster, the leader's host last.
-pub(super) async fn restart_all(lab: &Lab) -> anyhow::Result<Vec<Taken>> {
+/// Restarts the nodes of every host of the first cluster, the leader's host last. With a version, `upgrade.sh`
+/// installs its package in between. That may be the one that runs: it unpacks and copies everything all the same.
+pub(super) async fn restart_all(lab: &Lab, version: Option<&str>) -> anyhow::Result<Vec<Taken>> {
     let leader = lab.leader(lab.cluster()).await?.host;
     let mut hosts: Vec<u8> = lab.topology().hosts.iter().map(|host| host.number).collect();
     hosts.sort_by_key(|number| (*number == leader, *number));
     let mut taken = Vec::new();
     for host in hosts {
-        taken.push(restart(lab, host).await.with_context(|| format!("restart host {host}"))?);
+        let one = restart(lab, host, version).await;
+        taken.push(one.with_context(|| format!("restart host {host}"))?);
     }
     Ok(taken)
 }
 
-async fn restart(lab: &Lab, host: u8) -> anyhow::Result<Taken> {
+async fn restart(lab: &Lab, host: u8, version: Option<&str>) -> anyhow::Result<Taken> {
     let cluster = lab.cluster();
     let on = |role: Role| -> Vec<&Node> {
         cluster.with_role(role).filter(|node| node.host == host).collect()
@@ -68,6 +65,10 @@ async fn restart(lab: &Lab, host: u8) -> anyhow::Result<Taken> {
     controlling.extend(on(Role::DdbAgent));
     let mut running = processes(lab, &controlling)?;
     running.extend(processes(lab, &working)?);
+    if let Some(version) = version {
+        upload(lab, host, version)?;
+    }
+    super::large::settle(lab)?;
     let begun = Instant::now();
     running.iter().for_each(|process| process.signal(Signal::TERM));
     gone(&running).await?;
@@ -76,6 +77,12 @@ async fn restart(lab: &Lab, host: u8) -> anyhow::Result<Taken> {
     let copy = lab.paths().machine(&lab.host(host)?.name).join("copied-by-hand");
     let to = copy.clone();
     let copy_ms = tokio::task::spawn_blocking(move || copy_all(&folders, &to)).await??;
+
+    let begun = Instant::now();
+    if let Some(version) = version {
+        upgrade(lab, host, version).await?;
+    }
+    let upgrade_ms = millis(begun.elapsed());
 
     let begun = Instant::now();
     for node in &controlling {
@@ -95,7 +102,25 @@ async fn restart(lab: &Lab, host: u8) -> anyhow::Result<Taken> {
     lab.wait_cluster_healthy(cluster).await?;
     let whole_ms = millis(begun.elapsed());
     std::fs::remove_dir_all(&copy).with_context(|| format!("remove `{}`", copy.display()))?;
-    Ok(Taken { stop_ms, copy_ms, start_ms, whole_ms })
+    Ok(Taken { stop_ms, copy_ms, upgrade_ms, start_ms, whole_ms })
+}
+
+/// Puts the package beside the script, which removes it.
+fn upload(lab: &Lab, host: u8, version: &str) -> anyhow::Result<()> {
+    let (name, file) =
+        (&lab.host(host)?.name, Release::of(version).context("no such release")?.zip_name());
+    let beside = lab.paths().work(name, lab.cluster()).join(&file);
+    std::fs::hard_link(lab.paths().packages(name).join(&file), beside).context("upload the package")
+}
+
+async fn upgrade(lab: &Lab, host: u8, version: &str) -> anyhow::Result<()> {
+    let host = lab.host(host)?;
+    let typed =
+        format!("printf 'y\\n2\\n{version}\\n' | TERM=xterm bash upgrade.sh | grep UpgradeSuccess");
+    let folder = lab.paths().work(&host.name, lab.cluster());
+    let done = lab.run_as_database(host, folder, &["bash", "-c", &typed], LIMIT).await?;
+    anyhow::ensure!(done.is_success(), "`upgrade.sh` on `{}`: {done:?}", host.name);
+    Ok(())
 }
 
 /// The folders that the tutorial says to copy, as far as these nodes have them.

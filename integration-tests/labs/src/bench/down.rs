@@ -51,5 +51,5 @@ pub(super) fn add_metadata(lab: &Lab, mebibytes: u64) -> anyhow::Result<()> {
             }
         }
     }
-    rustix::fs::syncfs(File::open(lab.paths().root())?).context("write the metadata to the disk")
+    super::large::settle(lab)
 }

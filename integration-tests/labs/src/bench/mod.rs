@@ -2,10 +2,11 @@
 //!
 //! Backups: with the nodes down, beside `cp -r` and `rsync -a --checksum`.
 //!
-//! Time down: a lab with the shipped look interval and limits is upgraded from release to release. How long each
-//! host was down is seen from outside. Before each rollout the same nodes go through the tutorial's steps as a
-//! script, without any pause that can be noticed. Soak and settling time are 0, because they are waited for on
-//! purpose; time lost to looking too seldom counts.
+//! Time down: a lab with the shipped look interval and limits is upgraded from release to release, with packages as large
+//! as the vendor's. How long each host was down is seen from outside. Before each rollout the same nodes go through the
+//! tutorial's steps as a script, without any pause that can be noticed: once without new software, and once with
+//! `upgrade.sh`. Soak and settling time are 0, because they are waited for on purpose; time lost to looking too seldom
+//! counts.
 //!
 //! Scale: one coordinator with many host agents, places, watchers and clusters ([`scale`]).
 //!
@@ -17,6 +18,7 @@ mod down;
 mod files;
 pub mod group;
 mod idle;
+mod large;
 mod rollouts;
 pub mod scale;
 mod table;
@@ -40,7 +42,9 @@ use crate::{Lab, Options, wait};
 /// Files of the backup that has few and large ones.
 const LARGE_FILES: u64 = 20;
 /// For one part: twice what the longest one takes. One that hangs must not keep the others from being measured.
-const PART_MAX: Duration = Duration::from_mins(7);
+const PART_MAX: Duration = Duration::from_mins(15);
+/// The factor on the stand-in's times at which they are the documented ones.
+const DOCUMENTED: f64 = 1.0;
 
 /// What can be measured by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -49,8 +53,10 @@ pub enum Part {
     SmallFiles,
     /// A backup of few large files, beside `cp -r`: some 2 minutes.
     LargeFiles,
-    /// How long hosts are down, beside the tutorial's steps: some 3 minutes.
+    /// How long hosts are down, beside the tutorial's steps: some 6 minutes.
     Down,
+    /// The same at the documented times, with two rollouts: some 7 minutes.
+    DownDocumented,
     /// One coordinator with thousands of host agents: some 2 minutes.
     Hosts,
     /// A plan for a large cluster: less than a minute.
@@ -65,10 +71,11 @@ pub enum Part {
 
 impl Part {
     /// All of them, in the order in which they are measured.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::SmallFiles,
         Self::LargeFiles,
         Self::Down,
+        Self::DownDocumented,
         Self::Plans,
         Self::Watchers,
         Self::Hosts,
@@ -82,6 +89,7 @@ impl Part {
             Self::SmallFiles => "backups of many small files",
             Self::LargeFiles => "backups of few large files",
             Self::Down => "hosts that are down",
+            Self::DownDocumented => "hosts that are down, at the documented times",
             Self::Hosts => "one coordinator with many host agents",
             Self::Plans => "plans for a large cluster",
             Self::Watchers => "events for many watchers",
@@ -95,7 +103,7 @@ impl Part {
 #[derive(Debug, Clone, clap::Parser)]
 #[command(
     name = "bench-lab",
-    about = "Measures what Grayfin costs beside other ways to do the same, in some 12 minutes"
+    about = "Measures what Grayfin costs beside other ways to do the same, in some 25 minutes"
 )]
 pub struct Arguments {
     /// Rollouts, each over three hosts; at most one for each release after the first of its line.
@@ -123,6 +131,9 @@ pub struct Arguments {
     /// Mebibytes of metadata that each data node has more in the second half of the rollouts.
     #[arg(long, default_value_t = 1_100)]
     pub metadata_mib: u64,
+    /// Mebibytes that each package has more, zipped and unpacked.
+    #[arg(long, default_value_t = 600)]
+    pub package_mib: u64,
     /// One coordinator with many hosts.
     #[command(flatten)]
     pub scale: scale::Arguments,
@@ -142,6 +153,7 @@ impl Arguments {
             large_mib: 20,
             times: 1,
             metadata_mib: 16,
+            package_mib: 4,
             scale: scale::Arguments::short(),
         }
     }
@@ -206,22 +218,31 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
     match part {
         Part::SmallFiles => backups(arguments.small(), arguments.times, folder.path()).await,
         Part::LargeFiles => backups(arguments.large(), arguments.times, folder.path()).await,
-        Part::Down => {
-            let (place, options) = (folder.path().join("lab"), options(arguments)?);
-            let lab = Box::pin(Lab::up(&place, &options)).await?;
-            let measured = Box::pin(rollouts::measure(&lab, arguments)).await;
-            if measured.is_ok() {
-                lab.down()?;
-                return measured;
-            }
-            let kept = lab.down_keeping_files()?;
-            let _kept_folder = folder.keep();
-            measured.with_context(|| format!("the lab's files are kept: {}", kept.display()))
+        Part::Down => Box::pin(in_own_lab(arguments, folder)).await,
+        Part::DownDocumented => {
+            let (time_scale, rollouts) = (DOCUMENTED, arguments.rollouts.min(2));
+            let documented =
+                Arguments { time_scale, rollouts, metadata_mib: 0, ..arguments.clone() };
+            Box::pin(in_own_lab(&documented, folder)).await
         }
         Part::Hosts | Part::Plans | Part::Watchers | Part::Campaign | Part::Page => {
             Box::pin(scale::measure(part, &arguments.scale, folder.path())).await
         }
     }
+}
+
+/// Measures how long hosts are down. If that fails, the lab's files stay.
+async fn in_own_lab(arguments: &Arguments, folder: TempDir) -> anyhow::Result<Vec<Row>> {
+    let (place, options) = (folder.path().join("lab"), options(arguments)?);
+    let lab = Box::pin(Lab::up(&place, &options)).await?;
+    let measured = hosts_down(&lab, arguments).await;
+    if measured.is_ok() {
+        lab.down()?;
+        return measured;
+    }
+    let kept = lab.down_keeping_files()?;
+    let _kept_folder = folder.keep();
+    measured.with_context(|| format!("the lab's files are kept: {}", kept.display()))
 }
 
 /// Measures backups of both kinds beside other ways to copy; `folder` must exist.

@@ -1,4 +1,4 @@
-//! How long hosts are down in rollouts, beside the tutorial's steps as a script; what each lock was spent on, and what
+//! How long hosts are down in rollouts, beside the tutorial's steps as scripts; what each lock was spent on, and what
 //! host agents take.
 
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use super::by_hand::{self, Taken};
 use super::idle::{self, Idle};
 use super::table::{Aim, Row, Samples};
 use super::timeline::{self, Turn};
-use super::{Arguments, down, releases};
+use super::{Arguments, DOCUMENTED, down, large, releases};
 use crate::demo::say;
 use crate::processes::ProcessId;
 use crate::{Lab, Target};
@@ -26,73 +26,118 @@ const ROLLOUT_LIMIT: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 struct Measured {
     turns: Vec<Turn>,
-    by_hand: Vec<Taken>,
-    /// How long hosts were down: by the script, and in rollouts.
-    down_ms: (Vec<u64>, Vec<u64>),
+    /// How long hosts were down in them.
+    down_ms: Vec<u64>,
+    /// The script with `upgrade.sh`, and without it.
+    upgrading: ByHand,
+    restarting: ByHand,
     /// Processor time of each host agent and of the coordinator in each rollout.
     agent_used_ms: Vec<u64>,
     coordinator_used_ms: Vec<u64>,
 }
 
+/// What a script took.
+#[derive(Debug, Default)]
+struct ByHand {
+    taken: Vec<Taken>,
+    down_ms: Vec<u64>,
+}
+
+impl ByHand {
+    /// Goes through every host, and returns how long each was down.
+    async fn run(&mut self, lab: &Lab, version: Option<&str>) -> anyhow::Result<Vec<u64>> {
+        let observer = lab.observer()?;
+        self.taken
+            .extend(by_hand::restart_all(lab, version).await.context("the tutorial's steps")?);
+        lab.wait_healthy().await?;
+        let down_ms = down::times(lab, &observer.stop());
+        self.down_ms.extend(&down_ms);
+        large::settle(lab)?;
+        Ok(down_ms)
+    }
+
+    fn of(&self, part: impl Fn(&Taken) -> u64) -> Samples {
+        self.taken.iter().map(part).collect()
+    }
+}
+
 /// Upgrades a lab from release to release; in the second half of the rollouts its data nodes have more metadata.
 pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
-    let (_, targets) = releases(arguments)?;
+    let (first, targets) = releases(arguments)?;
+    let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
+    tokio::task::block_in_place(|| large::enlarge(lab, &versions, arguments.package_mib))?;
+    let upgrades: Vec<&[&str]> = versions.windows(2).collect();
     tell_idle("before the first rollout", &watch_agents(lab, arguments).await?);
     let light = if arguments.metadata_mib > 0 { targets.len().div_ceil(2) } else { targets.len() };
-    let (light, heavy) = targets.split_at(light);
+    let (light, heavy) = upgrades.split_at(light);
     let what = format!("host down, documented times × {}", arguments.time_scale);
-    let mut rows = vec![several(lab, arguments, light, what).await?];
+    let mut rows = several(lab, arguments, light, &what).await?;
     if !heavy.is_empty() {
         down::add_metadata(lab, arguments.metadata_mib)?;
-        let what = format!("host down, {} MiB of metadata more", arguments.metadata_mib);
-        rows.push(several(lab, arguments, heavy, what).await?);
+        let what = format!("{what}, {} MiB of metadata more", arguments.metadata_mib);
+        rows.extend(several(lab, arguments, heavy, &what).await?);
     }
     tell_idle("after the last rollout", &watch_agents(lab, arguments).await?);
     Ok(rows)
 }
 
-/// Measures some rollouts, and prints what came of them, also if one fails.
+/// Measures some rollouts, each from one version to another, and prints what came of them, also if one fails.
 async fn several(
     lab: &Lab,
     arguments: &Arguments,
-    targets: &[String],
-    what: String,
-) -> anyhow::Result<Row> {
+    upgrades: &[&[&str]],
+    what: &str,
+) -> anyhow::Result<Vec<Row>> {
     let (mut measured, mut failed) = (Measured::default(), None);
-    for target in targets {
-        let one = Box::pin(measured.one(lab, arguments, target)).await;
-        if let Err(error) = one.with_context(|| format!("{what}, {target}")) {
+    for upgrade in upgrades {
+        let [from, to] = upgrade else { bail!("an upgrade has two versions") };
+        let one = Box::pin(measured.one(lab, arguments, from, to)).await;
+        if let Err(error) = one.with_context(|| format!("{what}, {to}")) {
             failed = Some(error);
             break;
         }
     }
-    let median = |of: &[u64]| of.iter().copied().collect::<Samples>().median_ms();
-    let (script, ours) = &measured.down_ms;
-    if script.is_empty() || ours.is_empty() {
+    if measured.down_ms.is_empty() {
         return Err(failed.unwrap_or_else(|| anyhow!("{what}: nobody saw a host down")));
     }
-    let row = Row::new(what, median(ours)).beside("the tutorial's steps", Some(median(script)));
-    let row = row.aim(Aim::NoMore).note(format!("median of {} hosts", ours.len()));
-    row.tell();
+    let median = |of: &[u64]| of.iter().copied().collect::<Samples>().median_ms();
+    let ours = Row::new(what, median(&measured.down_ms));
+    let restarting =
+        |row: Row| row.beside("only restarted", Some(median(&measured.restarting.down_ms)));
+    let upgrading =
+        ours.clone().beside("with `upgrade.sh`", Some(median(&measured.upgrading.down_ms)));
+    let upgrading = upgrading.aim(Aim::NoMore);
+    // Only at the documented times does a restart take what it takes.
+    let rows = if arguments.time_scale >= DOCUMENTED {
+        vec![upgrading, restarting(ours).aim(Aim::Times(1.5))]
+    } else {
+        vec![restarting(upgrading)]
+    };
+    rows.iter().for_each(Row::tell);
     tell(arguments, &measured);
-    failed.map_or(Ok(row), Err)
+    failed.map_or(Ok(rows), Err)
 }
 
 impl Measured {
-    /// The tutorial's steps on every host, and then a rollout over all of them.
-    async fn one(&mut self, lab: &Lab, arguments: &Arguments, target: &str) -> anyhow::Result<()> {
-        let observer = lab.observer()?;
-        self.by_hand.extend(by_hand::restart_all(lab).await.context("the tutorial's steps")?);
-        lab.wait_healthy().await?;
-        let by_hand = down::times(lab, &observer.stop());
+    /// Both scripts on every host, and then a rollout over all of them.
+    async fn one(
+        &mut self,
+        lab: &Lab,
+        arguments: &Arguments,
+        from: &str,
+        to: &str,
+    ) -> anyhow::Result<()> {
+        let restarted = self.restarting.run(lab, None).await?;
+        let upgraded = self.upgrading.run(lab, Some(from)).await?;
         let observer = lab.observer()?;
         let (agents, coordinators) = (agents(lab).await?, coordinators(lab).await?);
         let before = (used(&agents)?, used(&coordinators)?);
-        self.turns.extend(rollout(lab, arguments, target).await?);
-        let by_grayfin = down::times(lab, &observer.stop());
-        say(&format!("    {target}: down for {by_grayfin:?} ms, by the script {by_hand:?} ms"));
-        self.down_ms.0.extend(by_hand);
-        self.down_ms.1.extend(by_grayfin);
+        self.turns.extend(rollout(lab, arguments, to).await?);
+        let ours = down::times(lab, &observer.stop());
+        say(&format!(
+            "    {to}: down for {ours:?} ms, with `upgrade.sh` {upgraded:?} ms, only restarted {restarted:?} ms"
+        ));
+        self.down_ms.extend(ours);
         let differ = |before: Vec<u64>, after: Vec<u64>| {
             after.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before))
         };
@@ -159,7 +204,25 @@ async fn rollout(lab: &Lab, arguments: &Arguments, target: &str) -> anyhow::Resu
     Ok(timeline::turns(&events))
 }
 
+/// Prints what each step takes while a host is down, beside what the scripts take for the same.
+fn tell_steps(measured: &Measured) {
+    say("| step | Grayfin | with `upgrade.sh` | only restarted |\n|---|---|---|---|");
+    let by_hand = |it: &Taken| [it.stop_ms, it.copy_ms, it.upgrade_ms, it.start_ms];
+    let all: [Vec<[u64; 4]>; 3] = [
+        measured.turns.iter().filter_map(Turn::down).collect(),
+        measured.upgrading.taken.iter().map(by_hand).collect(),
+        measured.restarting.taken.iter().map(by_hand).collect(),
+    ];
+    for (at, step) in ["stop", "backup", "upgrade", "start"].into_iter().enumerate() {
+        let [ours, upgrading, restarting] = all.each_ref().map(|hosts| {
+            hosts.iter().filter_map(|steps| steps.get(at).copied()).collect::<Samples>().median()
+        });
+        say(&format!("| {step} | {ours} ms | {upgrading} ms | {restarting} ms |"));
+    }
+}
+
 fn tell(arguments: &Arguments, measured: &Measured) {
+    tell_steps(measured);
     let turns = &measured.turns;
     let of = |part: fn(&Turn) -> u64| turns.iter().map(part).collect::<Samples>();
     let lock = of(Turn::lock);
@@ -178,12 +241,10 @@ fn tell(arguments: &Arguments, measured: &Measured) {
     say(&of(|turn| turn.between_steps).line("  between steps"));
     say(&of(|turn| turn.gates).line("  gates after the host, canary's rows included"));
     say(&of(|turn| turn.close).line("  close"));
-    let hand = |part: fn(&Taken) -> u64| measured.by_hand.iter().map(part).collect::<Samples>();
-    say(&hand(|taken| taken.total()).line("the tutorial's steps by hand"));
-    say(&hand(|taken| taken.stop_ms).line("  stop"));
-    say(&hand(|taken| taken.copy_ms).line("  `cp -r` of the metadata"));
-    say(&hand(|taken| taken.start_ms).line("  start"));
-    say(&hand(|taken| taken.whole_ms).line("  until the cluster is whole"));
+    say(&measured
+        .upgrading
+        .of(|taken| taken.whole_ms)
+        .line("the script, until the cluster is whole"));
     let later: Samples =
         turns.iter().filter(|turn| turn.before_token > 0).map(Turn::between_hosts).collect();
     say(&later.line("between two hosts, from release to grant"));

@@ -44,6 +44,8 @@ impl fmt::Display for Figure {
 pub enum Aim {
     /// No more than the first one beside it.
     NoMore,
+    /// At most so many times the first one beside it.
+    Times(f64),
     /// Less than this.
     Below(Figure),
     /// This at most.
@@ -104,6 +106,7 @@ impl Row {
     pub fn is_met(&self) -> Option<bool> {
         Some(match self.aim? {
             Aim::NoMore => self.ratio()? <= 1.0,
+            Aim::Times(times) => self.ratio()? <= times,
             Aim::Below(limit) => self.ours.value() < limit.value(),
             Aim::AtMost(limit) => self.ours.value() <= limit.value(),
         })
@@ -119,6 +122,7 @@ impl Row {
         let aim = match self.aim {
             None => String::new(),
             Some(Aim::NoMore) => "≤ 1.0".to_owned(),
+            Some(Aim::Times(times)) => format!("≤ {times:.1}"),
             Some(Aim::Below(limit)) => format!("< {limit}"),
             Some(Aim::AtMost(limit)) => format!("≤ {limit}"),
         };
@@ -216,6 +220,7 @@ mod tests {
             row.line(),
             "| backup | 150 ms | `cp -r` 100 ms, `rsync` not measured | 1.50 | ≤ 1.0, not met |"
         );
+        assert!(row.aim(Aim::Times(1.5)).line().ends_with("| 1.50 | ≤ 1.5 |"));
         let alone = Row::new("memory", kib(1 << 20)).aim(Aim::Below(kib(1 << 20)));
         assert_eq!(alone.line(), "| memory | 1024 MiB |  |  | < 1024 MiB, not met |");
         let beside = Row::new("backup", ms(7)).beside("`cp -r`", None).aim(Aim::NoMore);

@@ -1,11 +1,12 @@
 //! From a rollout's events to what each host's lock was spent on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    HostId,
+    HostId, NodeAlias,
     events::{Body, Event},
     host_sequence::{Happened, Report, Step},
+    ids::NodeRole,
 };
 
 /// The parts of one host's turn, milliseconds.
@@ -27,6 +28,12 @@ pub(super) struct Turn {
     pub(super) gates: u64,
     /// From there to the release.
     pub(super) close: u64,
+    /// When each step ended.
+    ended_ms: BTreeMap<Step, u64>,
+    /// When the first node that serves was told to end.
+    told_ms: Option<u64>,
+    /// When the last node was ready.
+    ready_ms: Option<u64>,
 }
 
 impl Turn {
@@ -38,6 +45,20 @@ impl Turn {
     /// From the release of the host before to this one's grant.
     pub(super) fn between_hosts(&self) -> u64 {
         self.before_token + self.promises
+    }
+
+    /// What the time without its nodes was spent on, as a script spends it: stop, backup, upgrade, start. The look before
+    /// a step counts for it.
+    pub(super) fn down(&self) -> Option<[u64; 4]> {
+        let [stop, backup, upgrade] =
+            [Step::Stop, Step::Backup, Step::Upgrade].map(|step| self.ended_ms.get(&step).copied());
+        let between = |from: Option<u64>, to: Option<u64>| Some(to?.saturating_sub(from?));
+        Some([
+            between(self.told_ms, stop)?,
+            between(stop, backup)?,
+            between(backup, upgrade)?,
+            between(upgrade, self.ready_ms)?,
+        ])
     }
 
     /// A step's time; 0 if there was none.
@@ -62,9 +83,15 @@ pub(super) fn turns(events: &[Event]) -> Vec<Turn> {
     let mut done = Vec::new();
     let mut open: Option<Open> = None;
     let mut released_ms: Option<u64> = None;
+    let mut unnoticed = BTreeSet::new();
     for event in events {
         let at = event.at_ms;
         match &event.body {
+            Body::Started { plan } => {
+                let nodes = plan.hosts.iter().flat_map(|host| &host.nodes);
+                unnoticed
+                    .extend(nodes.filter(|it| it.role == NodeRole::DdbAgent).map(|it| &it.alias));
+            }
             Body::TokenAllotted { host, .. } => {
                 let mut next = Open { since: at, ..Open::default() };
                 next.turn.host = host.to_string();
@@ -74,7 +101,7 @@ pub(super) fn turns(events: &[Event]) -> Vec<Turn> {
             Body::Granted { .. } => advance(&mut open, at, |turn| &mut turn.promises),
             Body::Reported { report } => {
                 if let Some(open) = &mut open {
-                    reported(open, at, report);
+                    reported(open, at, report, &unnoticed);
                 }
             }
             Body::HostVerified { .. } => advance(&mut open, at, |turn| &mut turn.gates),
@@ -85,8 +112,7 @@ pub(super) fn turns(events: &[Event]) -> Vec<Turn> {
                 }
                 released_ms = Some(at);
             }
-            Body::Started { .. }
-            | Body::Gates { .. }
+            Body::Gates { .. }
             | Body::Baseline { .. }
             | Body::Promised { .. }
             | Body::Go { .. }
@@ -117,8 +143,8 @@ fn advance(open: &mut Option<Open>, at: u64, part: impl FnOnce(&mut Turn) -> &mu
 }
 
 /// A report of the host agent; when it says it happened counts, not when it was heard. Both clocks are
-/// this machine's.
-fn reported(open: &mut Open, heard_ms: u64, report: &Report) {
+/// this machine's. Nobody notices whether DolphinDB agents run.
+fn reported(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSet<&NodeAlias>) {
     if !is(&report.host, &open.turn) || report.token.0 == 0 || report.undo {
         return;
     }
@@ -136,8 +162,13 @@ fn reported(open: &mut Open, heard_ms: u64, report: &Report) {
         }
         Happened::Finished { .. } => {
             *open.turn.steps.entry(report.step).or_default() += passed;
+            open.turn.ended_ms.insert(report.step, at);
             open.since = at;
         }
+        Happened::Node { alias, state } if state == "stopping" && !unnoticed.contains(alias) => {
+            open.turn.told_ms.get_or_insert(report.at_ms);
+        }
+        Happened::Node { state, .. } if state == "ready" => open.turn.ready_ms = Some(report.at_ms),
         Happened::Progress { .. }
         | Happened::Failed { .. }
         | Happened::Node { .. }
@@ -217,6 +248,15 @@ mod tests {
         assert_eq!(first.lock(), 157 - 30);
         assert_eq!(found[1].before_token, 2_010 - 1_157);
         assert_eq!(found[1].between_hosts(), 2_010 - 1_157 + 20);
+    }
+
+    #[test]
+    fn the_time_without_nodes_is_told_as_a_script_spends_it() {
+        let ended_ms =
+            [(Step::Quiesce, 30), (Step::Stop, 40), (Step::Backup, 45), (Step::Upgrade, 65)].into();
+        let turn = Turn { ended_ms, told_ms: Some(10), ..Turn::default() };
+        assert_eq!(turn.down(), None, "no node was ready");
+        assert_eq!(Turn { ready_ms: Some(100), ..turn }.down(), Some([30, 5, 20, 35]));
     }
 
     #[test]
