@@ -15,6 +15,7 @@ mod cli;
 mod common;
 mod confirmed;
 mod coordinator;
+mod cut_link;
 mod deaths;
 mod fleet;
 mod fleet_cli;
@@ -35,6 +36,7 @@ mod setup;
 mod store;
 mod versions;
 mod ways_out;
+mod web;
 mod world;
 
 #[test]
@@ -46,4 +48,3 @@ fn the_rules_that_are_guarded_here_cannot_be_broken_unnoticed() {
     ))
     .unwrap();
 }
-mod web;
