@@ -453,7 +453,7 @@ impl Context {
         self.reporting.passing(self.step, self.undo, happened);
     }
 
-    /// Tells what became of a node: `stopping`, `stopped`, `starting`, `started`, `ready`.
+    /// Tells what became of a node: see [`Happened::Node`].
     pub fn node(&self, alias: &NodeAlias, state: &str) {
         let happened = Happened::Node { alias: alias.clone(), state: state.to_owned() };
         self.reporting.passing(self.step, self.undo, happened);

@@ -9,7 +9,7 @@ use std::{
 use grayfin_types::{
     Code, NodeAlias,
     host::MemoryObject,
-    host_sequence::Step,
+    host_sequence::{Step, node_state},
     rule::rule,
     text::{duration, millis},
     why::Probe,
@@ -67,7 +67,7 @@ impl HostSteps {
                     }
                     None => {
                         if ready.insert(node.spec.alias.clone()) {
-                            ctx.node(&node.spec.alias, "ready");
+                            ctx.node(&node.spec.alias, node_state::READY);
                         }
                     }
                     Some(why) => waiting.push((node, why)),

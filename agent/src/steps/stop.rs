@@ -5,7 +5,7 @@ use std::time::Duration;
 use grayfin_types::{
     Code, NodeAlias,
     host::ProcessIdentity,
-    host_sequence::Step,
+    host_sequence::{Step, node_state},
     ids::NodeRole,
     text::{duration, millis},
 };
@@ -180,7 +180,7 @@ impl HostSteps {
         } else {
             "step.stop.stopped"
         });
-        nodes.iter().for_each(|node| ctx.node(&node.spec.alias, "stopped"));
+        nodes.iter().for_each(|node| ctx.node(&node.spec.alias, node_state::STOPPED));
         Ok(ended)
     }
 
@@ -228,7 +228,7 @@ impl HostSteps {
 pub(super) fn tell_to_end(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
     let is_first = ctx.step() == Step::Quiesce;
     fail_point(if is_first { "step.quiesce.going_down" } else { "step.stop.going_down" });
-    nodes.iter().for_each(|node| ctx.node(&node.spec.alias, "stopping"));
+    nodes.iter().for_each(|node| ctx.node(&node.spec.alias, node_state::STOPPING));
     tell(&endings(nodes))
 }
 

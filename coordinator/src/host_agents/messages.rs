@@ -19,7 +19,7 @@ use grayfin_types::{
     ClusterId, Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Token,
     cluster::ClusterFacts,
     host::HostFacts,
-    host_sequence::{Happened, Report, SequenceState},
+    host_sequence::{Report, SequenceState},
     lost_state::LedgerMark,
     rollout::CanaryStatus,
     rule::broken,
@@ -526,13 +526,8 @@ fn no_go(ask: &permit::Request, refused: &Refused) -> Reason {
     )
 }
 
-/// That a node is on its way up or down changes nothing yet, and looks would only be in its way.
 fn changes_the_cluster(command: &Cmd) -> bool {
-    let Cmd::Reported { report } = command else { return false };
-    if let Happened::Node { state, .. } = &report.happened {
-        return ["stopped", "started", "ready"].contains(&state.as_str());
-    }
-    matches!(report.happened, Happened::State { .. })
+    matches!(command, Cmd::Reported { report } if report.happened.changes_the_cluster())
 }
 
 // ----

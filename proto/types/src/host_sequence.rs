@@ -157,7 +157,7 @@ pub enum Happened {
     Node {
         /// The node's name in its cluster.
         alias: NodeAlias,
-        /// `stopping`, `stopped`, `starting`, `started`, `ready`.
+        /// One of [`node_state`], or words about what takes so long.
         state: String,
     },
     /// The sequence's state changed.
@@ -167,7 +167,30 @@ pub enum Happened {
     },
 }
 
+/// What [`Happened::Node`] says that programs go by.
+pub mod node_state {
+    /// It is told to end.
+    pub const STOPPING: &str = "stopping";
+    /// Its process is gone.
+    pub const STOPPED: &str = "stopped";
+    /// It is told to start.
+    pub const STARTING: &str = "starting";
+    /// Its process runs.
+    pub const STARTED: &str = "started";
+    /// It has joined its cluster.
+    pub const READY: &str = "ready";
+}
+
 impl Happened {
+    /// Tells whether a look at the cluster would find something new. A node on its way up or down changes nothing yet.
+    pub fn changes_the_cluster(&self) -> bool {
+        use node_state::{READY, STARTED, STOPPED};
+        if let Self::Node { state, .. } = self {
+            return matches!(state.as_str(), STOPPED | STARTED | READY);
+        }
+        matches!(self, Self::State { .. })
+    }
+
     /// A step is done, and there is no more to say than how long it took.
     pub const fn finished(took_ms: u64) -> Self {
         Self::Finished { took_ms, backup: None, units_down: Vec::new() }

@@ -14,6 +14,7 @@ use std::{
 use grayfin_types::{
     Code,
     host::{NodeSpec, ProcessIdentity},
+    host_sequence::node_state,
     ids::NodeRole,
     text::{duration, millis},
     why::Probe,
@@ -95,7 +96,7 @@ impl HostSteps {
             let mut refused = None;
             if self.process_of(ctx, &how.spec).await?.is_none() && goes_on.is_none() {
                 if attempt == 1 {
-                    ctx.node(alias, "starting");
+                    ctx.node(alias, node_state::STARTING);
                 }
                 match self.start_one(ctx, how).await {
                     Ok(begun) => command = begun,
@@ -111,7 +112,7 @@ impl HostSteps {
                     let limit = limit.min(ctx.remaining());
                     match self.wait_for_answer(ctx, how, command.as_ref(), marks, limit).await? {
                         Waited::Answers => {
-                            ctx.node(alias, "started");
+                            ctx.node(alias, node_state::STARTED);
                             return Ok(());
                         }
                         Waited::Died(why) => {

@@ -8,6 +8,7 @@ use std::{os::unix::fs::MetadataExt, path::PathBuf, time::Duration};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{NodeSpec, ProcessIdentity},
+    host_sequence::node_state,
     ids::NodeRole,
     rule::rule,
     text::{duration, millis},
@@ -269,7 +270,7 @@ impl HostSteps {
             if missing.is_empty() {
                 let since = *up_since.get_or_insert_with(|| ctx.now());
                 if self.all_answer(ctx, &up).await? || since.elapsed() >= SETTLED {
-                    specs.iter().for_each(|spec| ctx.node(&spec.alias, "started"));
+                    specs.iter().for_each(|spec| ctx.node(&spec.alias, node_state::STARTED));
                     return Ok(());
                 }
                 pauses.pause(ctx).await?;
@@ -298,7 +299,7 @@ impl HostSteps {
                 if asked_at.is_none() {
                     for node in &missing {
                         note_start(ctx, &node.spec.alias, None);
-                        ctx.node(&node.spec.alias, "starting");
+                        ctx.node(&node.spec.alias, node_state::STARTING);
                     }
                 }
                 let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     HostId, NodeAlias,
     events::{Body, Event},
-    host_sequence::{Happened, Report, Step},
+    host_sequence::{Happened, Report, Step, node_state},
     ids::NodeRole,
 };
 
@@ -165,10 +165,14 @@ fn reported(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSe
             open.turn.ended_ms.insert(report.step, at);
             open.since = at;
         }
-        Happened::Node { alias, state } if state == "stopping" && !unnoticed.contains(alias) => {
+        Happened::Node { alias, state }
+            if state == node_state::STOPPING && !unnoticed.contains(alias) =>
+        {
             open.turn.told_ms.get_or_insert(report.at_ms);
         }
-        Happened::Node { state, .. } if state == "ready" => open.turn.ready_ms = Some(report.at_ms),
+        Happened::Node { state, .. } if state == node_state::READY => {
+            open.turn.ready_ms = Some(report.at_ms);
+        }
         Happened::Progress { .. }
         | Happened::Failed { .. }
         | Happened::Node { .. }
