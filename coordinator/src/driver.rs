@@ -18,6 +18,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     ClusterId, Code, Incarnation, RolloutId, Term,
+    fleet::ClusterState,
     rollout::{HostPhase, RolloutState},
     why::Reason,
 };
@@ -188,9 +189,8 @@ async fn round(shared: &Shared, windows: &mut Windows) -> Result<Option<Duration
     }
     let next = shared.agent_sessions.send_due(&wanted, &state, &shared.authority(), &tempo);
     // Whatever is seen or recorded begins a round by itself: only the next look has to be asked for on time.
-    let rests = wanted == Wanted::default() && state.unfinished().next().is_none();
-    DOZES.store(rests && state.hosts.len() >= LARGE_FLEET, Ordering::Relaxed);
-    let is_idle = rests && state.fleet.active().is_none();
+    let is_idle = is_idle(&state, &wanted);
+    DOZES.store(is_idle && state.hosts.len() >= LARGE_FLEET, Ordering::Relaxed);
     let tick =
         if is_idle { (begun.elapsed() * IDLE_ROUNDS).clamp(TICK, IDLE_TICK_MAX) } else { TICK };
     let tick = next.map_or(tick, |at| at.saturating_duration_since(Instant::now()).min(tick));
@@ -221,6 +221,15 @@ async fn round(shared: &Shared, windows: &mut Windows) -> Result<Option<Duration
     Ok(None)
 }
 
+/// Tells whether nothing is under way. A campaign may wait for days, for an approval or a window: it counts only while
+/// it watches upgraded clusters, and how long their nodes are away.
+fn is_idle(state: &State, wanted: &Wanted) -> bool {
+    let mut members = state.fleet.active().into_iter().flat_map(|it| it.members.values());
+    *wanted == Wanted::default()
+        && state.unfinished().next().is_none()
+        && members.all(|member| member.state != ClusterState::Soaking)
+}
+
 /// Stops every rollout that runs, also those that somebody starts or resumes later: an invariant is broken, which is a
 /// fault of ours.
 async fn halt_all(shared: &Shared, violations: &[Violation]) -> Result<Option<Duration>, Refused> {
@@ -233,10 +242,12 @@ async fn halt_all(shared: &Shared, violations: &[Violation]) -> Result<Option<Du
     let active: Vec<RolloutId> =
         state.rollouts.values().filter(|r| runs(r.state)).map(|r| r.id.clone()).collect();
     drop(state);
+    let evidence = format!("an invariant of the coordinator is broken: {}", text.join("; "));
+    let remedy = "Grayfin has halted every rollout: keep the coordinators' state folders and logs, and report this fault";
     let commands: Vec<Cmd> = active
         .into_iter()
         .map(|rollout| Cmd::Halt {
-            reason: Reason::new(Code::Internal, rollout.to_string(), format!("an invariant of the coordinator is broken: {}", text.join("; ")), "Grayfin has halted every rollout: keep the coordinators' state folders and logs, and report this fault"),
+            reason: Reason::new(Code::Internal, rollout.to_string(), &evidence, remedy),
             rollout,
         })
         .collect();
