@@ -60,10 +60,14 @@ fn the_screens_of_a_rollout_that_waits_have_no_english_and_documents_have_no_chi
             |event: &Event| event.clone().reasons_mut().iter().any(|it| it.code == Code::LockOpen);
         let events = tokio::time::timeout(DEADLINE, follow(&lab, &rollout, is_refused)).await;
         let mut events = events.expect("a promise is refused");
-        events
-            .iter_mut()
-            .flat_map(Event::reasons_mut)
-            .for_each(|it| assert!(it.facts.is_some(), "{it:?}"));
+        let mut named = 0;
+        for reason in events.iter_mut().flat_map(Event::reasons_mut) {
+            let text = format!("{} {} {}", reason.subject, reason.evidence, reason.remedy);
+            let facts = reason.facts.as_ref().unwrap();
+            assert!(facts.values().all(|fact| text.contains(fact)), "{reason:?}");
+            named += facts.len();
+        }
+        assert!(named > 0, "{events:?}");
         apply::verify(0, String::new(), &events, &sha256_hex).expect("facts are not hashed");
         for line in ["explain", "rollout status", "rollout list", "lock show", "rollout abort"] {
             chinese(line, 0).await;
