@@ -15,7 +15,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     locks::{self, is_untrusted},
-    operator_actions::{self, reason},
+    operator_actions,
     state::{
         CanaryPhase, Enrolment, Lease, LockStage, OrderEntry, OrderKind, Readmission, Witness,
         commands::{Enrol, OrderAnswered, Response},
@@ -437,7 +437,7 @@ impl Applier<'_> {
                 let why = format!("rows cannot be read back: {}", answer.why);
                 let code = answer.code.unwrap_or(Code::CanaryDown);
                 let remedy = format!("fix it, then `grayfin rollout resume {}`", order.rollout);
-                let why = reason(code, answer.host.to_string(), why, remedy);
+                let why = Reason::new(code, answer.host.to_string(), why, remedy);
                 // An abort goes on without them, and what halted a rollout before is what is to be cleared.
                 self.halt_by_decision(&order.rollout, &why);
             }
@@ -476,6 +476,6 @@ impl Applier<'_> {
             cluster.and_then(|c| operator_actions::why_read_only(self.state, c, host, true));
         let remedy =
             read_only.map_or_else(|| operator_actions::way_on(rollout, sequence), |why| why.remedy);
-        reason(code, host.to_string(), message, remedy)
+        Reason::new(code, host.to_string(), message, remedy)
     }
 }

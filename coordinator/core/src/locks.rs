@@ -9,7 +9,7 @@ use grayfin_types::{
     plan::PauseAfter,
     rollout::{HostPhase, RolloutState},
     rule::{broken, rule},
-    why::Finding,
+    why::{Finding, Reason},
 };
 
 use crate::{
@@ -296,7 +296,7 @@ impl Applier<'_> {
     pub(crate) fn go(&mut self, decided: &GoDecided) -> Response {
         let denied = |why: &str| Response::Go {
             allowed: false,
-            reasons: vec![crate::operator_actions::reason(
+            reasons: vec![Reason::new(
                 Code::NoGo,
                 decided.host.to_string(),
                 why,

@@ -18,7 +18,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     control::order_up,
-    operator_actions::{self, looks_again, reason, start_agent},
+    operator_actions::{self, looks_again, start_agent},
     state::{
         BrokenLock, CanaryPhase, Enrolment, Gone, LockStage, OrderBody, OrderKind, Readmission,
         Staging, State,
@@ -42,7 +42,7 @@ pub fn prove(
 ) -> Result<Action, Vec<Reason>> {
     let enrolment = state.hosts.get(host).filter(|e| e.clusters.contains(cluster));
     let Some(enrolment) = enrolment else {
-        return Err(vec![reason(
+        return Err(vec![Reason::new(
             Code::NoSuchObject,
             host.to_string(),
             format!("no host agent `{host}` of cluster `{cluster}` is enrolled"),
@@ -108,7 +108,7 @@ fn unproven(view: &View, enrolment: &Enrolment, cluster: &ClusterId, now_ms: u64
     let limit_ms = Policy::default().fact_age_max_ms;
     let seen = view.facts(host, cluster);
     let Some(seen) = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= limit_ms) else {
-        return vec![reason(
+        return vec![Reason::new(
             Code::FactStale,
             host.to_string(),
             format!("its host agent has not looked at `{cluster}` for {}", duration(limit_ms)),
@@ -123,7 +123,7 @@ fn nodes_of(facts: &HostFacts) -> Vec<Reason> {
     let mut against = Vec::new();
     let mut down = |alias: &str, evidence: String| {
         let remedy = format!("start `{alias}` on `{host}` and see its log, then readmit the host");
-        against.push(reason(Code::NodeDown, alias.to_owned(), evidence, remedy));
+        against.push(Reason::new(Code::NodeDown, alias.to_owned(), evidence, remedy));
     };
     if facts.nodes.is_empty() {
         down(host.as_str(), "its configuration names no node".to_owned());
@@ -143,7 +143,7 @@ fn nodes_of(facts: &HostFacts) -> Vec<Reason> {
 }
 
 fn not_connected(state: &State, host: &HostId, what: &str) -> Reason {
-    reason(
+    Reason::new(
         Code::AgentMissing,
         host.to_string(),
         format!("its host agent is not connected, {what}"),
@@ -306,7 +306,7 @@ impl Applier<'_> {
             reason: format!("token {token} of `{host}`: {}", control.reason),
         };
         self.emit_act(id, &control.by, body);
-        let halted = reason(
+        let halted = Reason::new(
             Code::LockBroken,
             host.to_string(),
             format!("`{}` broke the lock with token {token}: {}", control.by, control.reason),

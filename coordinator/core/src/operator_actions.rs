@@ -237,7 +237,7 @@ pub(crate) fn why_read_only(
 ) -> Option<Reason> {
     let forgotten = |it: &&HostLock| held && &it.host == host && it.forgotten;
     if let Some(lock) = state.locks.values().find(forgotten) {
-        return Some(reason(
+        return Some(Reason::new(
             Code::StaleLedger,
             host.as_str(),
             format!(
@@ -254,7 +254,7 @@ pub(crate) fn why_read_only(
     let lock = state.locks.get(cluster).filter(|lock| held && &lock.host == host);
     // A lock in force there must be broken first.
     let first = lock.map_or_else(String::new, |lock| format!("`{}`, ", break_of(cluster, lock)));
-    Some(reason(
+    Some(Reason::new(
         Code::StaleLedger,
         host.as_str(),
         format!("its host agent is read-only until you readmit the host: {why}"),
@@ -324,17 +324,7 @@ const fn of_role(role: NodeRole) -> &'static str {
 }
 
 // ----
-// Reasons why something waits: code, subject, what was seen and what clears it.
-
-/// Makes a reason.
-pub fn reason(
-    code: Code,
-    subject: impl Into<String>,
-    evidence: impl Into<String>,
-    remedy: impl Into<String>,
-) -> Reason {
-    Reason::new(code, subject, evidence, remedy)
-}
+// What clears a wait.
 
 /// Says how a host agent comes back that is not connected.
 pub(crate) fn start_agent(host: &HostId) -> String {

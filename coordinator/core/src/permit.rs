@@ -9,8 +9,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{self, Input, Moment},
-    locks,
-    operator_actions::{self, reason},
+    locks, operator_actions,
     state::{
         HostLock, LockStage, Rollout, State,
         commands::{Cmd, GoDecided},
@@ -112,7 +111,7 @@ fn evaluate(
         RolloutState::Aborting => {
             let remedy = "the host agent brings back what it stopped";
             let host = ask.host.to_string();
-            return vec![reason(Code::Aborted, host, "the rollout was aborted", remedy)];
+            return vec![Reason::new(Code::Aborted, host, "the rollout was aborted", remedy)];
         }
         RolloutState::Staging
         | RolloutState::Halted
@@ -135,7 +134,7 @@ fn evaluate(
     if ask.nodes.is_empty() || !foreign.is_empty() {
         let evidence = format!("it asked for nodes that are not its own: {}", foreign.join(", "));
         let remedy = "see the host agent's configuration";
-        return vec![reason(Code::BadRequest, ask.host.to_string(), evidence, remedy)];
+        return vec![Reason::new(Code::BadRequest, ask.host.to_string(), evidence, remedy)];
     }
     // Before the first node that serves clients goes down, nothing else in the cluster may be down.
     // Afterwards only S4 counts, for turning back disturbs clients as well. The DolphinDB agent, which is
@@ -197,7 +196,7 @@ pub(crate) fn lost_promises(state: &State, held: &HostLock) -> Vec<Reason> {
 }
 
 fn no_go(ask: &Request, evidence: &str) -> Reason {
-    reason(
+    Reason::new(
         Code::NoGo,
         ask.host.to_string(),
         evidence,

@@ -22,7 +22,7 @@ use crate::{
         self, Gate, Input, Moment, WITHOUT_SHOULD, is_target, known_problems, package_of, proofs,
         version_of,
     },
-    operator_actions::{reason, start_agent},
+    operator_actions::start_agent,
     packages,
     situation::lists,
     state::State,
@@ -93,16 +93,16 @@ pub fn target_of(state: &State, view: &View, request: &PlanRequest) -> Result<Dd
     let Some(Turn { host, .. }) = &request.turn else {
         return request.target.parse::<DdbVersion>().map_err(|error| {
             let remedy = name_a_version(state, view, request);
-            reason(Code::UnknownVersion, &request.target, error.to_string(), remedy)
+            Reason::new(Code::UnknownVersion, &request.target, error.to_string(), remedy)
         });
     };
     if !state.hosts_of(&request.cluster).any(|it| it.host == *host) {
         let evidence = format!("it is no host of `{}`", request.cluster);
         let remedy = "`grayfin hosts` shows the clusters of each host";
-        return Err(reason(Code::BadRequest, host.as_str(), evidence, remedy));
+        return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
     }
     let seen = view.facts(host, &request.cluster).ok_or_else(|| {
-        reason(Code::AgentMissing, host.as_str(), "nothing is known of it", start_agent(host))
+        Reason::new(Code::AgentMissing, host.as_str(), "nothing is known of it", start_agent(host))
     });
     version_of(host, &seen?.value)
 }
@@ -169,7 +169,7 @@ fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanAnswer {
                   `grayfin hosts` shows what is known";
     stopped(
         Gate::AgentsConnected.name(),
-        reason(Code::AgentMissing, request.cluster.as_str(), &evidence, clears),
+        Reason::new(Code::AgentMissing, request.cluster.as_str(), &evidence, clears),
     )
 }
 
@@ -207,7 +207,7 @@ fn wrong_overrides(request: &PlanRequest) -> Vec<Finding> {
             None | Some(_) => continue,
         };
         let remedy = "see `grayfin rollout start --help`";
-        findings.push(blocks("overrides", reason(Code::BadRequest, name, evidence, remedy)));
+        findings.push(blocks("overrides", Reason::new(Code::BadRequest, name, evidence, remedy)));
     }
     findings
 }

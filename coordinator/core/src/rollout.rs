@@ -15,7 +15,6 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
-    operator_actions::reason,
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, Rollout, Staging, Wish,
         commands::Response, rollout::Start,
@@ -253,7 +252,7 @@ impl Applier<'_> {
             } else {
                 "not every node runs the target version".to_owned()
             };
-            entry.halted = Some(reason(
+            entry.halted = Some(Reason::new(
                 Code::VersionNotReached,
                 entry.cluster.to_string(),
                 evidence,

@@ -16,7 +16,6 @@ use crate::{
     apply::Applier,
     decide::Work,
     gates::{self, Gate, Input, Moment},
-    operator_actions::reason,
     state::{
         HostRun, OrderBody, OrderEntry, OrderKind, Staging, Watched,
         commands::{Cmd, OrderAnswered, Response},
@@ -90,7 +89,7 @@ impl Applier<'_> {
         let remedy = format!(
             "fix it on `{host}`, then `grayfin rollout retry {rollout}`; or leave the host out with `grayfin rollout skip {rollout} --host {host}`"
         );
-        self.halt(rollout, reason(code, host.to_string(), message, remedy));
+        self.halt(rollout, Reason::new(code, host.to_string(), message, remedy));
     }
 
     pub(crate) fn take_staging(&mut self, rollout: &RolloutId, report: &Report) {
@@ -259,7 +258,7 @@ impl Work<'_> {
         if seen_ms >= since_ms.saturating_add(needed_ms) {
             return Ok(());
         }
-        Err(reason(
+        Err(Reason::new(
             Code::StagingWatched,
             watched.host.to_string(),
             format!(
@@ -315,7 +314,7 @@ impl Work<'_> {
         if changed.is_empty() {
             return false;
         }
-        let why = reason(
+        let why = Reason::new(
             Code::StagingDisturbed,
             host.to_string(),
             format!(

@@ -15,7 +15,7 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
-    operator_actions::{self, reason},
+    operator_actions,
     state::{Enrolment, Rollout, State, Temporary, commands::Response},
     view::{OBSERVER_SILENT_MS, View},
 };
@@ -84,7 +84,7 @@ pub(crate) fn open(
                 "it goes on by itself; if this stays, pause and resume the rollout",
             )
         };
-        reasons.push(reason(Code::DebtOpen, cluster.to_string(), evidence, remedy));
+        reasons.push(Reason::new(Code::DebtOpen, cluster.to_string(), evidence, remedy));
     }
     if lock.is_none() && asked.lock.is_none() && asked.changes.is_empty() {
         let again = |host| made_again(state, view, cluster, host);
@@ -112,7 +112,7 @@ fn made_again(
         "the DolphinDB controller of `{host}` may have temporary settings again: {}",
         words(&said.changed)
     );
-    Some(reason(Code::DebtOpen, &subject, evidence, stale.remedy))
+    Some(Reason::new(Code::DebtOpen, &subject, evidence, stale.remedy))
 }
 
 fn missing(
@@ -164,7 +164,7 @@ fn missing(
         by_hand.join("; "),
         operator_actions::declare_dead(state, host)
     );
-    Some(reason(Code::DebtOpen, &subject, evidence, remedy))
+    Some(Reason::new(Code::DebtOpen, &subject, evidence, remedy))
 }
 
 fn words(changes: &[Effect]) -> String {

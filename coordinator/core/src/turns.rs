@@ -17,7 +17,7 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
-    operator_actions::{end_turn, reason},
+    operator_actions::end_turn,
     state::{
         OrderBody, OrderKind, Rollout,
         commands::{Response, wrong},
@@ -48,7 +48,7 @@ impl Applier<'_> {
 /// Says who has the turn, and what ends it.
 pub(crate) fn taken(rollout: &Rollout, turn: &Turn) -> Reason {
     let Turn { host, tool } = turn;
-    reason(
+    Reason::new(
         Code::TurnTaken,
         host.to_string(),
         format!("{} has its turn, for `{tool}`", rollout.by),

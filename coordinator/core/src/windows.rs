@@ -7,7 +7,6 @@ use grayfin_types::{
 };
 
 use crate::{
-    operator_actions::reason,
     state::{Campaign, Fleet, MarketCalendar, Member, Rollout, State},
     view::View,
 };
@@ -30,10 +29,10 @@ pub(crate) fn held_all(campaign: &Campaign) -> Option<Reason> {
             "{}; then `grayfin fleet resume`, or `grayfin fleet stop`",
             against.reason.remedy
         );
-        return Some(reason(Code::CampaignHeld, &against.reason.subject, evidence, remedy));
+        return Some(Reason::new(Code::CampaignHeld, &against.reason.subject, evidence, remedy));
     }
     let text = "the campaign is paused";
-    campaign.paused.then(|| reason(Code::CampaignHeld, "", text, "`grayfin fleet resume`"))
+    campaign.paused.then(|| Reason::new(Code::CampaignHeld, "", text, "`grayfin fleet resume`"))
 }
 
 /// Says which clusters failed, if a wave tolerates fewer.
@@ -49,7 +48,7 @@ pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
     let rollout = member.rollout.as_ref().filter(|_| member.is_under_way());
     let abort =
         rollout.map_or_else(String::new, |id| format!("`grayfin rollout abort {id}`, then "));
-    Some(reason(
+    Some(Reason::new(
         Code::CampaignHeld,
         wave_name(campaign, wave),
         format!("{} cannot go on, and the wave tolerates {tolerated}", names.join(", ")),
@@ -70,7 +69,7 @@ pub(crate) fn wave_name(campaign: &Campaign, wave: usize) -> String {
 pub(crate) fn partner_busy(state: &State, cluster: &ClusterId, partner: &ClusterId) -> Reason {
     let broken = state.left_broken(partner).filter(|_| state.active(partner).is_none());
     if let Some(broken) = broken {
-        return reason(
+        return Reason::new(
             Code::LockBroken,
             cluster.as_str(),
             format!(
@@ -80,7 +79,7 @@ pub(crate) fn partner_busy(state: &State, cluster: &ClusterId, partner: &Cluster
             format!("bring that host up first: `grayfin explain {}` says how", broken.rollout),
         );
     }
-    reason(
+    Reason::new(
         Code::PartnerBusy,
         cluster.as_str(),
         format!("`{partner}` is being upgraded, and the two never are at the same time"),
@@ -116,7 +115,7 @@ pub(crate) fn closed(
         return None;
     }
     let why = |evidence: String| {
-        reason(
+        Reason::new(
             Code::WindowClosed,
             cluster.as_str(),
             evidence,
@@ -165,7 +164,7 @@ pub(crate) fn never(state: &State, cluster: &ClusterId) -> Reason {
             format!("`grayfin window next {cluster}` shows them: add some, or longer ones"),
         ),
     };
-    reason(Code::WindowClosed, cluster.as_str(), evidence, remedy)
+    Reason::new(Code::WindowClosed, cluster.as_str(), evidence, remedy)
 }
 
 fn frozen<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Option<&'a Freeze> {

@@ -12,7 +12,6 @@ use grayfin_coordinator_core::{
     Cmd,
     fleet::{self, Candidate, PlanToMake, decide, found},
     gates::proofs,
-    operator_actions::reason,
     state::{
         fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
         rollout::Start,
@@ -28,6 +27,7 @@ use grayfin_proto::{
 use grayfin_types::{
     CampaignId, ClusterId, Code, DdbVersion,
     fleet::{FleetRequest, Settings, Strategy},
+    why::Reason,
     windows::Selector,
 };
 use tokio::task::{Id, JoinSet};
@@ -370,7 +370,7 @@ async fn attend(
         } else {
             "it is tried again by itself"
         };
-        let reason = reason(code, cluster.as_str(), why, remedy);
+        let reason = Reason::new(code, cluster.as_str(), why, remedy);
         let found = Found { reason: Some(reason), ..found };
         propose(shared, checked(found)).await?;
     }

@@ -15,7 +15,7 @@ use grayfin_types::{
 use crate::{
     decide::{Decision, Work, proofs},
     gates::{self, Moment},
-    operator_actions::{self, reason, start_agent},
+    operator_actions::{self, start_agent},
     state::{CanaryPhase, Check, HostRun, LockStage, State, commands::Cmd},
     temporary_settings::open,
     turns,
@@ -55,7 +55,7 @@ impl Work<'_> {
                     } else {
                         "correct what it names: the host agent goes on by itself as soon as the node starts"
                     };
-                    self.wait(reason(code, run.host.to_string(), why, remedy));
+                    self.wait(Reason::new(code, run.host.to_string(), why, remedy));
                 }
             }
             HostPhase::Recovering => self.recovering(run),
@@ -208,7 +208,7 @@ impl Work<'_> {
             self.waiting.extend(reasons);
             return all_there;
         }
-        let why = reason(
+        let why = Reason::new(
             Code::CanaryLoss,
             "canary",
             format!(
@@ -228,7 +228,7 @@ impl Work<'_> {
     fn awaited_rows(&self, host: &HostId) -> Reason {
         let why = |evidence: &str, remedy: String| {
             let evidence = format!("the canary's rows that it wrote {evidence}");
-            reason(Code::CanaryDown, host.to_string(), evidence, remedy)
+            Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
         };
         let cluster = &self.rollout.cluster;
         match operator_actions::why_read_only(self.state, cluster, host, false) {
@@ -273,7 +273,7 @@ impl Work<'_> {
 
 fn unread_rows(host: &HostId, answer: &CanaryStatus) -> Reason {
     let why = answer.problem.as_deref().unwrap_or("it does not say why");
-    reason(
+    Reason::new(
         Code::CanaryDown,
         format!("canary of {host}"),
         format!(
@@ -285,7 +285,7 @@ fn unread_rows(host: &HostId, answer: &CanaryStatus) -> Reason {
 }
 
 fn soaking(run: &HostRun, evidence: String) -> Reason {
-    reason(
+    Reason::new(
         Code::Soaking,
         run.host.to_string(),
         evidence,

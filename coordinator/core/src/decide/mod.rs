@@ -46,7 +46,7 @@ use grayfin_types::{
 use crate::{
     gates::{Input, Moment},
     locks,
-    operator_actions::{self, reason, start_agent},
+    operator_actions::{self, start_agent},
     state::{
         BrokenLock, Enrolment, HostLock, LockStage, OrderEntry, Rollout, Staging, State,
         commands::{CanaryReported, Cmd},
@@ -189,7 +189,7 @@ impl<'a> Work<'a> {
             RolloutState::Paused => match in_turn {
                 Some(run) => self.follow(run),
                 None if broken("pause-between-hosts") => self.next_host(),
-                None => self.wait(reason(
+                None => self.wait(Reason::new(
                     Code::WrongState,
                     self.rollout.id.to_string(),
                     "the rollout is paused",
@@ -292,7 +292,7 @@ impl<'a> Work<'a> {
             remedy.push_str(&format!(". Only if the machine never comes back: `{breaks}`"));
         }
         let evidence = format!("its host agent is not connected: {what}");
-        self.wait(reason(Code::AgentMissing, host.to_string(), evidence, remedy));
+        self.wait(Reason::new(Code::AgentMissing, host.to_string(), evidence, remedy));
     }
 
     /// Waits for an operator where the host's agent is read-only (S8): nothing that it said counts.
@@ -311,7 +311,7 @@ impl<'a> Work<'a> {
     pub(crate) fn wait_to_leave_out(&mut self, host: &HostId) -> bool {
         let known = self.state.hosts.get(host);
         let Some(gone) = known.and_then(|known| known.gone.as_ref()) else { return false };
-        self.wait(reason(
+        self.wait(Reason::new(
             Code::PoweredOff,
             host.to_string(),
             format!("`{}` declared it dead: {}", gone.by, gone.reason),

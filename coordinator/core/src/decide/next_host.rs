@@ -10,7 +10,7 @@ use crate::{
     decide::{REASONS_MAX, Work},
     gates::{self, Gate, Input, Moment},
     locks,
-    operator_actions::{self, reason, start_agent},
+    operator_actions::{self, start_agent},
     state::{HostLock, LockStage, Rollout, Staging, State, commands::Cmd},
     temporary_settings::unprotected,
     view::{View, are_too_many, cluster::Topology, short_of_replicas},
@@ -212,7 +212,7 @@ impl Work<'_> {
                     ),
                 ),
             };
-            self.wait(reason(
+            self.wait(Reason::new(
                 code,
                 other.to_string(),
                 evidence,

@@ -25,7 +25,6 @@ use grayfin_types::{
 use self::turn::{Look, Reach};
 use crate::{
     gates::{Gate, Input, Moment, lets_start, nodes_missing},
-    operator_actions::reason,
     state::{
         Campaign, HostRun, Member, Stage, State,
         commands::Cmd,
@@ -183,7 +182,7 @@ pub fn found(answer: &PlanAnswer) -> Found {
     let first = stopping.or_else(|| preflight.checks.first()).filter(|_| !answer.ready);
     let against = first.and_then(|check| {
         let code = check.code?;
-        Some(reason(code, check.name.clone(), check.seen.clone(), check.remedy.clone()))
+        Some(Reason::new(code, check.name.clone(), check.seen.clone(), check.remedy.clone()))
     });
     let last_copies = answer.plan.as_ref().filter(|_| answer.ready).and_then(last_copies);
     Found {
@@ -208,7 +207,7 @@ fn last_copies(plan: &Plan) -> Option<Reason> {
             && data_nodes.any(|node| down.contains(&node.alias))
     };
     let host = plan.hosts.iter().find(may_have_them)?;
-    Some(reason(
+    Some(Reason::new(
         Code::ReplicaAtRisk,
         host.host.as_str(),
         "data nodes are down there, and it may have the only current copies of some chunks",
@@ -308,7 +307,7 @@ impl Look<'_> {
                 self.campaign.target
             );
             let remedy = format!("find out why (its log says more), and start `{node}`");
-            (cluster.clone(), reason(Code::NodeDown, node.as_str(), text, remedy))
+            (cluster.clone(), Reason::new(Code::NodeDown, node.as_str(), text, remedy))
         };
         // Whoever upgrades a cluster once more takes its nodes down on purpose.
         let again = |cluster: &ClusterId| {

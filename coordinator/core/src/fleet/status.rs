@@ -13,7 +13,6 @@ use grayfin_types::{
 
 use crate::{
     fleet::turn::{Look, Outlook, Reach},
-    operator_actions::reason,
     state::{Campaign, Member, Stage, State},
     view::View,
     windows::{self, closed, wave_name},
@@ -99,7 +98,7 @@ impl Look<'_> {
         }
         let name = wave_name(campaign, campaign.to_approve()?);
         let text = format!("wave `{name}` waits for a person's approval");
-        Some(reason(Code::ApprovalMissing, name, text, "`grayfin fleet approve`"))
+        Some(Reason::new(Code::ApprovalMissing, name, text, "`grayfin fleet approve`"))
     }
 
     /// Names a cluster for which the first wave waits, because its package does not come by itself.
@@ -115,7 +114,7 @@ impl Look<'_> {
         let why = member.found.reason.as_ref()?;
         let text = format!("the first wave waits for {cluster}: {}", why.evidence);
         let remedy = format!("{}; or `grayfin fleet skip {cluster}` leaves it out", why.remedy);
-        Some(reason(why.code, cluster.as_str(), text, remedy))
+        Some(Reason::new(why.code, cluster.as_str(), text, remedy))
     }
 
     /// Says what happens now.
@@ -265,7 +264,7 @@ impl Look<'_> {
             } else {
                 format!("`grayfin fleet retry {cluster}`, or `grayfin fleet skip {cluster}`")
             };
-            reason(Code::Aborted, cluster.as_str(), text, remedy)
+            Reason::new(Code::Aborted, cluster.as_str(), text, remedy)
         };
         let reason = hindrance
             .map(|(why, _)| why)

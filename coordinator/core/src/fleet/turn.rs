@@ -13,7 +13,6 @@ use grayfin_types::{
 use crate::{
     fleet::Waves,
     gates::{Gate, proofs},
-    operator_actions::reason,
     state::{Campaign, HostRun, Member, Stage, State, fleet::Found},
     view::View,
     windows::{
@@ -197,15 +196,16 @@ impl<'a> Look<'a> {
         hindrance: Hindrance<'_>,
     ) -> Option<(Reason, Option<u64>)> {
         let name = cluster.as_str();
-        let to_come = |text: &str| reason(Code::TurnToCome, "", text, "its turn comes by itself");
+        let to_come =
+            |text: &str| Reason::new(Code::TurnToCome, "", text, "its turn comes by itself");
         let why = match hindrance {
-            Hindrance::Away if self.state.hosts_of(cluster).next().is_none() => reason(
+            Hindrance::Away if self.state.hosts_of(cluster).next().is_none() => Reason::new(
                 Code::AgentMissing,
                 name,
                 "it has no host agents any more, and nobody waits for it",
                 format!("`grayfin fleet skip {name}` leaves it out"),
             ),
-            Hindrance::Away => reason(
+            Hindrance::Away => Reason::new(
                 Code::AgentMissing,
                 name,
                 "not every host agent is connected: the cluster waits, and nobody waits for it",
@@ -220,9 +220,9 @@ impl<'a> Look<'a> {
             Hindrance::Approval => {
                 let wave = wave_name(self.campaign, member.wave);
                 let text = format!("wave `{wave}` begins when a person has approved it");
-                reason(Code::ApprovalMissing, wave, text, "`grayfin fleet approve`")
+                Reason::new(Code::ApprovalMissing, wave, text, "`grayfin fleet approve`")
             }
-            Hindrance::Busy => reason(
+            Hindrance::Busy => Reason::new(
                 Code::ClusterBusy,
                 name,
                 "somebody upgrades it in a rollout of its own",

@@ -13,7 +13,6 @@ use grayfin_types::{
 
 use crate::{
     gates::{Answer, Input, Moment, Verdict, each_host},
-    operator_actions::reason,
     temporary_settings::{CANCEL, copies_elsewhere},
 };
 
@@ -53,7 +52,7 @@ pub(super) fn controllers_caught_up(input: &Input<'_>) -> Answer {
     let needed_ms = settled_after_ms(input)?;
     let mut verdict = Verdict::default();
     let not = |alias: &NodeAlias, evidence: String| {
-        reason(
+        Reason::new(
             Code::NotCaughtUp,
             alias.to_string(),
             evidence,
@@ -116,17 +115,17 @@ pub(super) fn chunks_settled(input: &Input<'_>) -> Answer {
         chunks.unsettled.iter().filter(|c| c.state == "RECOVERING").collect();
     for chunk in &listed {
         let evidence = format!("chunk {} is RECOVERING at version {}", chunk.id, chunk.version);
-        verdict.wait(reason(Code::ChunksRecovering, chunk.path.clone(), evidence, wait));
+        verdict.wait(Reason::new(Code::ChunksRecovering, chunk.path.clone(), evidence, wait));
     }
     if listed.is_empty() {
         for (_, count, example) in chunks.alike().filter(|(state, ..)| *state == "RECOVERING") {
             let evidence = format!("{count} chunk(s) like this one are RECOVERING");
-            verdict.wait(reason(Code::ChunksRecovering, example, evidence, wait));
+            verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, wait));
         }
     }
     let stuck = input.view.clusters.get(input.cluster).map_or(&[][..], |c| &c.stuck);
     for chunk in chunks.unsettled.iter().filter(|c| stuck.contains(&c.id)) {
-        verdict.wait(reason(
+        verdict.wait(Reason::new(
             Code::ChunksRecovering,
             chunk.path.clone(),
             format!(
@@ -141,7 +140,7 @@ pub(super) fn chunks_settled(input: &Input<'_>) -> Answer {
     for (state, _, example) in chunks.alike() {
         if !matches!(state, "COMPLETE" | "CONSTRUCTING" | "RECOVERING") {
             let evidence = format!("its state is `{state}`, which Grayfin does not know");
-            verdict.wait(reason(Code::FactUnknown, example, evidence, wait));
+            verdict.wait(Reason::new(Code::FactUnknown, example, evidence, wait));
         }
     }
     let placed = chunks.placed();
@@ -167,7 +166,7 @@ pub(super) fn recovery_idle(input: &Input<'_>) -> Answer {
             format!("{evidence}; {elsewhere} of them to other hosts, though this one is up again");
         remedy = format!("it ends by itself; {CANCEL}");
     }
-    Err(reason(Code::RecoveryRunning, input.cluster.to_string(), evidence, remedy))
+    Err(Reason::new(Code::RecoveryRunning, input.cluster.to_string(), evidence, remedy))
 }
 
 /// Every node of the hosts answers with the target version, by its own host agent.
@@ -183,7 +182,7 @@ fn host_versions(
 ) -> Result<(), Reason> {
     let target = input.target;
     let not = |alias: &NodeAlias, evidence: String| {
-        reason(
+        Reason::new(
             Code::VersionNotReached,
             alias.to_string(),
             evidence,

@@ -15,7 +15,7 @@ use grayfin_types::{
 use crate::{
     gates::{Answer, Gate, Input, Moment, Verdict, at_stake, copies_are_down},
     locks,
-    operator_actions::{self, reason, start_agent},
+    operator_actions::{self, start_agent},
     state::HostRun,
     turns,
     view::cluster::reads_cluster_nodes,
@@ -27,7 +27,7 @@ pub(super) fn cluster_free(input: &Input<'_>) -> Answer {
     if let Some(turn) = &active.plan.turn {
         verdict.wait(turns::taken(active, turn));
     } else {
-        verdict.block(reason(
+        verdict.block(Reason::new(
             Code::ClusterBusy,
             input.cluster.to_string(),
             format!(
@@ -58,7 +58,7 @@ pub(super) fn agents_connected(input: &Input<'_>) -> Answer {
                 || "since this coordinator took the lead".to_owned(),
                 |lost| format!("for {}", duration(input.now_ms.saturating_sub(lost))),
             );
-            let why = reason(
+            let why = Reason::new(
                 Code::AgentMissing,
                 host.to_string(),
                 format!("its host agent is not connected, {since}"),
@@ -72,7 +72,7 @@ pub(super) fn agents_connected(input: &Input<'_>) -> Answer {
         }
     }
     if !any {
-        verdict.block(reason(
+        verdict.block(Reason::new(
             Code::AgentMissing,
             input.cluster.to_string(),
             "no host agent has an installation of this cluster",
@@ -104,7 +104,7 @@ pub(super) fn locks_closed(input: &Input<'_>) -> Answer {
             let host = &enrolment.host;
             let known = input.state.knows_lock(host, token);
             let whose = if known { "" } else { ", which the coordinators do not know" };
-            verdict.wait(reason(
+            verdict.wait(Reason::new(
                 Code::LockOpen,
                 host.to_string(),
                 format!("its host agent still works for {cluster} under token {token}{whose}"),
@@ -120,7 +120,7 @@ pub(super) fn locks_closed(input: &Input<'_>) -> Answer {
         && input.moment != Moment::Start
     {
         let shared = covers.intersection(&other.covers).next().unwrap_or(input.cluster);
-        verdict.wait(reason(
+        verdict.wait(Reason::new(
             Code::LockOpen,
             other.host.to_string(),
             format!(
@@ -190,7 +190,7 @@ pub(super) fn config_equal(input: &Input<'_>) -> Answer {
             (Probe::Known(digest), Some((other, of_other))) if digest != of_other => {
                 verdict.block_at_start(
                     input,
-                    reason(
+                    Reason::new(
                         Code::NodesDiffer,
                         enrolment.host.to_string(),
                         format!("its cluster.nodes is not the same as on `{other}`"),
@@ -221,7 +221,7 @@ pub(super) fn config_equal(input: &Input<'_>) -> Answer {
                 let evidence = format!("{role} on port {port}: {place}");
                 verdict.block_at_start(
                     input,
-                    reason(Code::NodesDiffer, alias.to_string(), evidence, remedy),
+                    Reason::new(Code::NodesDiffer, alias.to_string(), evidence, remedy),
                 );
             }
         }
@@ -237,7 +237,7 @@ pub(super) fn host_checks(input: &Input<'_>) -> Answer {
             continue;
         };
         for problem in &facts.problems {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 problem.code,
                 format!("{}: {}", enrolment.host, problem.subject),
                 problem.detail.clone(),
@@ -262,7 +262,12 @@ pub(super) fn other_tools(input: &Input<'_>) -> Answer {
         for tool in &facts.other_tools {
             let remedy =
                 "it goes on by itself when that is over; `shutdown -c` there cancels a reboot";
-            verdict.wait(reason(Code::OtherTool, host.to_string(), tool.detail.clone(), remedy));
+            verdict.wait(Reason::new(
+                Code::OtherTool,
+                host.to_string(),
+                tool.detail.clone(),
+                remedy,
+            ));
         }
     }
     Ok(verdict)
@@ -331,7 +336,7 @@ pub(super) fn nodes_up(input: &Input<'_>) -> Answer {
             }
         }
         let (subject, evidence) = (alias.to_string(), format!("this {role} {evidence}"));
-        verdict.block_at_start(input, reason(Code::NodeDown, subject, evidence, remedy));
+        verdict.block_at_start(input, Reason::new(Code::NodeDown, subject, evidence, remedy));
     }
     Ok(verdict)
 }

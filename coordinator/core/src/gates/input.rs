@@ -16,7 +16,7 @@ use grayfin_types::{
 
 use crate::{
     gates::Gate,
-    operator_actions::{looks_again, reason, start_agent},
+    operator_actions::{looks_again, start_agent},
     state::{Rollout, State},
     view::{SeenChunks, View, cluster::Topology, is_majority, votes_for},
 };
@@ -116,7 +116,7 @@ impl<'a> Input<'a> {
     /// Returns the facts of a host, or why they do not count.
     pub fn host_facts(&self, host: &HostId) -> Result<&'a HostFacts, Reason> {
         if !self.view.is_connected(host) {
-            return Err(reason(
+            return Err(Reason::new(
                 Code::AgentMissing,
                 host.to_string(),
                 "its host agent is not connected",
@@ -124,7 +124,7 @@ impl<'a> Input<'a> {
             ));
         }
         let Some(seen) = self.view.facts(host, self.cluster) else {
-            return Err(reason(
+            return Err(Reason::new(
                 Code::FactUnknown,
                 host.to_string(),
                 "waiting for news from its host agent",
@@ -139,7 +139,7 @@ impl<'a> Input<'a> {
     pub fn cluster_facts(&self) -> Result<&'a ClusterFacts, Reason> {
         let seen = self.view.clusters.get(self.cluster).and_then(|c| c.facts.as_ref());
         let Some(seen) = seen else {
-            return Err(reason(
+            return Err(Reason::new(
                 Code::FactUnknown,
                 self.cluster.to_string(),
                 "no host agent has looked at the whole cluster yet",
@@ -192,7 +192,7 @@ impl<'a> Input<'a> {
     /// Returns the leader, if a majority of the configured DolphinDB controllers names it.
     pub fn leader(&self) -> Result<&'a NodeAlias, Reason> {
         let unclear = |evidence: String| {
-            reason(
+            Reason::new(
                 Code::LeaderUnclear,
                 self.cluster.to_string(),
                 evidence,
@@ -337,7 +337,7 @@ impl<'a> Input<'a> {
 
     /// Makes the reason for a fact that is unknown.
     pub fn unknown(&self, what: &str, why: &str) -> Reason {
-        reason(
+        Reason::new(
             Code::FactUnknown,
             self.cluster.to_string(),
             format!("{what} is unknown: {why}"),
@@ -347,7 +347,7 @@ impl<'a> Input<'a> {
 
     /// Makes the reason for a fact of one host that is unknown.
     pub fn unknown_at(host: &HostId, what: &str, why: &str) -> Reason {
-        reason(
+        Reason::new(
             Code::FactUnknown,
             host.to_string(),
             format!("{what} is unknown: {why}"),
@@ -366,7 +366,7 @@ impl<'a> Input<'a> {
         if rule("fact-recent", age_ms <= self.policy.fact_age_max_ms) {
             return Ok(());
         }
-        Err(reason(
+        Err(Reason::new(
             Code::FactStale,
             subject,
             format!(
@@ -379,7 +379,7 @@ impl<'a> Input<'a> {
     }
 
     fn stale(&self, what: &str, age_ms: u64, why: &str) -> Reason {
-        reason(
+        Reason::new(
             Code::FactStale,
             self.cluster.to_string(),
             format!("{what} is {} old: {why}", duration(age_ms)),

@@ -15,10 +15,7 @@ use grayfin_types::{
     why::{Probe, Reason},
 };
 
-use crate::{
-    gates::{Input, version_of},
-    operator_actions::reason,
-};
+use crate::gates::{Input, version_of};
 
 /// What to do where a cluster cannot be upgraded host by host.
 pub(crate) const WHOLE_CLUSTER: &str = "stop writing, stop every node in good order, back up the metadata of all hosts, replace the software everywhere and start again; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
@@ -454,7 +451,12 @@ pub(crate) fn blockers(input: &Input<'_>) -> Vec<Reason> {
                 risk.evidence.iter().filter_map(|seen| seen.host.as_ref()).collect();
             let subject = few(hosts.iter().map(|host| host.as_str()), ", ");
             let seen = few(risk.evidence.iter().map(|seen| seen.value.as_str()), "; ");
-            reason(code, subject, format!("{}: {} ({seen})", risk.what, risk.effect), risk.remedy)
+            Reason::new(
+                code,
+                subject,
+                format!("{}: {} ({seen})", risk.what, risk.effect),
+                risk.remedy,
+            )
         })
         .collect()
 }

@@ -15,7 +15,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{Answer, Input, Moment, Verdict},
-    operator_actions::{reason, start_agent},
+    operator_actions::start_agent,
     state::Rollout,
     view::{are_too_many, short_of_replicas},
 };
@@ -78,7 +78,7 @@ pub(super) fn replicas_whole(input: &Input<'_>) -> Answer {
         }
     };
     if found > given {
-        verdict.wait(reason(
+        verdict.wait(Reason::new(
             Code::ReplicasMissing,
             example,
             format!(
@@ -91,7 +91,7 @@ pub(super) fn replicas_whole(input: &Input<'_>) -> Answer {
 }
 
 fn missing(path: &str, id: &str, has: u32, needed: u32) -> Reason {
-    reason(
+    Reason::new(
         Code::ReplicasMissing,
         path,
         format!("chunk {id} has {has} replica(s); {needed} are needed"),
@@ -110,7 +110,7 @@ fn before_the_first_host(
     let listed = short.len() as u64;
     let all = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
     if chunks.short.is_none() && are_too_many(chunks, factor, max) {
-        verdict.block(reason(
+        verdict.block(Reason::new(
             Code::BaselineTooLarge,
             short.first().map_or_else(String::new, |c| c.path.clone()),
             format!(
@@ -150,7 +150,7 @@ fn compared<'a>(
     }
     let names: Vec<String> = keepers.clone().map(|host| format!("`{host}`")).collect();
     let away = keepers.clone().find(|host| !input.view.is_connected(host));
-    Err(reason(
+    Err(Reason::new(
         Code::FactUnknown,
         input.cluster.to_string(),
         format!(

@@ -18,7 +18,6 @@ use crate::{
         proofs::{self, Known},
         version_of,
     },
-    operator_actions::reason,
     state::{Added, State},
     view::View,
 };
@@ -67,7 +66,7 @@ pub(super) fn compat(input: &Input<'_>) -> Answer {
             return Ok(());
         }
         if is_other_line(&from, input.target) {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::MajorLine,
                 host.to_string(),
                 format!(
@@ -89,7 +88,7 @@ pub(super) fn compat(input: &Input<'_>) -> Answer {
         }
         let host = host.to_string();
         if let Some(cluster) = ask {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::ProofNew,
                 host,
                 format!(
@@ -110,7 +109,7 @@ pub(super) fn compat(input: &Input<'_>) -> Answer {
         );
         let others: String =
             lacking.iter().map(|(cluster, why)| format!("; {cluster}: {why}")).collect();
-        verdict.block(reason(
+        verdict.block(Reason::new(
             Code::CompatRisk,
             host,
             format!(
@@ -150,7 +149,7 @@ fn older(input: &Input<'_>, host: &HostId, facts: &HostFacts, from: &DdbVersion)
     } else {
         "an older version cannot read the newer one's metadata: choose a newer target".to_owned()
     };
-    Some(reason(Code::Downgrade, host.to_string(), evidence, remedy))
+    Some(Reason::new(Code::Downgrade, host.to_string(), evidence, remedy))
 }
 
 /// What a licence calls the server for graphics processors. `version()` tells it from no other one.
@@ -160,7 +159,7 @@ pub(super) fn variant(input: &Input<'_>) -> Answer {
     Ok(each_host(input, |host, facts, verdict| {
         let from = version_of(host, facts)?;
         if facts.licence.known().is_some_and(|it| it.product == SHARK) {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::VariantMismatch,
                 host.to_string(),
                 "installed is Shark, DolphinDB's build for graphics processors (GPU), which another package would replace",
@@ -175,7 +174,7 @@ pub(super) fn variant(input: &Input<'_>) -> Answer {
             let word = |v: &DdbVersion| {
                 if v.variant().is_empty() { "plain".to_owned() } else { v.variant().to_owned() }
             };
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::VariantMismatch,
                 host.to_string(),
                 format!(
@@ -230,7 +229,7 @@ pub(super) fn package(input: &Input<'_>) -> Answer {
                 } else {
                     format!("copy the package to `{host}` again and compare checksums")
                 };
-                verdict.block(reason(code, format!("{host}: {file}"), seen, remedy));
+                verdict.block(Reason::new(code, format!("{host}: {file}"), seen, remedy));
                 return Ok(());
             }
             Probe::Unknown(why) => {
@@ -270,7 +269,12 @@ pub(super) fn package(input: &Input<'_>) -> Answer {
                 "copy one and the same file to all hosts",
             )
         };
-        verdict.block(reason(Code::PackageDiffers, input.target.to_string(), evidence, remedy));
+        verdict.block(Reason::new(
+            Code::PackageDiffers,
+            input.target.to_string(),
+            evidence,
+            remedy,
+        ));
     }
     Ok(verdict)
 }
@@ -284,7 +288,7 @@ fn another_than_added(
 ) -> Option<Reason> {
     let file = &found.file;
     let added = input.state.packages.get(file).filter(|added| added.sha256 != digest)?;
-    Some(reason(
+    Some(Reason::new(
         Code::PackageDiffers,
         format!("{host}: {file}"),
         format!(
@@ -366,7 +370,7 @@ pub(super) fn room(input: &Input<'_>) -> Answer {
                 } else {
                     String::new()
                 };
-                verdict.block(reason(
+                verdict.block(Reason::new(
                     Code::DiskTooSmall,
                     format!("{host}: {}", volume.path),
                     format!(
@@ -423,7 +427,7 @@ pub(super) fn plugins(input: &Input<'_>) -> Answer {
                 "" => "its description names no version".to_owned(),
                 version => format!("installed is {version}"),
             };
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::PluginMismatch,
                 format!("{host}: {name}"),
                 format!("{is}; its first three numbers must be those of {}", input.target),
@@ -449,7 +453,7 @@ pub(super) fn licence(input: &Input<'_>) -> Answer {
         };
         match &licence.days_left {
             Probe::Known(days) if *days > 0 => {}
-            Probe::Known(days) => verdict.block(reason(
+            Probe::Known(days) => verdict.block(Reason::new(
                 Code::LicenceExpired,
                 host.to_string(),
                 format!(
@@ -466,7 +470,7 @@ pub(super) fn licence(input: &Input<'_>) -> Answer {
             Probe::Known(None) => {}
             Probe::Known(Some(cap)) => match input.target.is_covered_by(cap) {
                 Some(true) => {}
-                Some(false) => verdict.block(reason(
+                Some(false) => verdict.block(Reason::new(
                     Code::LicenceCap,
                     host.to_string(),
                     format!("it covers versions up to {cap}, the target is {}", input.target),
@@ -519,7 +523,7 @@ fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &m
     found.sort_by_key(|(_, _, arrival)| *arrival == Arrival::OtherPlatform);
     let Some((file, added, arrival)) = found.into_iter().next() else {
         let target = input.target;
-        verdict.block(reason(
+        verdict.block(Reason::new(
             Code::PackageMissing,
             host.to_string(),
             format!(
@@ -534,7 +538,7 @@ fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &m
     };
     let subject = format!("{host}: {file}");
     let travels = |evidence: String, remedy: &str| {
-        reason(Code::PackageTravels, subject.clone(), evidence, remedy)
+        Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
     };
     match arrival {
         Arrival::Coming { bytes } => verdict.wait(travels(
@@ -545,13 +549,13 @@ fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &m
             "it has just arrived and is read through next".to_owned(),
             "look again in a moment",
         )),
-        Arrival::Stuck { why } => verdict.block(reason(
+        Arrival::Stuck { why } => verdict.block(Reason::new(
             Code::PackageMissing,
             subject,
             why,
             "fix that and it comes by itself; or put the file there yourself",
         )),
-        Arrival::OtherPlatform => verdict.block(reason(
+        Arrival::OtherPlatform => verdict.block(Reason::new(
             Code::PackageMissing,
             host.to_string(),
             format!("`{file}` is for another kind of processor than this host has"),
@@ -562,7 +566,7 @@ fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &m
             "the other checks say why",
         )),
         Arrival::Unknown if input.view.packages.of(host, input.cluster, file).is_none() => {
-            verdict.wait(reason(
+            verdict.wait(Reason::new(
                 Code::AgentMissing,
                 subject,
                 "its host agent has not asked for packages: it is not connected, or too old for that",

@@ -16,7 +16,6 @@ use crate::{
     forecast::{Forecast, down_ms},
     gates::{Answer, Input, Moment, Verdict, each_host},
     locks,
-    operator_actions::reason,
     state::{CanaryPhase, HostLock, LockStage, Rollout},
     temporary_settings::open as unrestored,
     windows::{closed, held, partner_busy},
@@ -48,7 +47,7 @@ fn would_vanish(input: &Input<'_>, memory: &[MemoryObject], verdict: &mut Verdic
         if !rule("loss-accepted", input.accepted_losses.contains(&name)) {
             verdict.block_at_start(
                 input,
-                reason(
+                Reason::new(
                     Code::MemoryLoss,
                     name.clone(),
                     "it exists only in memory, and no startup script creates it again: a restart loses it",
@@ -69,7 +68,7 @@ fn missing_after(input: &Input<'_>, host: &HostId, now: &[MemoryObject], verdict
     for object in MemoryObject::missing(provided, now) {
         let name = object.loss_name();
         if !rule("memory-there-again", input.accepted_losses.contains(&name)) {
-            verdict.wait(reason(
+            verdict.wait(Reason::new(
                 Code::MemoryLoss,
                 name,
                 "it was there before the restart, and is missing now",
@@ -132,7 +131,7 @@ fn room_for_copies(input: &Input<'_>) -> Answer {
         let needed = volumes(host)?.iter().map(used).fold(0, u64::saturating_add);
         let free = everywhere.saturating_sub(room(host)?);
         if free < needed {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
@@ -157,7 +156,7 @@ fn refused_wait(input: &Input<'_>) -> Answer {
     for host in input.hosts {
         let predicted_ms = down_ms(&input.host_facts(host)?.backup);
         if predicted_ms > wait_ms {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
@@ -200,7 +199,7 @@ fn in_its_own_way(input: &Input<'_>) -> Option<Reason> {
     };
     let (host, own) = data.into_iter().find(|(_, own)| takes_all(own))?;
     let count = own.len();
-    Some(reason(
+    Some(Reason::new(
         Code::ReplicaAtRisk,
         "canary",
         format!(
@@ -220,7 +219,7 @@ pub(super) fn canary(input: &Input<'_>) -> Answer {
     let mut verdict = Verdict::default();
     let Some(rollout) = input.rollout else {
         if rate == 0 || rate > CANARY_RATE_MAX {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::BadRequest,
                 "canary",
                 format!("{rate} rows a second cannot be written"),
@@ -235,7 +234,7 @@ pub(super) fn canary(input: &Input<'_>) -> Answer {
         return Ok(verdict);
     };
     let down = |evidence: String| {
-        reason(
+        Reason::new(
             Code::CanaryDown,
             rollout.canary.phase.host().map_or_else(|| "canary".to_owned(), HostId::to_string),
             evidence,
@@ -358,7 +357,7 @@ fn beside_partner(input: &Input<'_>, first: impl Fn(&Rollout) -> bool) -> Option
                     "`{served}`, which `{host}` serves too, must not be upgraded at the same time (`never_with`)"
                 )
             };
-            return Some(reason(
+            return Some(Reason::new(
                 Code::PartnerBusy,
                 cluster.as_str(),
                 format!("`{other}` of `{partner}` is being upgraded, and {never}"),

@@ -9,13 +9,10 @@ use grayfin_types::{
     host::HostFacts,
     ids::NodeRole,
     known_problems::{Entry, controller_outlives_sigterm},
-    why::Probe,
+    why::{Probe, Reason},
 };
 
-use crate::{
-    gates::{Answer, Gate, Input, Moment, Verdict},
-    operator_actions::reason,
-};
+use crate::gates::{Answer, Gate, Input, Moment, Verdict};
 
 pub(super) fn leader_clear(input: &Input<'_>) -> Answer {
     input.leader().map(|_| Verdict::default())
@@ -63,7 +60,7 @@ pub(super) fn controller_quorum(input: &Input<'_>) -> Answer {
         } else {
             "start the DolphinDB controllers that do not answer; this has no override"
         };
-        let why = reason(Code::QuorumAtRisk, host.to_string(), evidence, remedy);
+        let why = Reason::new(Code::QuorumAtRisk, host.to_string(), evidence, remedy);
         if structural { verdict.block(why) } else { verdict.block_at_start(input, why) }
     }
     Ok(verdict)
@@ -78,7 +75,7 @@ pub(super) fn raft_groups(input: &Input<'_>) -> Answer {
         for group in groups {
             let left = Outage { up: &alive, gone: &own }.raft_group(group);
             if !left.enough {
-                let why = reason(
+                let why = Reason::new(
                     Code::GroupAtRisk,
                     format!("{} group {}", group.kind, group.id),
                     format!(
@@ -111,7 +108,7 @@ pub(super) fn groups_caught_up(input: &Input<'_>) -> Answer {
         let name = format!("{} group {}", one.kind, one.id);
         let mut wait = |evidence: String| {
             let remedy = "it catches up by itself; if this stays, see the node's log. `--override groups-caught-up=REASON` does not wait: then writes to the group's tables can stop while a host is down";
-            verdict.wait(reason(Code::GroupBehind, name.clone(), evidence, remedy));
+            verdict.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
         };
         if one.leader == Probe::Known(None) {
             wait("it has no leader now".to_owned());
@@ -161,7 +158,7 @@ pub(super) fn replica_elsewhere(input: &Input<'_>) -> Answer {
         for placement in loss.lost {
             let on: Vec<_> = placement.current_on.iter().map(|n| format!("`{n}`")).collect();
             let on = if on.is_empty() { "no node".to_owned() } else { on.join(", ") };
-            let why = reason(
+            let why = Reason::new(
                 Code::ReplicaAtRisk,
                 placement.example.clone(),
                 format!(
@@ -234,7 +231,7 @@ pub(super) fn partition_capacity(input: &Input<'_>) -> Answer {
         for Scarce { stay, what, zone, needed } in
             outage.partitions(facts, nodes, (factor, level), place)
         {
-            let why = reason(
+            let why = Reason::new(
                 Code::PartitionCapacity,
                 host.to_string(),
                 format!(
@@ -283,7 +280,7 @@ pub(super) fn controllers_end(input: &Input<'_>) -> Answer {
     for host in input.hosts {
         // Without facts, `facts-fresh` holds.
         for (alias, why) in input.host_facts(host).ok().into_iter().flat_map(deaf) {
-            verdict.block(reason(
+            verdict.block(Reason::new(
                 Code::StopFailed,
                 alias.to_string(),
                 why,

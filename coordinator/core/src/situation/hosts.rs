@@ -13,7 +13,7 @@ use grayfin_types::{
 use crate::{
     decide::{decide, next_host},
     gates::{self, Gate, Input, Moment},
-    operator_actions::{self, reason},
+    operator_actions,
     permit::lost_promises,
     situation::LeadersView,
     state::{HostRun, Rollout, Staging, State},
@@ -442,7 +442,7 @@ fn of_broken(state: &State, rollout: &Rollout) -> Vec<Reason> {
         let Some(run) = rollout.host(host) else { continue };
         if operator_actions::cannot_go_back(run) {
             let id = &rollout.id;
-            against.push(reason(
+            against.push(Reason::new(
                 Code::UndoImpossible,
                 run.host.to_string(),
                 "its metadata differs from its backup: as it is, an abort cannot bring it up",

@@ -15,7 +15,6 @@ use grayfin_types::{
 };
 
 use crate::{
-    operator_actions::reason,
     state::{Enrolment, LockStage, Rollout, State},
     view::{OBSERVER_SILENT_MS, Timed, View},
 };
@@ -208,7 +207,7 @@ impl View {
         if made.len() >= needed {
             return Ok(made);
         }
-        Err(reason(
+        Err(Reason::new(
             Code::FactUnknown,
             rollout.cluster.to_string(),
             format!(
@@ -373,7 +372,7 @@ impl Topology {
             } else {
                 continue;
             };
-            reasons.push(reason(Code::NodeUnclaimed, alias.to_string(), evidence, remedy));
+            reasons.push(Reason::new(Code::NodeUnclaimed, alias.to_string(), evidence, remedy));
         }
         reasons
     }

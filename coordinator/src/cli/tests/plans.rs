@@ -100,10 +100,6 @@ fn finding(gate: &str, decision: Decision) -> Finding {
     Finding { gate: gate.to_owned(), rule: "S4".to_owned(), decision, overridden: None, note: None }
 }
 
-fn reason(code: Code, subject: &str, evidence: &str, remedy: &str) -> Reason {
-    Reason::new(code, subject, evidence, remedy)
-}
-
 /// What a coordinator answers that says how long it takes.
 pub(crate) fn answer(plan: Plan) -> PlanAnswer {
     let findings = vec![finding("agents-connected", Decision::Pass)];
@@ -249,19 +245,20 @@ fn preflight_of(findings: Vec<Finding>) -> String {
 
 #[test]
 fn a_preflight_lists_what_blocks_first() {
-    let package = reason(
+    let package = Reason::new(
         Code::PackageMissing,
         "db2",
         "no package of 2.00.8.12 is there",
         "put the vendor's zip of 2.00.8.12 into its package folder",
     );
-    let chunk = reason(
+    let chunk = Reason::new(
         Code::ChunksRecovering,
         "/db/1",
         "chunk c1 is RECOVERING at version 3",
         "it is waited for",
     );
-    let room = reason(Code::PartitionCapacity, "db1", "1 live data node would stay", "accept it");
+    let room =
+        Reason::new(Code::PartitionCapacity, "db1", "1 live data node would stay", "accept it");
     let aside = Finding {
         overridden: Some("no new partitions (`ann`)".to_owned()),
         ..finding("partition-capacity", Decision::Block { reasons: vec![room] })
@@ -290,7 +287,7 @@ Not ready: 1 check blocks the rollout
 #[test]
 fn checks_that_say_the_same_say_it_once() {
     let away = |host: &str| {
-        reason(Code::AgentMissing, host, "its host agent is not connected", "start it")
+        Reason::new(Code::AgentMissing, host, "its host agent is not connected", "start it")
     };
     let reasons = vec![away("db2"), away("db3")];
     let findings = vec![

@@ -3,7 +3,6 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     notices::Waits,
-    operator_actions::reason,
     state::commands::{Action, NoticeAct},
 };
 use grayfin_types::{
@@ -11,6 +10,7 @@ use grayfin_types::{
     notices::{Notice, Occasion},
     plan::CanarySpec,
     rollout::RolloutState,
+    why::Reason,
 };
 
 use crate::world::World;
@@ -35,7 +35,7 @@ fn told(world: &mut World) -> Notice {
 fn a_halt_and_the_end_are_told_once_and_survive_a_change_of_the_leader() {
     let mut world = World::started(3, CanarySpec::Off);
     assert_eq!(pending(&world), []);
-    let why = reason(Code::StartFailed, "db2", "`node2` did not start", "mend it");
+    let why = Reason::new(Code::StartFailed, "db2", "`node2` did not start", "mend it");
     let halt = Cmd::Halt { rollout: world.id.clone(), reason: why };
     world.apply(halt.clone());
     world.apply(halt);
@@ -85,7 +85,7 @@ fn what_ends_by_itself_needs_nobody() {
     let mut world = World::started(3, CanarySpec::Off);
     let wait = |code| Cmd::Waiting {
         rollout: world.id.clone(),
-        reasons: vec![reason(code, "trade", "so it is", "wait")],
+        reasons: vec![Reason::new(code, "trade", "so it is", "wait")],
     };
     let (recovering, missing) = (wait(Code::ChunksRecovering), wait(Code::AgentMissing));
     world.apply(recovering);
@@ -100,7 +100,7 @@ fn a_host_that_stays_down_is_told_though_other_reasons_come_and_go() {
     let mut world = World::started(3, CanarySpec::Off);
     let mut waits = Waits::default();
     let mut look = |world: &mut World, codes: &[Code], minutes: u64| {
-        let reasons = codes.iter().map(|code| reason(*code, "db2", "so it is", "mend it"));
+        let reasons = codes.iter().map(|code| Reason::new(*code, "db2", "so it is", "mend it"));
         let wait = Cmd::Waiting { rollout: world.id.clone(), reasons: reasons.collect() };
         world.apply(wait);
         let now_ms = wall_ms(world);
