@@ -6,6 +6,7 @@
 //! does not know it leaves as it came.
 
 pub mod catalogue;
+mod quotes;
 mod reading;
 
 use std::{borrow::Cow, cell::Cell, collections::BTreeMap, str::FromStr, sync::OnceLock};
@@ -171,6 +172,26 @@ mod tests {
             "from hosts",
         ] {
             assert_eq!(Chinese.say(text), text);
+        }
+    }
+
+    #[test]
+    fn a_quote_stays_whole_whichever_words_of_ours_it_has() {
+        for quote in [
+            "2026-12-26 15:38:52.116269 <ERROR> :The fault refuse_start_version keeps 2.00.8.12 from starting.",
+            "db1: a node is down, 节点 stopped",
+        ] {
+            for (before, after) in [
+                ("node44: this data node has no process; `/log/n.log` says: ", " (GF0207)"),
+                ("`node44` has ended after its start; `/log/n.log` says: ", ""),
+                ("the upgrade script said: ", "; a node is down"),
+            ] {
+                let text = format!("{before}{quote}{after}");
+                let said = Chinese.say(&text);
+                let (ours, behind) = said.split_once(quote).unwrap_or_else(|| panic!("{said}"));
+                assert!(ours.ends_with('：') && !behind.contains(char::is_lowercase), "{said}");
+                assert!(facts([text.as_str()]).values().any(|fact| *fact == quote), "{text}");
+            }
         }
     }
 

@@ -5,7 +5,10 @@
 
 use std::{cmp::Reverse, collections::HashMap, rc::Rc};
 
-use crate::catalogue::{self, Kind, Piece, Template};
+use crate::{
+    catalogue::{self, Kind, Piece, Template},
+    quotes::Covered,
+};
 
 /// A longer line is left as it came, and so is what lies within or behind more texts than this.
 const LINE_MAX: usize = 4_000;
@@ -452,17 +455,24 @@ fn holds(kind: Kind, value: &str) -> bool {
 /// Says a line in Chinese.
 pub(crate) fn line(line: &str) -> String {
     let text = line.trim_start_matches(' ');
-    let reading = Reader::of(text);
+    let covered = Covered::of(text);
+    let reading = Reader::of(&covered.line);
     if reading.explained == 0 {
         return line.to_owned();
     }
     let (indent, _) = line.split_at(line.len() - text.len());
-    let (_, behind) = text.split_at(text.trim_end_matches(' ').len());
+    let (_, behind) = text.split_at(covered.line.trim_end_matches(' ').len());
     let is_closed = reading.said.ends_with(|last| WIDE_MARKS.contains(last));
-    format!("{indent}{}{}", reading.said.trim(), if is_closed { "" } else { behind })
+    let behind = if is_closed { "" } else { behind };
+    covered.uncover(format!("{indent}{}{behind}", reading.said.trim()))
 }
 
 /// Returns the facts of a line, in their order.
 pub(crate) fn facts(line: &str) -> Vec<(&'static str, &str)> {
-    Reader::of(line).facts.clone()
+    let covered = Covered::of(line).line;
+    let uncovered = |(name, value): &(&'static str, &str)| {
+        let at = covered.find(value)?;
+        Some((*name, line.get(at..at + value.len())?))
+    };
+    Reader::of(&covered).facts.iter().filter_map(uncovered).collect()
 }

@@ -1,0 +1,48 @@
+//! What a log, a node or a script said. It is hidden while a line is read, so that no word of it is taken for ours.
+
+use std::ops::Range;
+
+/// A quote begins behind these words.
+const OPENINGS: [&str; 3] = ["` says: ", "` answered: ", " said: "];
+
+/// It ends where we may go on.
+const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
+
+/// What the quotes of a line are hidden by: each one by a letter that no text has.
+const COVERS: Range<char> = '\u{e}'..'\u{18}';
+
+/// A line without its quotes, and as long as with them.
+pub(crate) struct Covered<'a> {
+    pub(crate) line: String,
+    quotes: Vec<(String, &'a str)>,
+}
+
+impl<'a> Covered<'a> {
+    pub(crate) fn of(line: &'a str) -> Self {
+        let (mut covered, mut rest) = (Self { line: String::new(), quotes: Vec::new() }, line);
+        for letter in COVERS {
+            let behind = |opening: &&str| Some(rest.find(opening)? + opening.len());
+            let Some(begin) = OPENINGS.iter().filter_map(behind).min() else { break };
+            let (before, from) = rest.split_at(begin);
+            let end = ENDS.iter().filter_map(|end| from.find(end)).min().unwrap_or(from.len());
+            let (quote, after) = from.split_at(end);
+            covered.line.push_str(before);
+            // A single word may be ours: `nothing`.
+            if quote.contains(' ') {
+                let cover = letter.to_string().repeat(quote.len());
+                covered.line.push_str(&cover);
+                covered.quotes.push((cover, quote));
+            } else {
+                covered.line.push_str(quote);
+            }
+            rest = after;
+        }
+        covered.line.push_str(rest);
+        covered
+    }
+
+    /// Puts the quotes into what was made of the line.
+    pub(crate) fn uncover(&self, said: String) -> String {
+        self.quotes.iter().fold(said, |said, (cover, quote)| said.replace(cover, quote))
+    }
+}
