@@ -160,8 +160,16 @@ pub(super) fn nodes_claimed(input: &Input<'_>) -> Answer {
     // Nobody claims the nodes of a host that an operator declared dead. If one of them is alive, it is not.
     let gone = input.state.nodes_gone(input.cluster);
     topology.configured.retain(|alias, _| !gone.contains(alias));
+    let unclaimed = topology.unclaimed(&live);
+    // They may be those of a host agent that is only away: nobody is to join its server again.
+    let mut hosts = input.state.hosts_of(input.cluster).map(|enrolment| &enrolment.host);
+    if !unclaimed.is_empty()
+        && let Some(away) = hosts.find(|host| input.view.facts(host, input.cluster).is_none())
+    {
+        input.host_facts(away)?;
+    }
     let mut verdict = Verdict::default();
-    for why in topology.unclaimed(&live) {
+    for why in unclaimed {
         verdict.block_at_start(input, why);
     }
     Ok(verdict)
