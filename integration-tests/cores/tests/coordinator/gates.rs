@@ -113,7 +113,7 @@ fn nodes_claimed_wants_each_live_node_seen_by_one_agent() {
 fn nodes_claimed_does_not_tell_to_join_a_server_whose_host_agent_is_only_away() {
     let mut bench = Bench::new(3);
     bench.world.view.hosts.remove(&host(2));
-    bench.stops(Gate::NodesClaimed, Code::AgentMissing, host(2).as_str());
+    bench.holds(Gate::NodesClaimed, Code::AgentMissing, host(2).as_str());
     assert_eq!(bench.ask(Gate::NodesClaimed).reasons().len(), 1);
 }
 
