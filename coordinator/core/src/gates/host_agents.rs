@@ -161,11 +161,8 @@ pub(super) fn nodes_claimed(input: &Input<'_>) -> Answer {
     let gone = input.state.nodes_gone(input.cluster);
     topology.configured.retain(|alias, _| !gone.contains(alias));
     let unclaimed = topology.unclaimed(&live);
-    // They may be those of a host agent that is only away: nobody is to join its server again.
-    let mut hosts = input.state.hosts_of(input.cluster).map(|enrolment| &enrolment.host);
-    if !unclaimed.is_empty()
-        && let Some(away) = hosts.find(|host| input.view.facts(host, input.cluster).is_none())
-    {
+    // Nobody is to join a server again whose host agent is only away.
+    if let Some(away) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
         input.host_facts(away)?;
     }
     let mut verdict = Verdict::default();

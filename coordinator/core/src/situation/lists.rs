@@ -151,13 +151,11 @@ fn waiting(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Rea
 pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     let mut lines = enrolled(state, view, now_ms);
     for cluster in state.clusters() {
-        // What the host agents that are away have is not known.
-        let known = state.hosts_of(&cluster).all(|it| view.facts(&it.host, &cluster).is_some());
         let topology = Topology::read(state, view, &cluster);
         let without = topology.without_agent();
         let first =
             lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
-        if let Some(first) = first.filter(|_| known && !without.is_empty()) {
+        if let Some(first) = first.filter(|_| topology.unheard.is_empty() && !without.is_empty()) {
             first.problems.push(Problem {
                 code: Code::NodeUnclaimed,
                 subject: cluster.to_string(),

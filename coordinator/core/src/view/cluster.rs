@@ -299,6 +299,8 @@ pub struct Topology {
     pub runs_on: BTreeMap<NodeAlias, BTreeSet<HostId>>,
     /// All nodes, as the configuration files of hosts with a controller name them.
     pub configured: BTreeMap<NodeAlias, NodeSpec>,
+    /// The hosts whose agents have said nothing: a node that nobody claims may be theirs.
+    pub unheard: BTreeSet<HostId>,
 }
 
 /// Tells whether anything on a host reads its `cluster.nodes`: only DolphinDB controllers do. Elsewhere the
@@ -312,7 +314,10 @@ impl Topology {
     pub fn read(state: &State, view: &View, cluster: &ClusterId) -> Self {
         let mut topology = Self::default();
         for enrolment in state.hosts_of(cluster) {
-            let Some(seen) = view.facts(&enrolment.host, cluster) else { continue };
+            let Some(seen) = view.facts(&enrolment.host, cluster) else {
+                topology.unheard.insert(enrolment.host.clone());
+                continue;
+            };
             for node in &seen.value.nodes {
                 let alias = node.spec.alias.clone();
                 let host = enrolment.host.clone();
