@@ -1,4 +1,4 @@
-//! `agent.toml`: read as a fragment, checked in full, handed on as [`Settings`].
+//! `agent.toml`: read as a fragment, checked in full, handed on as [`AgentConfig`].
 //!
 //! Nothing else in the program reads configuration of its own. Every complaint names the file, the
 //! line and the key, and says what to do. Contents of secrets (keys, `credentials.toml`) are not
@@ -17,7 +17,7 @@ use grayfin_types::{ClusterId, Code, Generation, HostId, plan::UpgradeMode, text
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::process::how::user_name;
+use crate::process::launch_spec::user_name;
 
 /// The licence, beside the executable.
 pub const LICENCE: &str = "dolphindb.lic";
@@ -25,9 +25,9 @@ pub const LICENCE: &str = "dolphindb.lic";
 /// How often a host agent looks at its host when the coordinator has not said otherwise.
 pub const LOOK_INTERVAL_MS: u64 = 5000;
 
-/// What the host agent works by; everything is checked.
+/// The validated contents of `agent.toml`.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct AgentConfig {
     /// The file it came from.
     pub file: PathBuf,
     /// This host's name; the certificate carries the same.
@@ -39,7 +39,7 @@ pub struct Settings {
     /// Time between two looks until a coordinator says otherwise.
     pub look_interval: Duration,
     /// Certificate files.
-    pub tls: certificate_files::Files,
+    pub tls: certificate_files::TlsFiles,
     /// The DolphinDB installations of this host, one per cluster; never empty.
     pub installations: Vec<Arc<Installation>>,
 }
@@ -74,7 +74,7 @@ pub struct Installation {
     /// As whom the site's scripts run; none for the account that the running processes have.
     pub user: Option<String>,
     /// How processes are stopped.
-    pub stop: StopBy,
+    pub stop: StopMethod,
     /// Service manager and the units that nodes run under.
     pub units: Units,
     /// How DolphinDB's nodes prove who they are; none where they speak without TLS.
@@ -110,7 +110,7 @@ pub struct DatabaseTls {
 
 /// How the processes of an installation are stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StopBy {
+pub enum StopMethod {
     /// SIGTERM to exactly the processes that were identified.
     Signal,
     /// The site's script, run in `work_dir`; refused while it would match anything else (S4).
@@ -140,7 +140,7 @@ impl Units {
     }
 }
 
-impl Settings {
+impl AgentConfig {
     /// Reads and checks a file. Looks at no certificate, so that `check-config` can say more.
     pub fn load(file: &Path) -> Result<Self, Error> {
         let bytes =
@@ -151,12 +151,12 @@ impl Settings {
 
     /// Checks a file's text; `file` is only named in errors.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
-        let fragment: Fragment = toml::from_str(text).map_err(|e| {
+        let fragment: RawAgentConfig = toml::from_str(text).map_err(|e| {
             let line = e.span().map_or(1, |span| line_of(text, &span));
             let (why, letter) = (text::cut(e.message()), text::misleading_in(text, line));
             Error::Syntax { file: file.to_owned(), line, why: format!("{why}{letter}") }
         })?;
-        Checker { file, text }.settings(fragment)
+        ConfigValidator { file, text }.settings(fragment)
     }
 
     /// Finds the installation of a cluster.
@@ -187,9 +187,9 @@ impl Settings {
 /// The vendor's stop script ends every process whose line in `ps` contains this word.
 const FORBIDDEN: &str = "dolphindb";
 
-/// Who this process is in the eyes of `ps`.
+/// This process as `ps` shows it. The vendor's stop script kills by that line.
 #[derive(Debug, Clone)]
-pub struct Appearance {
+pub struct PsIdentity {
     /// The user's name.
     pub user: String,
     /// The executable's path.
@@ -198,7 +198,7 @@ pub struct Appearance {
     pub arguments: Vec<String>,
 }
 
-impl Appearance {
+impl PsIdentity {
     /// Reads how this process looks now.
     pub fn own() -> Self {
         let uid = rustix::process::geteuid().as_raw();
@@ -316,20 +316,21 @@ const LOOK_INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 50..=60_000;
 /// Keys of `[installation.units]` that are not aliases.
 const SYSTEMCTL: &str = "systemctl";
 
+/// `agent.toml` before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fragment {
+struct RawAgentConfig {
     host: Spanned<String>,
     state_dir: Spanned<PathBuf>,
     coordinators: Spanned<Vec<Spanned<String>>>,
     look_interval_ms: Option<Spanned<u64>>,
-    tls: certificate_files::Files,
-    installation: Option<Vec<Spanned<InstallationFragment>>>,
+    tls: certificate_files::TlsFiles,
+    installation: Option<Vec<Spanned<RawInstallation>>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct InstallationFragment {
+struct RawInstallation {
     cluster: Spanned<String>,
     server_dir: Spanned<PathBuf>,
     executable: Option<Spanned<String>>,
@@ -347,17 +348,17 @@ struct InstallationFragment {
     stop_script: Option<Spanned<Vec<String>>>,
     units: Option<BTreeMap<String, String>>,
     database_tls: Option<DatabaseTls>,
-    hooks: Option<Spanned<HooksFragment>>,
+    hooks: Option<Spanned<RawHooks>>,
 }
 
-/// Turns fragments into settings, with file and line at hand for complaints.
-struct Checker<'a> {
+/// Validates the raw configuration. It keeps the text, to name lines in errors.
+struct ConfigValidator<'a> {
     file: &'a Path,
     text: &'a str,
 }
 
-impl Checker<'_> {
-    fn settings(&self, fragment: Fragment) -> Result<Settings, Error> {
+impl ConfigValidator<'_> {
+    fn settings(&self, fragment: RawAgentConfig) -> Result<AgentConfig, Error> {
         let host = HostId::new(fragment.host.get_ref().as_str())
             .map_err(|e| self.bad(&fragment.host.span(), "host", e))?;
         let state_dir = self.absolute("state_dir", &fragment.state_dir)?;
@@ -367,7 +368,7 @@ impl Checker<'_> {
             "choose another folder, such as /var/lib/grayfin-agent",
         )?;
         let installations = self.installations(fragment.installation.unwrap_or_default())?;
-        Ok(Settings {
+        Ok(AgentConfig {
             file: self.file.to_owned(),
             host,
             state_dir,
@@ -405,7 +406,7 @@ impl Checker<'_> {
 
     fn installations(
         &self,
-        fragments: Vec<Spanned<InstallationFragment>>,
+        fragments: Vec<Spanned<RawInstallation>>,
     ) -> Result<Vec<Arc<Installation>>, Error> {
         let mut found: Vec<Arc<Installation>> = Vec::new();
         if fragments.is_empty() {
@@ -427,7 +428,7 @@ impl Checker<'_> {
         Ok(found)
     }
 
-    fn installation(&self, fragment: InstallationFragment) -> Result<Installation, Error> {
+    fn installation(&self, fragment: RawInstallation) -> Result<Installation, Error> {
         let cluster = ClusterId::new(fragment.cluster.get_ref().as_str())
             .map_err(|e| self.bad(&fragment.cluster.span(), "cluster", e))?;
         let server_dir = self.absolute("server_dir", &fragment.server_dir)?;
@@ -484,7 +485,7 @@ impl Checker<'_> {
         Ok(value.get_ref().clone())
     }
 
-    fn hooks(&self, value: Option<Spanned<HooksFragment>>) -> Result<Hooks, Error> {
+    fn hooks(&self, value: Option<Spanned<RawHooks>>) -> Result<Hooks, Error> {
         let Some(value) = value else { return Ok(Hooks::default()) };
         let span = value.span();
         value.into_inner().check().map_err(|(key, why)| self.bad(&span, key, why))
@@ -494,11 +495,11 @@ impl Checker<'_> {
         &self,
         how: Option<&Spanned<String>>,
         script: Option<&Spanned<Vec<String>>>,
-    ) -> Result<StopBy, Error> {
-        let Some(how) = how else { return Ok(StopBy::Signal) };
+    ) -> Result<StopMethod, Error> {
+        let Some(how) = how else { return Ok(StopMethod::Signal) };
         match (how.get_ref().as_str(), script) {
-            ("signal", _) => Ok(StopBy::Signal),
-            ("script", Some(script)) => self.command("stop_script", script).map(StopBy::Script),
+            ("signal", _) => Ok(StopMethod::Signal),
+            ("script", Some(script)) => self.command("stop_script", script).map(StopMethod::Script),
             ("script", None) => {
                 Err(self.bad(&how.span(), "stop", "is `script`, so `stop_script` must be given"))
             }
@@ -555,10 +556,9 @@ pub struct Hooks {
     pub limit: Duration,
 }
 
-/// As it stands in the file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HooksFragment {
+struct RawHooks {
     #[serde(default)]
     before_stop: Vec<String>,
     #[serde(default)]
@@ -571,7 +571,7 @@ const fn timeout_ms() -> u64 {
     TIMEOUT_MS
 }
 
-impl HooksFragment {
+impl RawHooks {
     /// Checks it. An error names the key and what is wrong with it.
     fn check(self) -> Result<Hooks, (&'static str, String)> {
         for (key, command) in [("before_stop", &self.before_stop), ("after_join", &self.after_join)]

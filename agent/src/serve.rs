@@ -3,17 +3,17 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use grayfin_proto::{outgoing, v1};
+use grayfin_proto::{dial, v1};
 use grayfin_types::{Code, Generation};
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
-    config::Settings,
-    coordinators::{Canary, CanaryLoop, Link},
+    config::AgentConfig,
+    coordinator_client::{Canary, CanaryLoop, Link},
     files::{RealDisk, create_dirs_durably},
-    host_sequence::{Fatal, Parts, Runner},
+    host_sequence::{FatalError, Runner, RunnerContext},
     ledger::{self, Ledger, Locks},
-    probe::Look,
+    probe::FactSource,
     step_context::Coordination,
     steps::Executor,
     threads::may_block,
@@ -40,7 +40,7 @@ pub enum Error {
     Ledger(#[from] ledger::Error),
     /// A loop cannot go on.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }
 
 impl Error {
@@ -49,10 +49,10 @@ impl Error {
         match self {
             Self::StateDir { .. } => Code::ConfigUnreadable,
             Self::Boot(_) => Code::FactUnknown,
-            Self::Ledger(e) | Self::Fatal(Fatal::Ledger(e)) => e.code(),
-            Self::Fatal(Fatal::Folder { .. }) => Code::DiskTooSmall,
-            Self::Fatal(Fatal::Unconfigured { .. }) => Code::ConfigUnreadable,
-            Self::Fatal(Fatal::Panic(_)) => Code::Internal,
+            Self::Ledger(e) | Self::Fatal(FatalError::Ledger(e)) => e.code(),
+            Self::Fatal(FatalError::Folder { .. }) => Code::DiskTooSmall,
+            Self::Fatal(FatalError::Unconfigured { .. }) => Code::ConfigUnreadable,
+            Self::Fatal(FatalError::Panic(_)) => Code::Internal,
         }
     }
 }
@@ -64,7 +64,7 @@ const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Takes the locks, or says who has them.
-async fn take_locks(settings: &Settings) -> Result<Locks, ledger::Error> {
+async fn take_locks(settings: &AgentConfig) -> Result<Locks, ledger::Error> {
     let until = Instant::now() + LOCK_PATIENCE;
     loop {
         let folders = settings.installations.iter().map(|i| i.server_dir.as_path());
@@ -77,9 +77,9 @@ async fn take_locks(settings: &Settings) -> Result<Locks, ledger::Error> {
     }
 }
 
-/// What observes and acts; tests put doubles in.
+/// The host agent's effectful parts; tests inject doubles.
 #[derive(Debug)]
-pub struct Hands<E, L, C> {
+pub struct Backends<E, L, C> {
     /// Carries out steps.
     pub executor: Arc<E>,
     /// Observes the host and its nodes.
@@ -90,20 +90,20 @@ pub struct Hands<E, L, C> {
 
 /// Serves until something ends it: returns only with an error, or when a loop ended.
 pub async fn serve<E, L, C, M>(
-    settings: Arc<Settings>,
+    settings: Arc<AgentConfig>,
     generation: Generation,
-    hands: Hands<E, L, M>,
+    hands: Backends<E, L, M>,
 ) -> Result<(), Error>
 where
     E: Executor,
-    L: Look,
+    L: FactSource,
     C: Canary,
     M: FnOnce(&Arc<Ledger>, mpsc::Sender<v1::CanaryReport>) -> C,
 {
     may_block(|| create_dirs_durably(&RealDisk, &settings.state_dir, 0o700))
         .map_err(|e| Error::StateDir { folder: settings.state_dir.clone(), source: e.into() })?;
     let locks = Arc::new(take_locks(&settings).await?);
-    let boot_id = grayfin_proto::running::machine_life().map_err(Error::Boot)?;
+    let boot_id = grayfin_proto::boot::boot_id().map_err(Error::Boot)?;
     let marks = settings.installations.iter().map(|i| i.backup_dir.clone());
     let ledger = may_block(|| Ledger::open(&settings.state_dir, &settings.host))?;
     let ledger = Arc::new(may_block(|| ledger.marked(marks, generation)));
@@ -114,7 +114,7 @@ where
         "host agent started"
     );
     // Before the first connection: nodes that are down cannot defend their ports.
-    outgoing::keep_off(
+    dial::keep_off(
         ledger
             .state(|state| {
                 let plan = state.lock.as_ref().and_then(|lock| lock.plan.host(&settings.host));
@@ -125,7 +125,7 @@ where
     let (link, link_loop) =
         Link::new(Arc::clone(&settings), Arc::clone(&ledger), generation, boot_id.clone());
     let canary = Arc::new((hands.canary)(&ledger, link.canary()));
-    let parts = Parts {
+    let parts = RunnerContext {
         executor: hands.executor,
         locks,
         ledger,

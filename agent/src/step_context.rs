@@ -9,15 +9,15 @@ use std::{
 };
 
 use grayfin_agent_core::entries::Event;
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
-    host_sequence::{Happened, Step},
+    host_sequence::{ReportKind, Step},
     plan::{HostPlan, Package, Plan, UpgradeMode},
-    rule::{broken, rule},
+    reason::Reason,
+    rule::{check_rule, mutant_active},
     text::{duration, millis},
     vouch::VouchedFact,
-    why::Reason,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -25,20 +25,20 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     config::Installation,
-    file_work::{Access, Accessing, FileWork},
-    files::Writes,
+    files::WriteWatcher,
+    io_tracker::{IoTracker, PendingIo, PendingIoGuard},
     process,
 };
 
 pub(crate) fn process_error(error: &process::Error, doing: &str) -> StepError {
-    StepError::new(error.code(), format!("{doing}: {}", chain(error)))
+    StepError::new(error.code(), format!("{doing}: {}", error_chain(error)))
 }
 
-/// What was seen, in words for people: `4 of 4 processes gone after 1.2 s`.
+/// A step's result for operators: `4 of 4 processes gone after 1.2 s`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Seen(pub String);
+pub struct StepSummary(pub String);
 
-impl<T: Into<String>> From<T> for Seen {
+impl<T: Into<String>> From<T> for StepSummary {
     fn from(text: T) -> Self {
         Self(text.into())
     }
@@ -67,9 +67,9 @@ impl StepError {
 /// A future behind a pointer, for ports that are used as trait objects.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What is to be done: the same for all steps of one sequence.
+/// The plan and identities that all steps of one sequence share.
 #[derive(Debug, Clone)]
-pub struct Work {
+pub struct StepInput {
     /// This host.
     pub host: HostId,
     /// The installation that is worked on.
@@ -114,23 +114,23 @@ pub trait Coordination: Send + Sync {
     /// Asks for a fresh permit until it is given, denied, or `limit` has passed.
     fn ask_permit<'a>(
         &'a self,
-        work: &'a Work,
+        work: &'a StepInput,
         nodes: &'a [NodeAlias],
         limit: Duration,
-    ) -> Boxed<'a, Result<(), Denied>>;
+    ) -> Boxed<'a, Result<(), PermitDenied>>;
 
     /// Fetches the package into `target`, which is written, synced and of the right length and
     /// SHA-256 after `Ok`. Fails if no coordinator has it.
     fn fetch_package<'a>(
         &'a self,
-        work: &'a Work,
+        work: &'a StepInput,
         package: &'a Package,
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>>;
 
     /// Waits until this host's DolphinDB controller, which was just started and has forgotten them, has its
     /// temporary settings again (S10). Says why it has not.
-    fn set_again<'a>(&'a self, _work: &'a Work) -> Boxed<'a, Result<(), String>> {
+    fn set_again<'a>(&'a self, _work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
@@ -138,22 +138,22 @@ pub trait Coordination: Send + Sync {
 /// Takes passing reports (progress, nodes); they may be lost.
 pub trait Reporting: Send + Sync {
     /// Hands one on. Never blocks.
-    fn passing(&self, step: Step, undo: bool, happened: Happened);
+    fn passing(&self, step: Step, undo: bool, happened: ReportKind);
 }
 
 /// What one call of a step is given. Cheap to clone; clones share everything.
 #[derive(Clone)]
 pub struct Context {
-    work: Arc<Work>,
+    work: Arc<StepInput>,
     step: Step,
     undo: bool,
     deadline: Instant,
-    stop: Stop,
+    stop: Canceller,
     records: Arc<dyn Records>,
     coordination: Arc<dyn Coordination>,
     reporting: Arc<dyn Reporting>,
     busy: Arc<watch::Sender<usize>>,
-    files: FileWork,
+    files: IoTracker,
     attempt: u32,
 }
 
@@ -175,7 +175,7 @@ const PERMIT_LIMIT: Duration = Duration::from_secs(30);
 impl Context {
     /// Makes the context of one sequence; the runner derives one per call with [`Self::for_step`].
     pub fn new(
-        work: Arc<Work>,
+        work: Arc<StepInput>,
         records: Arc<dyn Records>,
         coordination: Arc<dyn Coordination>,
         reporting: Arc<dyn Reporting>,
@@ -185,32 +185,32 @@ impl Context {
             step: Step::Stage,
             undo: false,
             deadline: Instant::now(),
-            stop: Stop::default(),
+            stop: Canceller::default(),
             records,
             coordination,
             reporting,
             busy: Arc::new(watch::Sender::new(0)),
-            files: FileWork::default(),
+            files: IoTracker::default(),
             attempt: 1,
         }
     }
 
     /// Derives the context for one call about `step`, with its limit and stop.
     #[must_use]
-    pub fn for_step(&self, step: Step, undo: bool, limit: Duration, stop: Stop) -> Self {
+    pub fn for_step(&self, step: Step, undo: bool, limit: Duration, stop: Canceller) -> Self {
         Self { step, undo, stop, deadline: Instant::now() + limit, ..self.clone() }
     }
 
     /// Derives that of the next call, which has nothing to do with what an earlier one has left behind. For the runner.
     #[must_use]
-    pub fn for_call(&self, files: &FileWork) -> Self {
+    pub fn for_call(&self, files: &IoTracker) -> Self {
         Self { busy: Arc::default(), files: files.next(), ..self.clone() }
     }
 
     /// Derives one for each other installation of this host, to look at it. The plan names none of its nodes.
     pub(crate) fn beside(&self) -> Vec<Self> {
         let of = |installation: &Arc<Installation>| {
-            let work = Work {
+            let work = StepInput {
                 installation: Arc::clone(installation),
                 plan: Arc::new(Plan { hosts: Vec::new(), down: None, ..self.plan().clone() }),
                 host_plan: HostPlan::bare(self.work.host.clone()),
@@ -228,13 +228,13 @@ impl Context {
     }
 
     /// Returns what this call does with files.
-    pub fn files(&self) -> &FileWork {
+    pub fn files(&self) -> &IoTracker {
         &self.files
     }
 
     /// Begins a change of the host that does not go through a disk's port, if this call still counts.
-    pub fn change(&self, path: &Path) -> Result<Accessing, StepError> {
-        self.files.change(path).map_err(|_| self.stopped(Why::Deadline))
+    pub fn change(&self, path: &Path) -> Result<PendingIoGuard, StepError> {
+        self.files.change(path).map_err(|_| self.stopped(CancelReason::Deadline))
     }
 
     /// Says which attempt at the step it is. For the runner.
@@ -244,7 +244,7 @@ impl Context {
     }
 
     /// Returns what is to be done.
-    pub fn work(&self) -> &Work {
+    pub fn work(&self) -> &StepInput {
         &self.work
     }
 
@@ -273,7 +273,7 @@ impl Context {
         self.work.token
     }
 
-    /// Returns the folder of this sequence alone. See [`Work::work_dir`].
+    /// Returns the folder of this sequence alone. See [`StepInput::work_dir`].
     pub fn work_dir(&self) -> &Path {
         &self.work.work_dir
     }
@@ -305,7 +305,7 @@ impl Context {
 
     /// Returns the wall clock in milliseconds since 1970, for display and names only.
     pub fn wall_ms(&self) -> u64 {
-        grayfin_proto::running::wall_ms()
+        grayfin_proto::clock::wall_ms()
     }
 
     /// Tells whether the first-start intent is durable: from then on nothing is undone.
@@ -335,25 +335,25 @@ impl Context {
         match self.stop.asked() {
             Some(why) => Err(self.stopped(why)),
             None if self.remaining().is_zero() || self.files.is_over() => {
-                Err(self.stopped(Why::Deadline))
+                Err(self.stopped(CancelReason::Deadline))
             }
             None => Ok(()),
         }
     }
 
     /// Waits for `future`, but no longer than the step's limit or an abort.
-    pub async fn until<T>(&self, future: impl Future<Output = T>) -> Result<T, StepError> {
+    pub async fn with_deadline<T>(&self, future: impl Future<Output = T>) -> Result<T, StepError> {
         tokio::select! {
             biased;
             why = self.stop.wait() => Err(self.stopped(why)),
-            () = tokio::time::sleep_until(self.deadline) => Err(self.stopped(Why::Deadline)),
+            () = tokio::time::sleep_until(self.deadline) => Err(self.stopped(CancelReason::Deadline)),
             done = future => Ok(done),
         }
     }
 
     /// Runs work that blocks a thread (copying, hashing, unzipping). The work must call
     /// [`Self::check`] often (at least every 100 ms or 4 MiB). Even if the returned future is dropped, the
-    /// runner waits for the work's end, unless it hangs: see [`crate::file_work`].
+    /// runner waits for the work's end, unless it hangs: see [`crate::io_tracker`].
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, StepError> + Send + 'static,
@@ -382,8 +382,8 @@ impl Context {
         self.check()?;
         let limit = PERMIT_LIMIT.min(self.remaining());
         let asking = self.coordination.ask_permit(&self.work, nodes, limit);
-        let answered = self.until(asking).await?;
-        if !broken("go-given") {
+        let answered = self.with_deadline(asking).await?;
+        if !mutant_active("go-given") {
             answered?;
         }
         Ok(StopPermit { nodes: nodes.to_vec(), asked_at: Instant::now() })
@@ -444,8 +444,12 @@ impl Context {
 
     /// Fetches the plan's package from the coordinator. See [`Coordination::fetch_package`].
     pub async fn fetch_package(&self, target: &Path) -> Result<(), StepError> {
-        self.until(self.coordination.fetch_package(&self.work, &self.work.plan.package, target))
-            .await?
+        self.with_deadline(self.coordination.fetch_package(
+            &self.work,
+            &self.work.plan.package,
+            target,
+        ))
+        .await?
     }
 
     /// See [`Coordination::set_again`].
@@ -455,13 +459,13 @@ impl Context {
 
     /// Tells how far the step is. May be called often; the runner thins it out.
     pub fn progress(&self, done: u64, total: u64, unit: &str) {
-        let happened = Happened::Progress { done, total, unit: unit.to_owned() };
+        let happened = ReportKind::Progress { done, total, unit: unit.to_owned() };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
-    /// Tells what became of a node: see [`Happened::Node`].
+    /// Tells what became of a node: see [`ReportKind::Node`].
     pub fn node(&self, alias: &NodeAlias, state: &str) {
-        let happened = Happened::Node { alias: alias.clone(), state: state.to_owned() };
+        let happened = ReportKind::Node { alias: alias.clone(), state: state.to_owned() };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
@@ -469,12 +473,12 @@ impl Context {
     pub fn trouble(&self, alias: &NodeAlias, why: &str, left: Duration) {
         let left = duration(millis(left));
         let message = format!("`{alias}` does not start, and is tried again for {left}: {why}");
-        let happened = Happened::Failed { code: Code::StartFailed, message };
+        let happened = ReportKind::Failed { code: Code::StartFailed, message };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
     /// Tells that a volume keeps this call waiting. For the runner.
-    pub fn hangs(&self, access: &Access) {
+    pub fn hangs(&self, access: &PendingIo) {
         let mut message = format!(
             "the volume of `{}` has not answered for {}",
             access.path.display(),
@@ -486,18 +490,18 @@ impl Context {
                  until it has returned, or the machine was restarted",
             );
         }
-        let happened = Happened::Failed { code: Code::VolumeSilent, message };
+        let happened = ReportKind::Failed { code: Code::VolumeSilent, message };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
-    fn stopped(&self, why: Why) -> StepError {
+    fn stopped(&self, why: CancelReason) -> StepError {
         let undo = if self.undo { "undoing " } else { "" };
         match why {
-            Why::Aborted => StepError::new(
+            CancelReason::Aborted => StepError::new(
                 Code::Aborted,
                 format!("{undo}step `{}` was aborted by an operator", self.step),
             ),
-            Why::Deadline => StepError::new(
+            CancelReason::Deadline => StepError::new(
                 Code::StepTimeout,
                 format!("{undo}step `{}` took longer than its limit", self.step),
             ),
@@ -538,28 +542,28 @@ fn from_json<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, StepErro
 // ----
 // Telling a running step to stop.
 
-/// Why a step has to stop.
+/// Why a step is cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum CancelReason {
     /// An operator aborted the rollout or asked for the host to be rolled back.
     Aborted,
     /// The step's limit has passed.
     Deadline,
 }
 
-/// Asks a running step to stop. The runner keeps it, steps see it through their [`Context`].
+/// Cancels a running step. The runner owns it; steps observe it through their [`Context`].
 #[derive(Debug, Clone)]
-pub struct Stop(Arc<watch::Sender<Option<Why>>>);
+pub struct Canceller(Arc<watch::Sender<Option<CancelReason>>>);
 
-impl Default for Stop {
+impl Default for Canceller {
     fn default() -> Self {
         Self(Arc::new(watch::Sender::new(None)))
     }
 }
 
-impl Stop {
+impl Canceller {
     /// Asks for it; the first reason stays.
-    pub fn ask(&self, why: Why) {
+    pub fn ask(&self, why: CancelReason) {
         self.0.send_if_modified(|now| {
             let first = now.is_none();
             if first {
@@ -570,12 +574,12 @@ impl Stop {
     }
 
     /// Returns the reason, once it was asked for.
-    pub fn asked(&self) -> Option<Why> {
+    pub fn asked(&self) -> Option<CancelReason> {
         *self.0.borrow()
     }
 
     /// Waits until it is asked for.
-    pub async fn wait(&self) -> Why {
+    pub async fn wait(&self) -> CancelReason {
         let mut seen = self.0.subscribe();
         loop {
             if let Some(why) = *seen.borrow_and_update() {
@@ -603,24 +607,24 @@ const PART: u32 = 10;
 /// A line in a log ends it after this part at the earliest: a node may write thousands in a second, also for our looks.
 const PART_AFTER_LINE: u32 = 100;
 
-/// Pauses that grow, within the step's limits. That a node answers on its port is no event, but mostly it says so in
-/// its log.
+/// Growing delays between polls, within the step's timeout. A write to a node's log ends a delay early, since a node
+/// that opens its port mostly logs it.
 #[derive(Debug)]
-pub(crate) struct Pauses {
+pub(crate) struct Backoff {
     begun: Instant,
-    logs: Writes,
+    logs: WriteWatcher,
 }
 
-impl Default for Pauses {
+impl Default for Backoff {
     fn default() -> Self {
-        Self { begun: Instant::now(), logs: Writes::default() }
+        Self { begun: Instant::now(), logs: WriteWatcher::default() }
     }
 }
 
-impl Pauses {
+impl Backoff {
     /// Makes some that a line in one of these logs ends.
     pub(crate) fn until_lines_in<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
-        Self { begun: Instant::now(), logs: Writes::to(logs) }
+        Self { begun: Instant::now(), logs: WriteWatcher::to(logs) }
     }
 
     /// Begins with the shortest one again.
@@ -638,7 +642,7 @@ impl Pauses {
                 tokio::time::sleep_until(now + waited / PART_AFTER_LINE).await;
             }
         };
-        Ok(ctx.until(tokio::time::timeout_at(now + next, line)).await?.is_ok())
+        Ok(ctx.with_deadline(tokio::time::timeout_at(now + next, line)).await?.is_ok())
     }
 }
 
@@ -665,7 +669,7 @@ impl StopPermit {
 
     /// Fails if it is too old, which is because of `why`.
     fn is_fresh(&self, why: &str) -> Result<(), StepError> {
-        if rule("go-fresh", self.age() <= PERMIT_FRESH_MAX) {
+        if check_rule("go-fresh", self.age() <= PERMIT_FRESH_MAX) {
             return Ok(());
         }
         let (age, max) = (duration(millis(self.age())), duration(millis(PERMIT_FRESH_MAX)));
@@ -673,17 +677,17 @@ impl StopPermit {
     }
 }
 
-/// Why there was no permit.
+/// Why the coordinator gave no permit to stop nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Denied {
+pub struct PermitDenied {
     /// What the coordinator's gates said; empty when nobody answered.
     pub reasons: Vec<Reason>,
     /// In a person's words.
     pub why: String,
 }
 
-impl From<Denied> for StepError {
-    fn from(denied: Denied) -> Self {
+impl From<PermitDenied> for StepError {
+    fn from(denied: PermitDenied) -> Self {
         let mut message = denied.why;
         for reason in &denied.reasons {
             message.push_str(&format!(

@@ -9,25 +9,27 @@ use std::{
 };
 
 use clap::Args;
-use grayfin_proto::{calling::chain, certificate_files::Misfit, command_line, service::Service};
+use grayfin_proto::{
+    certificate_files::CertMismatch, client::error_chain, command_line, service::Service,
+};
 use grayfin_types::{ClusterId, Code};
 
 use crate::{
-    config::{DatabaseTls, Error, Installation, Settings},
+    config::{AgentConfig, DatabaseTls, Error, Installation},
     ddb::Tls,
     probe::{Options, Prober},
 };
 
-/// Answers questions.
-pub(crate) trait Person {
+/// Asks the user; tests script the answers.
+pub(crate) trait Prompter {
     /// Tells whether there is anybody to ask.
     fn is_there(&self) -> bool;
 
     /// Asks something; an empty answer means what is offered.
-    fn ask(&mut self, question: &str, offered: &str) -> Result<String, Failure>;
+    fn ask(&mut self, question: &str, offered: &str) -> Result<String, CliError>;
 
     /// Asks for a password.
-    fn secret(&mut self, question: &str) -> Result<String, Failure>;
+    fn secret(&mut self, question: &str) -> Result<String, CliError>;
 
     /// Says something.
     fn tell(&mut self, text: &str);
@@ -40,16 +42,16 @@ pub(crate) struct Terminal {
     pub(crate) asks: bool,
 }
 
-impl Person for Terminal {
+impl Prompter for Terminal {
     fn is_there(&self) -> bool {
         self.asks
     }
 
-    fn ask(&mut self, question: &str, offered: &str) -> Result<String, Failure> {
+    fn ask(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
         command_line::ask_openly(question, offered).map_err(|e| gone(&e))
     }
 
-    fn secret(&mut self, question: &str) -> Result<String, Failure> {
+    fn secret(&mut self, question: &str) -> Result<String, CliError> {
         command_line::hidden(question).map_err(|e| gone(&e))
     }
 
@@ -59,17 +61,17 @@ impl Person for Terminal {
     }
 }
 
-fn gone(error: &io::Error) -> Failure {
-    Failure::usage(None, format!("nobody answered: {error}; nothing was changed"))
+fn gone(error: &io::Error) -> CliError {
+    CliError::usage(None, format!("nobody answered: {error}; nothing was changed"))
 }
 
 /// Asks for a yes.
-pub(crate) fn agrees(person: &mut impl Person, question: &str) -> Result<bool, Failure> {
+pub(crate) fn agrees(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
     Ok(is_yes(&person.ask(question, "yes")?))
 }
 
 /// The same where an empty answer means no.
-pub(crate) fn insists(person: &mut impl Person, question: &str) -> Result<bool, Failure> {
+pub(crate) fn insists(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
     Ok(is_yes(&person.ask(question, "no")?))
 }
 
@@ -78,9 +80,9 @@ fn is_yes(answer: &str) -> bool {
 }
 
 /// Certificate and key that do not belong together.
-pub(crate) fn misfit(file: &Path, error: &Misfit) -> Failure {
-    let words = format!("`[tls]` of `{}`: {}", file.display(), chain(error));
-    Failure::usage(Some(Code::BadIdentity), words)
+pub(crate) fn misfit(file: &Path, error: &CertMismatch) -> CliError {
+    let words = format!("`[tls]` of `{}`: {}", file.display(), error_chain(error));
+    CliError::usage(Some(Code::BadIdentity), words)
 }
 
 /// The host agent as a service.
@@ -89,9 +91,9 @@ pub(crate) const SERVICE: Service = Service {
     shipped: include_str!("../../deploy/systemd/grayfin-agent.service"),
 };
 
-/// Where everything goes.
+/// The folders of the host agent's configuration, secrets and data.
 #[derive(Debug, Clone)]
-pub(crate) struct OwnFolders {
+pub(crate) struct AgentFolders {
     /// `agent.toml`.
     pub(crate) config: PathBuf,
     /// Certificates and accounts.
@@ -102,9 +104,9 @@ pub(crate) struct OwnFolders {
     pub(crate) service: Option<Service>,
 }
 
-impl OwnFolders {
+impl AgentFolders {
     /// The machine's own folders for root; for others, and where a folder is named, all in one.
-    pub(crate) fn of(dir: Option<&Path>) -> Result<Self, Failure> {
+    pub(crate) fn of(dir: Option<&Path>) -> Result<Self, CliError> {
         let root = rustix::process::geteuid().is_root();
         let dir = match dir {
             Some(dir) => dir.to_owned(),
@@ -120,12 +122,15 @@ impl OwnFolders {
             None => {
                 let home = env::var_os("HOME").map(PathBuf::from).filter(|it| it.is_absolute());
                 let home = home.ok_or_else(|| {
-                    Failure::usage(None, "`HOME` is not set: name a folder with `--dir`".to_owned())
+                    CliError::usage(
+                        None,
+                        "`HOME` is not set: name a folder with `--dir`".to_owned(),
+                    )
                 })?;
                 home.join(".grayfin-agent")
             }
         };
-        let dir = std::path::absolute(dir).map_err(|e| Failure::usage(None, e.to_string()))?;
+        let dir = std::path::absolute(dir).map_err(|e| CliError::usage(None, e.to_string()))?;
         Ok(Self {
             config: dir.join("agent.toml"),
             secrets: dir.join("secrets"),
@@ -155,7 +160,7 @@ impl OwnFolders {
 
 /// The configuration that this account's host agent has, if `join` made one.
 fn own_config() -> Option<PathBuf> {
-    OwnFolders::of(None).ok().map(|places| places.config)
+    AgentFolders::of(None).ok().map(|places| places.config)
 }
 
 /// Where the configuration is, unless somebody chooses.
@@ -163,13 +168,13 @@ pub(crate) const CONFIG: &str = "/etc/grayfin/agent.toml";
 
 /// The configuration file.
 #[derive(Debug, Args)]
-pub(crate) struct Config {
+pub(crate) struct ConfigArg {
     /// The configuration file
     #[arg(long, value_name = "FILE", default_value = CONFIG)]
     pub(crate) config: PathBuf,
 }
 
-impl Config {
+impl ConfigArg {
     /// Returns the file; where there is none in the usual place, the one that `join` made without root.
     pub(crate) fn file(&self) -> PathBuf {
         let usual = self.config == Path::new(CONFIG) && !self.config.exists();
@@ -180,26 +185,26 @@ impl Config {
 
 /// The configuration file, and which installation of it.
 #[derive(Debug, Args)]
-pub(crate) struct Chosen {
+pub(crate) struct InstallationArgs {
     #[command(flatten)]
-    pub(crate) config: Config,
+    pub(crate) config: ConfigArg,
     /// The cluster; needed only if this host has installations of several
     #[arg(long)]
     pub(crate) cluster: Option<ClusterId>,
 }
 
-/// Why a verb failed: what it exits with and what it says.
+/// A failed command: exit code, error code and message.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct CliError {
     pub(crate) exit: u8,
     pub(crate) code: Option<Code>,
     pub(crate) words: String,
 }
 
-impl Failure {
+impl CliError {
     /// Refused, or failed for a reason that a person can act on.
     pub(crate) fn refused(code: Code, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self { exit: 1, code: Some(code), words: chain(error) }
+        Self { exit: 1, code: Some(code), words: error_chain(error) }
     }
 
     /// Bad command line or configuration.
@@ -225,7 +230,7 @@ impl Failure {
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         // Whoever reads has seen enough (`grayfin-agent backup list | head`): an end like any other.
         if error.kind() == io::ErrorKind::BrokenPipe {
@@ -237,11 +242,11 @@ impl From<io::Error> for Failure {
 
 /// Standard output for text that people read: a terminal obeys nothing in it.
 pub(crate) fn plain_output() -> impl Write {
-    command_line::Harmless(io::stdout().lock())
+    command_line::SanitizingWriter(io::stdout().lock())
 }
 
 /// Prints text for people, in lines that fit.
-pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), Failure> {
+pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), CliError> {
     let mut text = Vec::new();
     write(&mut text)?;
     let text = command_line::for_stdout(&String::from_utf8_lossy(&text));
@@ -249,28 +254,30 @@ pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Resul
 }
 
 /// Makes the runtime of a verb that ends again.
-pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
     crate::threads::for_command().map_err(|e| no_runtime(&e))
 }
 
-pub(crate) fn no_runtime(error: &io::Error) -> Failure {
-    Failure::internal(format!("start the runtime: {error}"))
+pub(crate) fn no_runtime(error: &io::Error) -> CliError {
+    CliError::internal(format!("start the runtime: {error}"))
 }
 
-pub(crate) fn load(file: &Path) -> Result<Settings, Failure> {
-    Settings::load(file).map_err(|e| {
+pub(crate) fn load(file: &Path) -> Result<AgentConfig, CliError> {
+    AgentConfig::load(file).map_err(|e| {
         let is = |wanted: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == wanted);
         let remedy = match (is(io::ErrorKind::NotFound), is(io::ErrorKind::PermissionDenied)) {
             (true, _) => ". `grayfin-agent join` makes it; `--config` names another one",
             (false, true) => ". Only its owner may: use `sudo`",
             (false, false) => "",
         };
-        Failure::usage(Some(e.code()), chain(&e) + remedy)
+        CliError::usage(Some(e.code()), error_chain(&e) + remedy)
     })
 }
 
 /// Loads the configuration and picks the installation.
-pub(crate) fn choose(chosen: &Chosen) -> Result<(Settings, Arc<Installation>), Failure> {
+pub(crate) fn choose(
+    chosen: &InstallationArgs,
+) -> Result<(AgentConfig, Arc<Installation>), CliError> {
     let settings = load(&chosen.config.file())?;
     let found = match (&chosen.cluster, settings.installations.as_slice()) {
         (None, [only]) => Some(Arc::clone(only)),
@@ -279,13 +286,13 @@ pub(crate) fn choose(chosen: &Chosen) -> Result<(Settings, Arc<Installation>), F
     };
     let installation = found.ok_or_else(|| {
         let known: Vec<_> = settings.installations.iter().map(|i| i.cluster.as_str()).collect();
-        Failure::usage(None, format!("name a cluster with `--cluster`: {}", known.join(", ")))
+        CliError::usage(None, format!("name a cluster with `--cluster`: {}", known.join(", ")))
     })?;
     Ok((settings, installation))
 }
 
 /// One prober for each installation.
-pub(crate) fn probers(settings: &Settings) -> Result<BTreeMap<ClusterId, Prober>, Failure> {
+pub(crate) fn probers(settings: &AgentConfig) -> Result<BTreeMap<ClusterId, Prober>, CliError> {
     let make = |installation: &Arc<Installation>| {
         Ok((installation.cluster.clone(), prober(settings, installation)?))
     };
@@ -294,9 +301,9 @@ pub(crate) fn probers(settings: &Settings) -> Result<BTreeMap<ClusterId, Prober>
 
 /// What asks an installation's nodes.
 pub(crate) fn prober(
-    settings: &Settings,
+    settings: &AgentConfig,
     installation: &Arc<Installation>,
-) -> Result<Prober, Failure> {
+) -> Result<Prober, CliError> {
     let tls = installation.database_tls.as_ref().map(database_tls).transpose()?;
     if tls.as_ref().is_none_or(|tls| tls.controllers_only) {
         tracing::warn!(
@@ -312,10 +319,10 @@ pub(crate) fn prober(
     ))
 }
 
-fn database_tls(settings: &DatabaseTls) -> Result<Tls, Failure> {
+fn database_tls(settings: &DatabaseTls) -> Result<Tls, CliError> {
     let bad = |why: String| {
         let text = format!("`ca` of `database_tls`, `{}`: {why}", settings.ca.display());
-        Failure::usage(Some(Code::ConfigUnreadable), text)
+        CliError::usage(Some(Code::ConfigUnreadable), text)
     };
     let authorities = std::fs::read(&settings.ca).map_err(|e| bad(e.to_string()))?;
     let mut tls = Tls::new(&authorities, settings.name.as_deref()).map_err(bad)?;
@@ -324,22 +331,22 @@ fn database_tls(settings: &DatabaseTls) -> Result<Tls, Failure> {
 }
 
 #[cfg(test)]
-pub(crate) mod played {
+pub(crate) mod scripted {
     use super::*;
 
     /// Gives these answers, and remembers what it was asked and told.
     #[derive(Debug, Default)]
-    pub(crate) struct Played {
+    pub(crate) struct ScriptedPrompter {
         pub(crate) answers: Vec<&'static str>,
         pub(crate) heard: Vec<String>,
     }
 
-    impl Played {
+    impl ScriptedPrompter {
         pub(crate) fn with(answers: &[&'static str]) -> Self {
             Self { answers: answers.iter().rev().copied().collect(), heard: Vec::new() }
         }
 
-        fn next(&mut self, question: &str, offered: &str) -> Result<String, Failure> {
+        fn next(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
             self.heard.push(format!("{question} [{offered}]"));
             match self.answers.pop() {
                 Some("") => Ok(offered.to_owned()),
@@ -349,16 +356,16 @@ pub(crate) mod played {
         }
     }
 
-    impl Person for Played {
+    impl Prompter for ScriptedPrompter {
         fn is_there(&self) -> bool {
             !self.answers.is_empty()
         }
 
-        fn ask(&mut self, question: &str, offered: &str) -> Result<String, Failure> {
+        fn ask(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
             self.next(question, offered)
         }
 
-        fn secret(&mut self, question: &str) -> Result<String, Failure> {
+        fn secret(&mut self, question: &str) -> Result<String, CliError> {
             self.next(question, "")
         }
 

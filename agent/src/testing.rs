@@ -18,17 +18,18 @@ use std::{
 use grayfin_agent_core::entries::Event;
 use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
-    host_sequence::{Happened, Step},
+    host_sequence::{ReportKind, Step},
     plan::{HostPlan, Package, Plan, UpgradeMode},
 };
 use serde_json::Value;
 
 use crate::{
-    config::{Hooks, Installation, StopBy, Units},
-    files::{Attributes, Disk, Folder, New, Owners, RealDisk, Space},
+    config::{Hooks, Installation, StopMethod, Units},
+    files::{Attributes, Disk, DiskSpace, Folder, NewEntry, OwnerPolicy, RealDisk},
     ledger::Storage,
     step_context::{
-        Boxed, Context, Coordination, Denied, Records, Reporting, StepError, Stop, Work,
+        Boxed, Canceller, Context, Coordination, PermitDenied, Records, Reporting, StepError,
+        StepInput,
     },
 };
 
@@ -79,11 +80,11 @@ pub struct FaultyDisk {
     born: u64,
     /// Where programs that do not come through here list the files that they write.
     others: Option<PathBuf>,
-    state: Mutex<State>,
+    state: Mutex<FaultState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct FaultState {
     fault: Fault,
     operations: u64,
     syncs: u64,
@@ -125,7 +126,7 @@ impl FaultyDisk {
     /// Makes one; `trash` must be an existing folder on the same file system, apart from the trees
     /// under test.
     pub fn new(trash: &Path, fault: Fault) -> Self {
-        let state = State { fault, ..State::default() };
+        let state = FaultState { fault, ..FaultState::default() };
         let born = BORN.fetch_add(1, Ordering::Relaxed);
         Self { trash: trash.to_path_buf(), born, others: None, state: Mutex::new(state) }
     }
@@ -204,19 +205,19 @@ impl FaultyDisk {
         Ok(())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FaultState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes what others have written since the last time.
-    fn hear_of_others(&self, state: &mut State) -> io::Result<()> {
+    fn hear_of_others(&self, state: &mut FaultState) -> io::Result<()> {
         let Some(list) = self.others.as_ref().filter(|list| list.exists()) else { return Ok(()) };
         state.dirty.extend(fs::read_to_string(list)?.lines().map(PathBuf::from));
         fs::remove_file(list)
     }
 
     /// Counts an operation that changes something and decides whether it may happen.
-    fn change(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn change(&self) -> io::Result<MutexGuard<'_, FaultState>> {
         let mut state = self.state();
         self.hear_of_others(&mut state)?;
         let number = state.operations;
@@ -236,14 +237,14 @@ impl FaultyDisk {
     }
 
     /// The same for one that makes durable what is there.
-    fn sync(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn sync(&self) -> io::Result<MutexGuard<'_, FaultState>> {
         let mut state = self.change()?;
         state.syncs += 1;
         Ok(state)
     }
 
     /// Keeps a file's inode under another name and returns that name.
-    fn keep(&self, state: &mut State, path: &Path) -> io::Result<PathBuf> {
+    fn keep(&self, state: &mut FaultState, path: &Path) -> io::Result<PathBuf> {
         let kept = self.trash.join(format!("{}-{}", self.born, state.trashed));
         state.trashed += 1;
         fs::hard_link(path, &kept)?;
@@ -251,7 +252,7 @@ impl FaultyDisk {
     }
 }
 
-impl State {
+impl FaultState {
     fn pend(&mut self, undo: Undo, names: &[&Path]) {
         let folders = names.iter().filter_map(|p| p.parent()).map(Path::to_path_buf).collect();
         self.pending.push(Pending { undo, folders });
@@ -405,18 +406,24 @@ impl Disk for FaultyDisk {
         Ok(())
     }
 
-    fn make(&self, new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+    fn make(
+        &self,
+        new: NewEntry<'_>,
+        path: &Path,
+        to: &Attributes,
+        owners: OwnerPolicy,
+    ) -> io::Result<()> {
         let mut state = self.change()?;
         RealDisk.make(new, path, to, owners)?;
         let undo = match new {
-            New::Folder => Undo::RemoveDir(path.into()),
-            New::Link(_) => Undo::RemoveFile(path.into()),
+            NewEntry::Folder => Undo::RemoveDir(path.into()),
+            NewEntry::Link(_) => Undo::RemoveFile(path.into()),
         };
         state.pend(undo, &[path]);
         Ok(())
     }
 
-    fn set_attributes(&self, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+    fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()> {
         drop(self.change()?);
         RealDisk.set_attributes(path, to, owners)
     }
@@ -426,13 +433,13 @@ impl Disk for FaultyDisk {
         file: &File,
         path: &Path,
         to: &Attributes,
-        owners: Owners,
+        owners: OwnerPolicy,
     ) -> io::Result<()> {
         drop(self.change()?);
         RealDisk.set_attributes_of(file, path, to, owners)
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let mut space = RealDisk.space(path)?;
         let state = self.state();
         if let Fault::Full(limit) = state.fault {
@@ -445,9 +452,9 @@ impl Disk for FaultyDisk {
 // ----
 // A disk that forgets: what was not synced is lost, in whole or in part, when the test says so.
 
-/// A file whose unsynced writes can be dropped. Clones are the same file.
+/// An in-memory file that can lose unsynced writes, as in a power failure. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct ForgetfulFile(Arc<Mutex<Content>>);
+pub struct LossyFile(Arc<Mutex<Content>>);
 
 #[derive(Debug, Default)]
 struct Content {
@@ -471,7 +478,7 @@ struct Content {
     unreadable: bool,
 }
 
-impl ForgetfulFile {
+impl LossyFile {
     /// Power is lost: unsynced writes are gone.
     pub fn lose_power(&self) {
         let mut content = self.content();
@@ -558,7 +565,7 @@ impl Content {
     }
 }
 
-impl Storage for ForgetfulFile {
+impl Storage for LossyFile {
     fn read(&mut self) -> io::Result<Vec<u8>> {
         let content = self.content();
         if content.unreadable {
@@ -654,7 +661,7 @@ pub fn installation(dir: &Path) -> Installation {
         start_controller: vec!["bash".to_owned(), "startController.sh".to_owned()],
         start_ddb_agent: vec!["bash".to_owned(), "startAgent.sh".to_owned()],
         user: None,
-        stop: StopBy::Signal,
+        stop: StopMethod::Signal,
         units: Units { systemctl: "/no/such/systemctl".to_owned(), names: BTreeMap::new() },
         database_tls: None,
         hooks: Hooks::default(),
@@ -664,14 +671,14 @@ pub fn installation(dir: &Path) -> Installation {
 }
 
 /// Makes work for host `host43` of cluster `trade`, whose plan is empty: tests change what they need.
-pub fn work() -> Work {
+pub fn work() -> StepInput {
     let host: HostId = "host43".parse().expect("a good id");
     let installation = installation(Path::new("/s"));
     let host_plan = HostPlan::bare(host.clone());
     let target: DdbVersion = "2.00.8.12".parse().expect("a good version");
     let plan = Plan::bare(installation.cluster.clone(), target, vec![host_plan.clone()]);
     let rollout: RolloutId = "r1".parse().expect("a good id");
-    Work {
+    StepInput {
         host,
         installation: Arc::new(installation),
         beside: Vec::new(),
@@ -684,22 +691,22 @@ pub fn work() -> Work {
     }
 }
 
-/// A ledger, coordinator and listener in one.
+/// Ledger, coordinator and report sink of a step under test.
 #[derive(Debug, Default)]
-pub struct PlayedSurroundings {
+pub struct FakeEnvironment {
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     records: Vec<Event>,
-    passing: Vec<(Step, bool, Happened)>,
+    passing: Vec<(Step, bool, ReportKind)>,
     first_start: bool,
     left_down: Option<Vec<NodeAlias>>,
     repeats: bool,
     backup_may_be_old: bool,
     asked: Vec<Vec<NodeAlias>>,
-    denied: Option<Denied>,
+    denied: Option<PermitDenied>,
     broken: Option<StepError>,
     package: Option<Vec<u8>>,
     meanwhile: Option<Meanwhile>,
@@ -714,16 +721,16 @@ impl std::fmt::Debug for Meanwhile {
     }
 }
 
-impl PlayedSurroundings {
+impl FakeEnvironment {
     /// Makes a context for one step of `work`, with a limit of one minute.
-    pub fn context(self: &Arc<Self>, work: Work, step: Step) -> Context {
+    pub fn context(self: &Arc<Self>, work: StepInput, step: Step) -> Context {
         let whole = Context::new(
             Arc::new(work),
             Arc::clone(self) as Arc<dyn Records>,
             Arc::clone(self) as Arc<dyn Coordination>,
             Arc::clone(self) as Arc<dyn Reporting>,
         );
-        whole.for_step(step, false, Duration::from_secs(60), Stop::default())
+        whole.for_step(step, false, Duration::from_secs(60), Canceller::default())
     }
 
     /// Everything that was recorded.
@@ -732,7 +739,7 @@ impl PlayedSurroundings {
     }
 
     /// Every passing report: step, undo, what.
-    pub fn passing(&self) -> Vec<(Step, bool, Happened)> {
+    pub fn passing(&self) -> Vec<(Step, bool, ReportKind)> {
         self.with(|inner| inner.passing.clone())
     }
 
@@ -742,7 +749,7 @@ impl PlayedSurroundings {
     }
 
     /// Says no to every permit from now on.
-    pub fn deny(&self, denied: Denied) {
+    pub fn deny(&self, denied: PermitDenied) {
         self.with(|inner| inner.denied = Some(denied));
     }
 
@@ -793,7 +800,7 @@ impl PlayedSurroundings {
     }
 }
 
-impl Records for PlayedSurroundings {
+impl Records for FakeEnvironment {
     fn append(&self, event: Event) -> Result<(), StepError> {
         if let Some(meanwhile) = self.with(|inner| inner.meanwhile.clone()) {
             meanwhile.0(&event);
@@ -846,13 +853,13 @@ impl Records for PlayedSurroundings {
     }
 }
 
-impl Coordination for PlayedSurroundings {
+impl Coordination for FakeEnvironment {
     fn ask_permit<'a>(
         &'a self,
-        _: &'a Work,
+        _: &'a StepInput,
         nodes: &'a [NodeAlias],
         _: Duration,
-    ) -> Boxed<'a, Result<(), Denied>> {
+    ) -> Boxed<'a, Result<(), PermitDenied>> {
         let answer = self.with(|inner| {
             inner.asked.push(nodes.to_vec());
             inner.denied.clone().map_or(Ok(()), Err)
@@ -862,7 +869,7 @@ impl Coordination for PlayedSurroundings {
 
     fn fetch_package<'a>(
         &'a self,
-        _: &'a Work,
+        _: &'a StepInput,
         package: &'a Package,
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>> {
@@ -876,8 +883,8 @@ impl Coordination for PlayedSurroundings {
     }
 }
 
-impl Reporting for PlayedSurroundings {
-    fn passing(&self, step: Step, undo: bool, happened: Happened) {
+impl Reporting for FakeEnvironment {
+    fn passing(&self, step: Step, undo: bool, happened: ReportKind) {
         self.with(|inner| inner.passing.push((step, undo, happened)));
     }
 }

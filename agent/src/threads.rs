@@ -92,14 +92,14 @@ mod tests {
     use std::{path::Path, sync::mpsc};
 
     use super::*;
-    use crate::files::{Disk, LookAt, RealDisk, Space, answers, changeable};
+    use crate::files::{Disk, DiskSpace, PathExt, RealDisk, answers, changeable};
 
     #[test]
     fn the_door_to_the_files_is_closed_to_threads_that_others_wait_for() {
         let ways: [fn(&Path) -> bool; 5] = [
             |path| path.is_folder(),
             |path| RealDisk.sync_dir(path).is_ok(),
-            |path| Space::of(path).is_ok(),
+            |path| DiskSpace::of(path).is_ok(),
             |path| changeable(path).is_ok(),
             |path| answers(path, Duration::from_secs(60)),
         ];

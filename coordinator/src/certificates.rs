@@ -11,16 +11,16 @@ use std::{
 };
 
 use grayfin_proto::{
-    calling::chain,
-    certificate_files::{self, Lifetime, Misfit, NotRenewed, day},
-    incoming,
-    running::system_ms,
+    certificate_files::{self, CertMismatch, RenewalError, Validity, day},
+    client::error_chain,
+    clock::system_ms,
+    server,
 };
 use grayfin_types::Code;
 
 use crate::{
     config::{self, Config},
-    shared::Shared,
+    context::CoordinatorContext,
 };
 
 /// Between two looks at the files. Months are left when the certificate is renewed; but what somebody
@@ -31,7 +31,7 @@ const LOOK_EVERY: Duration = Duration::from_mins(1);
 const TOLD_EVERY: Duration = Duration::from_hours(24);
 
 /// Looks after the certificate, for ever.
-pub(crate) async fn run(shared: Arc<Shared>, server: incoming::Server) -> Infallible {
+pub(crate) async fn run(shared: Arc<CoordinatorContext>, server: server::TlsServer) -> Infallible {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     let mut told: Option<(String, Instant)> = None;
     loop {
@@ -39,7 +39,7 @@ pub(crate) async fn run(shared: Arc<Shared>, server: incoming::Server) -> Infall
         let (shared, server) = (Arc::clone(&shared), server.clone());
         let looking = tokio::task::spawn_blocking(move || {
             let state = shared.store.state();
-            look(&shared.config, &state.coordinators.revoked, &server)
+            check_expiry(&shared.config, &state.coordinators.revoked, &server)
         });
         let looked = looking.await.unwrap_or_else(|error| Err(error.to_string()));
         let Err(trouble) = looked else { continue };
@@ -54,18 +54,18 @@ pub(crate) async fn run(shared: Arc<Shared>, server: incoming::Server) -> Infall
 
 /// Reads certificate and key again; open streams go on with the old ones. With a pair that does not fit
 /// nobody could connect any more.
-pub(crate) fn read_again(config: &Config, server: &incoming::Server) -> Result<(), String> {
-    config.tls.check().map_err(|e| chain(&e))?;
-    config.own_identity().map_err(|e| chain(&e))?;
-    server.reload().map_err(|e| chain(&e))
+pub(crate) fn read_again(config: &Config, server: &server::TlsServer) -> Result<(), String> {
+    config.tls.check().map_err(|e| error_chain(&e))?;
+    config.own_identity().map_err(|e| error_chain(&e))?;
+    server.reload().map_err(|e| error_chain(&e))
 }
 
 /// Uses what is new in the files, and renews the certificate if it is time. Otherwise it says what is in
 /// the way, and what to type.
-fn look(
+fn check_expiry(
     config: &Config,
     revoked: &BTreeSet<String>,
-    server: &incoming::Server,
+    server: &server::TlsServer,
 ) -> Result<(), String> {
     let unusable = |why: String| {
         let help = by_hand(config, config.issuer_dir.as_deref());
@@ -73,18 +73,18 @@ fn look(
             "{why}. This coordinator goes on with the certificate that it had, but could not start again. {help}"
         )
     };
-    if !server.is_current().map_err(|e| unusable(chain(&e)))? {
+    if !server.is_current().map_err(|e| unusable(error_chain(&e)))? {
         read_again(config, server).map_err(unusable)?;
         tracing::info!("there is another certificate: new connections get it");
     }
-    let life = config.tls.lifetime().map_err(|e| unusable(chain(&e)))?;
+    let life = config.tls.lifetime().map_err(|e| unusable(error_chain(&e)))?;
     let now_ms = system_ms();
     // One that is not valid yet was made while the clock was ahead.
     if !life.is_late(now_ms) && life.from_ms <= now_ms {
         return Ok(());
     }
     // The same key has the same number.
-    let serial = config.tls.serial().map_err(|e| unusable(chain(&e)))?;
+    let serial = config.tls.serial().map_err(|e| unusable(error_chain(&e)))?;
     let renewed = renew(config, revoked.contains(&serial));
     let life = renewed.map_err(|why| format!("{}. {why}", how_long(life, now_ms)))?;
     read_again(config, server).map_err(unusable)?;
@@ -96,7 +96,7 @@ fn look(
     Ok(())
 }
 
-fn how_long(life: Lifetime, now_ms: u64) -> String {
+fn how_long(life: Validity, now_ms: u64) -> String {
     let (from, until) = (day(life.from_ms), day(life.until_ms));
     if now_ms < life.from_ms {
         format!("this coordinator's certificate is not valid before {from}")
@@ -108,7 +108,7 @@ fn how_long(life: Lifetime, now_ms: u64) -> String {
 }
 
 /// Renews the certificate, or says why that is not possible, and what to type.
-fn renew(config: &Config, is_revoked: bool) -> Result<Lifetime, String> {
+fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
     let file = config.file.display();
     let Some(ca) = config.issuer_dir.as_deref() else {
         let why = format!("It is not renewed by itself: `issuer_dir` is not set in `{file}`");
@@ -123,12 +123,12 @@ fn renew(config: &Config, is_revoked: bool) -> Result<Lifetime, String> {
     }
     config.tls.renew_with(ca).map_err(|error| {
         let help = help(config, ca, &error);
-        format!("It could not be renewed: {}. {help}", chain(&error))
+        format!("It could not be renewed: {}. {help}", error_chain(&error))
     })
 }
 
 /// Says what to type when the CA in `issuer_dir` has not renewed the certificate.
-fn help(config: &Config, ca: &Path, error: &NotRenewed) -> String {
+fn help(config: &Config, ca: &Path, error: &RenewalError) -> String {
     let cannot_read = || {
         let (file, folder, key) = (config.file.display(), ca.display(), config.tls.key.display());
         format!(
@@ -136,27 +136,25 @@ fn help(config: &Config, ca: &Path, error: &NotRenewed) -> String {
         )
     };
     match error {
-        NotRenewed::Files(certificate_files::Error::Write { source, .. })
+        RenewalError::Files(certificate_files::Error::Write { source, .. })
             if source.kind() == io::ErrorKind::ReadOnlyFilesystem =>
         {
             config::how_to_open_folder(config.tls.cert.parent().unwrap_or_else(|| Path::new("/")))
         }
-        NotRenewed::Misfit(Misfit::Files(certificate_files::Error::Read { file, .. }))
-            if file.starts_with(ca) =>
-        {
-            cannot_read()
-        }
-        NotRenewed::Issuer(_) => cannot_read(),
-        NotRenewed::Misfit(Misfit::OtherCa { .. }) | NotRenewed::Names { .. } => {
+        RenewalError::Misfit(CertMismatch::Files(certificate_files::Error::Read {
+            file, ..
+        })) if file.starts_with(ca) => cannot_read(),
+        RenewalError::Issuer(_) => cannot_read(),
+        RenewalError::Misfit(CertMismatch::OtherCa { .. }) | RenewalError::Names { .. } => {
             by_hand(config, None)
         }
-        NotRenewed::Misfit(
-            Misfit::Files(_)
-            | Misfit::KeyAsCertificate(_)
-            | Misfit::CertificateAsKey(_)
-            | Misfit::OtherKey { .. },
+        RenewalError::Misfit(
+            CertMismatch::Files(_)
+            | CertMismatch::KeyAsCertificate(_)
+            | CertMismatch::CertificateAsKey(_)
+            | CertMismatch::OtherKey { .. },
         )
-        | NotRenewed::Files(_) => by_hand(config, Some(ca)),
+        | RenewalError::Files(_) => by_hand(config, Some(ca)),
     }
 }
 
@@ -182,7 +180,7 @@ mod tests {
     use grayfin_proto::{
         certificate_files,
         certificates::{self, Identity},
-        incoming,
+        server,
     };
 
     use super::*;
@@ -196,12 +194,12 @@ mod tests {
             certificates::make_ca(dir).unwrap();
         }
         let identity = Identity::Coordinator(1);
-        let terms = certificates::Terms { identity: &identity, clusters: &[], life };
+        let terms = certificates::CertParams { identity: &identity, clusters: &[], life };
         certificates::issue_as(dir, &terms, &dir.join(name)).unwrap();
     }
 
     /// Reads a configuration with these lines. Nothing is served.
-    fn configured(dir: &Path, lines: &str) -> (Config, incoming::Server) {
+    fn configured(dir: &Path, lines: &str) -> (Config, server::TlsServer) {
         certificate_files::install_provider();
         let text = format!(
             "id = 1\nstate_dir = \"state\"\nlisten = \"127.0.0.1:7430\"\n{lines}\n[tls]\nca = \"ca.pem\"\ncert = \"own.pem\"\nkey = \"own.key\"\n"
@@ -218,12 +216,12 @@ mod tests {
         let (config, server) = configured(dir.path(), "issuer_dir = \".\"");
         let (key, serial) = (fs::read(&config.tls.key).unwrap(), config.tls.serial().unwrap());
         assert!(config.tls.lifetime().unwrap().is_late(system_ms()));
-        look(&config, &BTreeSet::new(), &server).unwrap();
+        check_expiry(&config, &BTreeSet::new(), &server).unwrap();
         let after = config.tls.lifetime().unwrap();
         assert!(!after.is_late(system_ms()) && server.is_current().unwrap());
         assert_eq!(fs::read(&config.tls.key).unwrap(), key);
         assert_eq!(config.tls.serial().unwrap(), serial, "revoking one revokes both");
-        look(&config, &BTreeSet::new(), &server).unwrap();
+        check_expiry(&config, &BTreeSet::new(), &server).unwrap();
         assert_eq!(config.tls.lifetime().unwrap(), after, "once is enough");
     }
 
@@ -245,7 +243,7 @@ mod tests {
             ("issuer_dir = \".\"", &none, "write `", "sudo grayfin pki issue --dir /"),
         ] {
             let (config, server) = configured(dir, lines);
-            let told = look(&config, revoked, &server).unwrap_err();
+            let told = check_expiry(&config, revoked, &server).unwrap_err();
             assert!(told.contains("certificate expires on "), "{told}");
             assert!(told.contains(why) && told.contains(help), "{told} should name {why}, {help}");
             assert_eq!(config.tls.serial().unwrap(), serial);
@@ -260,11 +258,11 @@ mod tests {
         issue(dir.path(), "new", certificates::YEAR);
         let (config, server) = configured(dir.path(), "");
         fs::rename(file("new.pem"), file("own.pem")).unwrap();
-        let told = look(&config, &BTreeSet::new(), &server).unwrap_err();
+        let told = check_expiry(&config, &BTreeSet::new(), &server).unwrap_err();
         assert!(told.contains("does not belong to"), "{told}");
         assert!(!server.is_current().unwrap(), "nobody could connect with half of it");
         fs::rename(file("new.key"), file("own.key")).unwrap();
-        look(&config, &BTreeSet::new(), &server).unwrap();
+        check_expiry(&config, &BTreeSet::new(), &server).unwrap();
         assert!(server.is_current().unwrap());
     }
 }

@@ -13,7 +13,7 @@ use grayfin_proto::{certificate_files, certificates::Identity, documents};
 use grayfin_types::{ClusterId, plan::Policy, text};
 use serde::Deserialize;
 
-use crate::ways;
+use crate::notifiers;
 
 /// A length of time: `90s`, `500ms`, `2m`, `1h`; a bare number is seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,14 +45,14 @@ impl FromStr for Duration {
 /// `[packages]` of the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Limits {
+pub struct PackageLimits {
     /// The largest package. The vendor's have some hundred MiB.
     pub package_bytes_max: u64,
     /// What this coordinator sends in a second, to all who fetch packages together; 0 for no limit.
     pub bytes_per_second_max: u64,
 }
 
-impl Default for Limits {
+impl Default for PackageLimits {
     fn default() -> Self {
         // A quarter of a gigabit link, which it may share with the database.
         Self { package_bytes_max: 4 << 30, bytes_per_second_max: 32 << 20 }
@@ -116,10 +116,10 @@ pub enum Error {
     },
 }
 
-/// What the file says, as it is written.
+/// `coordinator.toml` before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fragment {
+struct RawConfig {
     id: u64,
     state_dir: PathBuf,
     listen: String,
@@ -132,25 +132,25 @@ struct Fragment {
     host_agents_max: u32,
     package_dir: Option<PathBuf>,
     issuer_dir: Option<PathBuf>,
-    tls: certificate_files::Files,
+    tls: certificate_files::TlsFiles,
     #[serde(default)]
-    packages: Limits,
+    packages: PackageLimits,
     #[serde(default)]
     language: Language,
-    notify: Option<ways::Fragment>,
-    web: Option<WebFragment>,
-    metrics: Option<MetricsFragment>,
+    notify: Option<notifiers::RawNotifyConfig>,
+    web: Option<RawWebConfig>,
+    metrics: Option<RawMetricsConfig>,
     #[serde(default)]
-    raft: Raft,
+    raft: RaftConfig,
     #[serde(default)]
     policy: Policy,
     #[serde(default)]
-    cluster: BTreeMap<ClusterId, ClusterFragment>,
+    cluster: BTreeMap<ClusterId, RawClusterConfig>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ClusterFragment {
+struct RawClusterConfig {
     // Read for its errors, which name the line; the values come from the merged tables.
     #[serde(default)]
     #[expect(dead_code, reason = "checked while it is read")]
@@ -159,13 +159,13 @@ struct ClusterFragment {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MetricsFragment {
+struct RawMetricsConfig {
     listen: String,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WebFragment {
+struct RawWebConfig {
     listen: String,
     url: Option<String>,
     cert: Option<PathBuf>,
@@ -176,25 +176,27 @@ struct WebFragment {
 
 /// `[web]` of the configuration.
 #[derive(Debug, Clone)]
-pub struct Web {
+pub struct WebConfig {
     /// Where it listens.
     pub listen: SocketAddr,
     /// Where browsers reach it, without a slash at the end.
     pub url: String,
     /// The site's certificate, or else the coordinator's; none for plain HTTP.
-    pub tls: Option<certificate_files::Files>,
+    pub tls: Option<certificate_files::TlsFiles>,
 }
 
-impl WebFragment {
-    fn check(self, config: &Config, base: &Path) -> Result<Web, Error> {
+impl RawWebConfig {
+    fn check(self, config: &Config, base: &Path) -> Result<WebConfig, Error> {
         let listen = address(&config.file, "web.listen", &self.listen)?;
         let own = config.tls.clone();
         let tls = match (self.cert, self.key) {
             (None, None) if !self.plain => Some(own),
             (None, None) if listen.ip().is_loopback() => None,
-            (Some(cert), Some(key)) if !self.plain => {
-                Some(certificate_files::Files { cert: base.join(cert), key: base.join(key), ..own })
-            }
+            (Some(cert), Some(key)) if !self.plain => Some(certificate_files::TlsFiles {
+                cert: base.join(cert),
+                key: base.join(key),
+                ..own
+            }),
             _ if self.plain => {
                 let why = "is only for a loopback address, and without `cert`: logins would cross the network in clear text";
                 return Err(config.value("web.plain", why));
@@ -220,14 +222,14 @@ impl WebFragment {
                 "must be `https://HOST` or `https://HOST:PORT`, without a path",
             ));
         }
-        Ok(Web { listen, url, tls })
+        Ok(WebConfig { listen, url, tls })
     }
 }
 
 /// Timing of the Raft engine, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Raft {
+pub struct RaftConfig {
     /// The leader speaks at least this often; also the deadline of one append, so it must exceed a
     /// follower's slow fsync (12.6 ms p99 measured on a 4 ms disk) plus the round trip.
     pub heartbeat_ms: u64,
@@ -238,7 +240,7 @@ pub struct Raft {
     pub election_max_ms: u64,
 }
 
-impl Default for Raft {
+impl Default for RaftConfig {
     fn default() -> Self {
         Self { heartbeat_ms: 150, election_min_ms: 450, election_max_ms: 750 }
     }
@@ -266,22 +268,22 @@ pub struct Config {
     /// Packages for hosts that have none; none if it does not serve any.
     pub package_dir: Option<PathBuf>,
     /// Limits of the packages that operators add.
-    pub packages: Limits,
+    pub packages: PackageLimits,
     /// That of notices, of reports, and of the page until its reader chooses.
     pub language: Language,
     /// How the site is told of rollouts; none if it is not.
-    pub notify: Option<ways::Settings>,
+    pub notify: Option<notifiers::NotifyConfig>,
     /// The page for browsers; none if there is none.
-    pub web: Option<Web>,
+    pub web: Option<WebConfig>,
     /// Where Prometheus reads; none if nowhere.
     pub metrics: Option<SocketAddr>,
     /// Where the CA is with which it renews certificates of host agents, and its own one; none if it
     /// renews none.
     pub issuer_dir: Option<PathBuf>,
     /// Certificate files.
-    pub tls: certificate_files::Files,
+    pub tls: certificate_files::TlsFiles,
     /// Timing of the Raft engine.
-    pub raft: Raft,
+    pub raft: RaftConfig,
     /// Limits where a cluster has none of its own.
     pub policy: Policy,
     /// Limits of single clusters, merged with the default ones.
@@ -305,7 +307,7 @@ impl Config {
     /// Checks a file's text; `file` is only named in errors.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let located = |e: &toml::de::Error| line_error(file, text, e);
-        let fragment: Fragment = toml::from_str(text).map_err(|e| located(&e))?;
+        let fragment: RawConfig = toml::from_str(text).map_err(|e| located(&e))?;
         let document: toml::Table = toml::from_str(text).map_err(|e| located(&e))?;
         let policies = merged_policies(file, &document, fragment.cluster.keys())?;
         let base = file.parent().unwrap_or_else(|| Path::new("."));
@@ -334,7 +336,7 @@ impl Config {
             web: None,
             metrics: metrics.transpose()?,
             issuer_dir: fragment.issuer_dir.map(|dir| base.join(dir)),
-            tls: certificate_files::Files {
+            tls: certificate_files::TlsFiles {
                 ca: base.join(fragment.tls.ca),
                 cert: base.join(fragment.tls.cert),
                 key: base.join(fragment.tls.key),
@@ -405,7 +407,7 @@ impl Config {
     }
 
     fn check_raft(&self) -> Result<(), Error> {
-        let Raft { heartbeat_ms, election_min_ms, election_max_ms } = self.raft;
+        let RaftConfig { heartbeat_ms, election_min_ms, election_max_ms } = self.raft;
         if heartbeat_ms < 10 {
             return Err(self.value("raft.heartbeat_ms", "must be at least 10"));
         }
@@ -566,7 +568,7 @@ key = "1.key"
         assert_eq!(config.tls.cert, Path::new("/pki/1.pem"));
         assert_eq!(config.advertise, "127.0.0.1:7430");
         assert_eq!(config.look_interval, Duration::from_secs(5));
-        assert_eq!(config.raft, Raft::default());
+        assert_eq!(config.raft, RaftConfig::default());
         assert_eq!(config.policy(&ClusterId::new("any").unwrap()), &Policy::default());
     }
 

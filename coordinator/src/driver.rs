@@ -13,24 +13,25 @@ use grayfin_coordinator_core::{
     Cmd, Decision, Response, State, View,
     apply::Violation,
     decide,
-    decide::{Look, Wanted},
-    state::{HostRun, Rollout, Staging},
+    decide::{DesiredRequests, ProbeDemand},
+    state::{HostRun, Rollout, StagingProgress},
 };
 use grayfin_types::{
     ClusterId, Code, Incarnation, RolloutId, Term,
     fleet::ClusterState,
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
-    why::Reason,
 };
 
 use crate::{
-    coordinators, fleet,
-    narrate::Narrator,
-    raft::{Leadership, Refused, monotonic_ms},
-    shared::{
-        Shared,
-        host_agents::{LARGE_FLEET, Tempo},
+    context::{
+        CoordinatorContext,
+        host_agents::{LARGE_FLEET, ProbeInterval},
     },
+    coordinators,
+    event_text::EventLogger,
+    fleet,
+    raft::{Leadership, StoreRefusal, monotonic_ms},
     windows::{self, Windows},
 };
 
@@ -48,9 +49,9 @@ const REST_MAX: Duration = Duration::from_millis(100);
 /// Between two tries to confirm a lead.
 const CONFIRM_AGAIN: Duration = Duration::from_millis(200);
 
-/// Why a term's driving ended.
+/// Why the driver loop ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum DriverExit {
     /// Another term began, or the lead is gone.
     LeadLost,
     /// The coordinator stops.
@@ -58,7 +59,7 @@ enum End {
 }
 
 /// Runs until the coordinator stops.
-pub async fn run(shared: Arc<Shared>) {
+pub async fn run(shared: Arc<CoordinatorContext>) {
     let mut leadership = shared.store.leadership();
     loop {
         let lead = tokio::select! {
@@ -77,7 +78,7 @@ pub async fn run(shared: Arc<Shared>) {
         // What was seen is the next leader's business; for this one it is old by the time it leads
         // again.
         shared.view.update(|view| *view = View::default());
-        if end == End::Stopped {
+        if end == DriverExit::Stopped {
             return;
         }
         tracing::warn!(term = %lead.term, "this coordinator does not lead any more");
@@ -86,20 +87,20 @@ pub async fn run(shared: Arc<Shared>) {
     }
 }
 
-async fn drive(shared: &Arc<Shared>, term: Term) -> End {
+async fn drive(shared: &Arc<CoordinatorContext>, term: Term) -> DriverExit {
     let mut leadership = shared.store.leadership();
     let lost = |l: &Leadership| !l.leads || l.term != term || l.fatal.is_some();
     tokio::select! {
-        () = shared.stopped() => End::Stopped,
+        () = shared.stopped() => DriverExit::Stopped,
         // Whatever the loop is at: it ends at once.
-        _ = leadership.wait_for(lost) => End::LeadLost,
-        () = rounds(shared, term) => End::LeadLost,
-        () = fleet::run(shared) => End::LeadLost,
+        _ = leadership.wait_for(lost) => DriverExit::LeadLost,
+        () = rounds(shared, term) => DriverExit::LeadLost,
+        () = fleet::run(shared) => DriverExit::LeadLost,
     }
 }
 
 /// Confirms and records the lead, then decides round after round. Returns when the lead is lost.
-async fn rounds(shared: &Arc<Shared>, term: Term) {
+async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
     if take_over(shared, term).await.is_err() {
         return;
     }
@@ -108,7 +109,7 @@ async fn rounds(shared: &Arc<Shared>, term: Term) {
     let mut changes = shared.store.changes();
     let mut seen = shared.view.changes();
     let violations = shared.store.violations();
-    let mut narrator = Narrator::new(&shared.store.state());
+    let mut narrator = EventLogger::new(&shared.store.state());
     let mut windows = Windows::default();
     loop {
         changes.borrow_and_update();
@@ -133,7 +134,7 @@ async fn rounds(shared: &Arc<Shared>, term: Term) {
                     () = tokio::time::sleep(tick) => {}
                 }
             }
-            Err(Refused::NotLeader { .. }) => return,
+            Err(StoreRefusal::NotLeader { .. }) => return,
             Err(refused) => {
                 tracing::warn!(%refused, "the coordinators could not record a decision; this one tries again");
                 tokio::time::sleep(CONFIRM_AGAIN).await;
@@ -142,12 +143,12 @@ async fn rounds(shared: &Arc<Shared>, term: Term) {
     }
 }
 
-async fn take_over(shared: &Shared, term: Term) -> Result<(), Refused> {
+async fn take_over(shared: &CoordinatorContext, term: Term) -> Result<(), StoreRefusal> {
     let store = &shared.store;
     loop {
         match store.linearizable().await {
             Ok(()) => break,
-            Err(Refused::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
+            Err(StoreRefusal::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
             Err(refused) => return Err(refused),
         }
     }
@@ -155,7 +156,7 @@ async fn take_over(shared: &Shared, term: Term) -> Result<(), Refused> {
     if store.state().group.is_empty() {
         // A group is founded before it grows. Whoever was added to one has to get its id from the others.
         if store.members().len() > 1 {
-            return Err(Refused::NotLeader { leader: None });
+            return Err(StoreRefusal::NotLeader { leader: None });
         }
         let group = uuid::Uuid::new_v4().to_string();
         commands.push(Cmd::Found { group, incarnation: Incarnation(1) });
@@ -164,20 +165,23 @@ async fn take_over(shared: &Shared, term: Term) -> Result<(), Refused> {
     loop {
         match store.propose_all(commands.clone()).await {
             Ok(_) => return Ok(()),
-            Err(Refused::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
+            Err(StoreRefusal::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
             Err(refused) => return Err(refused),
         }
     }
 }
 
 /// One round. Returns when the next one should follow at the latest; none for at once.
-async fn round(shared: &Shared, windows: &mut Windows) -> Result<Option<Duration>, Refused> {
+async fn round(
+    shared: &CoordinatorContext,
+    windows: &mut Windows,
+) -> Result<Option<Duration>, StoreRefusal> {
     let (begun, state) = (Instant::now(), shared.store.state());
     let openings = windows.renewed(&state);
     let look_interval = shared.config.look_interval;
     let (Decision { commands, wanted, waiting }, tempo) = shared.view.update_silently(|view| {
         let now = monotonic_ms();
-        windows::tell(view, openings);
+        windows::update_view(view, openings);
         view.tick(&state, now);
         view.look_after(&state, now);
         let mut decision = decide(&state, view, now);
@@ -185,7 +189,7 @@ async fn round(shared: &Shared, windows: &mut Windows) -> Result<Option<Duration
         let pace = pace(&state, view, &mut decision, now, look_interval);
         let whole = decision.wanted.looks.iter().filter(|look| look.whole_cluster);
         let scans = whole.map(|look| (look.cluster.clone(), view.known_scan(&look.cluster)));
-        let tempo = Tempo { look_interval, pace, scans: scans.collect() };
+        let tempo = ProbeInterval { look_interval, pace, scans: scans.collect() };
         (decision, tempo)
     });
     if !waiting.is_empty() {
@@ -227,16 +231,19 @@ async fn round(shared: &Shared, windows: &mut Windows) -> Result<Option<Duration
 
 /// Tells whether nothing is under way. A campaign may wait for days, for an approval or a window: it counts only while
 /// it watches upgraded clusters, and how long their nodes are away.
-fn is_idle(state: &State, wanted: &Wanted) -> bool {
+fn is_idle(state: &State, wanted: &DesiredRequests) -> bool {
     let mut members = state.fleet.active().into_iter().flat_map(|it| it.members.values());
-    *wanted == Wanted::default()
+    *wanted == DesiredRequests::default()
         && state.unfinished().next().is_none()
         && members.all(|member| member.state != ClusterState::Soaking)
 }
 
 /// Stops every rollout that runs, also those that somebody starts or resumes later: an invariant is broken, which is a
 /// fault of ours.
-async fn halt_all(shared: &Shared, violations: &[Violation]) -> Result<Option<Duration>, Refused> {
+async fn halt_all(
+    shared: &CoordinatorContext,
+    violations: &[Violation],
+) -> Result<Option<Duration>, StoreRefusal> {
     let text: Vec<String> = violations.iter().map(|v| format!("{}: {}", v.id, v.detail)).collect();
     let runs = |state: RolloutState| {
         // Others are not halted.
@@ -284,7 +291,7 @@ pub(crate) fn doze() {
 // look interval, and one that waits for hours must not be looked at ten times a second.
 //
 // One rule serves every wait: look again after a twentieth of the time that it has taken so far. Only a soak's end is
-// known, so its last look comes exactly then. `shared/host_agents.rs` keeps to this pace. It never spends more
+// known, so its last look comes exactly then. `context/host_agents.rs` keeps to this pace. It never spends more
 // than half of the time on looks, and looks at once when something has just happened.
 
 /// The shortest time between two looks. Half of it is lost on average with each wait; closer looks would cost the
@@ -347,7 +354,7 @@ fn waits_for_looks(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
         },
         RolloutState::Verifying => true,
         RolloutState::Staging => {
-            !rollout.hosts.iter().any(|run| !run.ended() && run.staging == Staging::Ordered)
+            !rollout.hosts.iter().any(|run| !run.ended() && run.staging == StagingProgress::Ordered)
         }
         RolloutState::Halted
         | RolloutState::Aborting
@@ -375,9 +382,9 @@ fn soak_left(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Duration> {
     Some(Duration::from_millis(end.saturating_sub(now_ms)))
 }
 
-fn ask_host(looks: &mut Vec<Look>, run: &HostRun, cluster: &ClusterId) {
+fn ask_host(looks: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &ClusterId) {
     if !looks.iter().any(|l| l.host == run.host && &l.cluster == cluster) {
-        looks.push(Look {
+        looks.push(ProbeDemand {
             host: run.host.clone(),
             cluster: cluster.clone(),
             whole_cluster: false,

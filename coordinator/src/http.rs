@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{Extension, Router};
-use grayfin_proto::incoming::Place;
+use grayfin_proto::server::CallSlot;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
@@ -14,7 +14,7 @@ use hyper_util::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::shared::Shared;
+use crate::context::CoordinatorContext;
 
 /// Whoever has not shown within this time who he is keeps no place from others.
 const STRANGER_MAX: Duration = Duration::from_secs(30);
@@ -24,18 +24,18 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Comes with each request of a connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Visit(Arc<Mutex<Client>>);
+pub(crate) struct ConnectInfo(Arc<Mutex<Client>>);
 
 #[derive(Debug, Default)]
 struct Client {
     is_known: bool,
     /// What counts the connection: for its address at first, then for the person.
-    _places: Vec<Place>,
+    _places: Vec<CallSlot>,
 }
 
-impl Visit {
+impl ConnectInfo {
     /// Begins a visit that is counted by these places until somebody shows who he is.
-    pub(crate) fn anonymous(places: Vec<Place>) -> Self {
+    pub(crate) fn anonymous(places: Vec<CallSlot>) -> Self {
         Self(Arc::new(Mutex::new(Client { is_known: false, _places: places })))
     }
 
@@ -45,7 +45,7 @@ impl Visit {
     }
 
     /// The same, if `count` finds a place for it among the person's connections. Tells whether it may stay.
-    pub(crate) fn let_stay_counted(&self, count: impl FnOnce() -> Option<Place>) -> bool {
+    pub(crate) fn let_stay_counted(&self, count: impl FnOnce() -> Option<CallSlot>) -> bool {
         let mut client = self.client();
         if !client.is_known
             && let Some(place) = count()
@@ -62,9 +62,9 @@ impl Visit {
 
 /// Serves it to its end, or until the coordinator stops.
 pub(crate) async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    visit: Visit,
+    visit: ConnectInfo,
     routes: Router,
 ) {
     let service = TowerToHyperService::new(routes.layer(Extension(visit.clone())));

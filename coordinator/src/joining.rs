@@ -12,18 +12,18 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd, Response as Applied, State, apply,
     state::{
-        Admits, JoinToken as Kept, JoinToken, Used,
-        commands::Stamped,
-        joining::{Admission, Join, Party},
+        JoinToken as Kept, JoinToken, TokenScope, TokenUse,
+        commands::StampedCmd,
+        joining::{Admission, Join, Joiner},
     },
 };
 use grayfin_proto::{
     WIRE,
     certificates::{self, Identity},
+    clock::wall_ms,
     documents,
-    incoming::Connection,
     joining::{self, Fingerprint},
-    running::wall_ms,
+    server::ClientConnection,
     v1::{
         ControlAnswer, CoordinatorJoins, Document, Empty, Greeting, HostJoins, HostName,
         JoinAnswer, JoinRequest, KnownCluster, TokenAnswer, TokenName, TokenRequest,
@@ -40,11 +40,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    calls::{self, bad_request, bounded, check_reason, control_answer},
+    auth::{self, bad_request, bounded, check_reason, control_answer},
+    context::CoordinatorContext,
     coordinators::{self, leads, must_lead},
     operators::CONTROL_MAX,
-    raft::{Refused, sha256_hex},
-    shared::Shared,
+    raft::{StoreRefusal, sha256_hex},
 };
 
 // ----
@@ -68,13 +68,13 @@ const CLUSTERS_MAX: usize = 64;
 /// The `Joining` service of this coordinator.
 #[derive(Debug, Clone)]
 struct JoiningService {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
 }
 
 /// Serves those who have no certificate, until the coordinator is told to stop.
 pub(crate) async fn run(
-    shared: Arc<Shared>,
-    joining: ReceiverStream<io::Result<Connection>>,
+    shared: Arc<CoordinatorContext>,
+    joining: ReceiverStream<io::Result<ClientConnection>>,
 ) -> Infallible {
     let service = JoiningServer::new(JoiningService { shared: Arc::clone(&shared) })
         .max_decoding_message_size(REQUEST_MAX);
@@ -100,20 +100,20 @@ fn refused_with(code: Code, why: impl Into<String>) -> JoinAnswer {
 }
 
 /// Reads a file of the CA.
-async fn read(file: &Path) -> Result<String, No> {
+async fn read(file: &Path) -> Result<String, JoinFailure> {
     tokio::fs::read_to_string(file).await.map_err(|e| {
         tracing::error!(error = %e, file = %file.display(), "the CA cannot be read");
         refused("the coordinator cannot read its CA: its log says why").into()
     })
 }
 
-/// Why there is no whole answer: one that says no, or none at all.
-enum No {
+/// A failed join: a refusal, or a gRPC error.
+enum JoinFailure {
     Answer(Box<JoinAnswer>),
     Call(Status),
 }
 
-impl From<JoinAnswer> for No {
+impl From<JoinAnswer> for JoinFailure {
     fn from(answer: JoinAnswer) -> Self {
         Self::Answer(Box::new(answer))
     }
@@ -124,11 +124,11 @@ fn ensure_would_join(
     state: &State,
     known: &JoinToken,
     token: &str,
-    party: Party,
-) -> Result<(), No> {
+    party: Joiner,
+) -> Result<(), JoinFailure> {
     let join =
         Join { token: token.to_owned(), secret: known.secret.clone(), key: String::new(), party };
-    let command = Stamped::new(wall_ms(), Cmd::Admission(Admission::Join(join)));
+    let command = StampedCmd::new(wall_ms(), Cmd::Admission(Admission::Join(join)));
     if let Applied::Refused { code, why } =
         apply(&mut state.clone(), &command, &sha256_hex).response
     {
@@ -138,7 +138,7 @@ fn ensure_would_join(
 }
 
 impl JoiningService {
-    async fn answer(&self, request: JoinRequest) -> Result<JoinAnswer, No> {
+    async fn answer(&self, request: JoinRequest) -> Result<JoinAnswer, JoinFailure> {
         if request.wire != WIRE {
             return Err(refused(format!(
                 "its version of Grayfin does not fit these coordinators (wire version {}, not {WIRE}): install the same version of Grayfin on both sides",
@@ -148,10 +148,10 @@ impl JoiningService {
         }
         match leads(&self.shared).await {
             Ok(()) => {}
-            Err(Refused::NotLeader { leader: Some((_, leader)) }) => {
+            Err(StoreRefusal::NotLeader { leader: Some((_, leader)) }) => {
                 return Ok(JoinAnswer { leader, ..JoinAnswer::default() });
             }
-            Err(other) => return Err(No::Call(calls::refused(&other))),
+            Err(other) => return Err(JoinFailure::Call(auth::refused(&other))),
         }
         let state = self.shared.store.state();
         let secret = joining::hash_of(&request.secret);
@@ -183,8 +183,8 @@ impl JoiningService {
         known: &JoinToken,
         token: &str,
         host: &HostJoins,
-    ) -> Result<JoinAnswer, No> {
-        let Admits::Host(only) = &known.admits else {
+    ) -> Result<JoinAnswer, JoinFailure> {
+        let TokenScope::Host(only) = &known.admits else {
             return Err(refused("the token is for a coordinator, not for a host").into());
         };
         let named = only.as_ref().map_or(host.name.as_str(), HostId::as_str);
@@ -208,7 +208,7 @@ impl JoiningService {
                 state,
                 known,
                 token,
-                Party::Host {
+                Joiner::Host {
                     name,
                     machine: host.machine.clone(),
                     addresses: BTreeSet::new(),
@@ -226,7 +226,7 @@ impl JoiningService {
     }
 
     /// Refuses a name under which somebody else works now.
-    fn ensure_free(&self, name: &HostId) -> Result<(), No> {
+    fn ensure_free(&self, name: &HostId) -> Result<(), JoinFailure> {
         if self.shared.view.read(|view| view.is_connected(name)) {
             return Err(refused(format!(
                 "another host agent is connected as `{name}`: choose another name with `--host`; if this machine is to take its place, stop that one first"
@@ -236,8 +236,8 @@ impl JoiningService {
         self.shared.awaits(name).map_or(Ok(()), |why| Err(refused(why).into()))
     }
 
-    fn try_coordinator(&self, known: &JoinToken) -> Result<JoinAnswer, No> {
-        let good = known.admits == Admits::Coordinator && known.is_open(wall_ms());
+    fn try_coordinator(&self, known: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
+        let good = known.admits == TokenScope::Coordinator && known.is_open(wall_ms());
         if !good {
             return Err(refused(
                 "the token is not for a coordinator, was used, or has expired: `grayfin token create --coordinator` makes a new one",
@@ -253,7 +253,7 @@ impl JoiningService {
         known: &JoinToken,
         token: &str,
         host: HostJoins,
-    ) -> Result<JoinAnswer, No> {
+    ) -> Result<JoinAnswer, JoinFailure> {
         let name = HostId::new(host.name).map_err(|e| refused(e.to_string()))?;
         let clusters = host.clusters.into_iter().map(ClusterId::new).collect::<Result<Vec<_>, _>>();
         let clusters = clusters.map_err(|e| refused(e.to_string()))?;
@@ -270,7 +270,7 @@ impl JoiningService {
         if !again {
             self.ensure_free(&name)?;
         }
-        let party = Party::Host {
+        let party = Joiner::Host {
             name: name.clone(),
             machine: host.machine,
             addresses: host.addresses.into_iter().collect(),
@@ -301,7 +301,7 @@ impl JoiningService {
         known: &JoinToken,
         token: &str,
         one: CoordinatorJoins,
-    ) -> Result<JoinAnswer, No> {
+    ) -> Result<JoinAnswer, JoinFailure> {
         let key = certificates::key_of(&one.request).map_err(|e| refused(e.to_string()))?;
         let operator = Identity::Operator(one.operator.clone());
         if !matches!(operator.to_string().parse(), Ok(Identity::Operator(_)))
@@ -312,11 +312,11 @@ impl JoiningService {
             );
         }
         let next = coordinators::next_number(&self.shared);
-        self.join(known, token, key, Party::Coordinator(next)).await?;
+        self.join(known, token, key, Joiner::Coordinator(next)).await?;
         // Whoever asks again has a number already.
         let state = self.shared.store.state();
         let used = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
-        let id = used.and_then(Used::coordinator);
+        let id = used.and_then(TokenUse::coordinator);
         let id = id.ok_or_else(|| refused("the token was revoked in the same moment"))?;
         let certificate = self.issue(Identity::Coordinator(id), Vec::new(), one.request).await?;
         let operator_certificate = self.issue(operator, Vec::new(), one.operator_request).await?;
@@ -340,21 +340,21 @@ impl JoiningService {
         known: &JoinToken,
         token: &str,
         key: String,
-        party: Party,
-    ) -> Result<(), No> {
+        party: Joiner,
+    ) -> Result<(), JoinFailure> {
         let join = Join { token: token.to_owned(), secret: known.secret.clone(), key, party };
         let applied = self.shared.store.propose(Cmd::Admission(Admission::Join(join))).await;
-        match applied.map_err(|e| No::Call(calls::refused(&e)))? {
+        match applied.map_err(|e| JoinFailure::Call(auth::refused(&e)))? {
             Applied::Done => Ok(()),
             Applied::Refused { code, why } => Err(refused_with(code, why).into()),
-            Applied::Ignored { why } => Err(No::Call(Status::unavailable(why))),
+            Applied::Ignored { why } => Err(JoinFailure::Call(Status::unavailable(why))),
             other @ (Applied::Enrolled { .. }
             | Applied::Started { .. }
             | Applied::Allotted { .. }
             | Applied::Committed { .. }
-            | Applied::Go { .. }) => {
-                Err(No::Call(Status::internal(format!("GF9999: joining was answered {other:?}"))))
-            }
+            | Applied::Go { .. }) => Err(JoinFailure::Call(Status::internal(format!(
+                "GF9999: joining was answered {other:?}"
+            )))),
         }
     }
 
@@ -363,33 +363,34 @@ impl JoiningService {
         identity: Identity,
         clusters: Vec<String>,
         request: String,
-    ) -> Result<String, No> {
+    ) -> Result<String, JoinFailure> {
         let ca = self.issuer_dir()?;
         let issued = tokio::task::spawn_blocking(move || {
-            let terms = certificates::Terms {
+            let terms = certificates::CertParams {
                 identity: &identity,
                 clusters: &clusters,
                 life: certificates::YEAR,
             };
             certificates::grant(&ca, &terms, &request)
         });
-        let issued = issued.await.map_err(|e| No::Call(Status::internal(e.to_string())))?;
+        let issued =
+            issued.await.map_err(|e| JoinFailure::Call(Status::internal(e.to_string())))?;
         issued.map_err(|e| {
             tracing::error!(error = %e, "a certificate could not be issued");
             refused("the coordinator cannot issue certificates: its log says why. When that is mended, `grayfin token create` makes another token").into()
         })
     }
 
-    fn issuer_dir(&self) -> Result<std::path::PathBuf, No> {
+    fn issuer_dir(&self) -> Result<std::path::PathBuf, JoinFailure> {
         let dir = self.shared.config.issuer_dir.clone();
         dir.ok_or_else(|| refused("this coordinator issues no certificates (`issuer_dir`)").into())
     }
 
-    async fn ca(&self) -> Result<String, No> {
+    async fn ca(&self) -> Result<String, JoinFailure> {
         read(&self.shared.config.tls.ca).await
     }
 
-    async fn issuer_file(&self, name: &str) -> Result<String, No> {
+    async fn issuer_file(&self, name: &str) -> Result<String, JoinFailure> {
         let file = self.issuer_dir()?.join(name);
         read(&file).await
     }
@@ -446,11 +447,11 @@ impl Joining for JoiningService {
         let peer = request.remote_addr();
         match self.answer(request.into_inner()).await {
             Ok(answer) => Ok(Response::new(answer)),
-            Err(No::Answer(answer)) => {
+            Err(JoinFailure::Answer(answer)) => {
                 tracing::warn!(?peer, why = answer.why, "somebody could not join");
                 Ok(Response::new(*answer))
             }
-            Err(No::Call(status)) => Err(status),
+            Err(JoinFailure::Call(status)) => Err(status),
         }
     }
 }
@@ -464,23 +465,23 @@ const VALID_MAX: Duration = Duration::from_hours(30 * 24);
 /// The `Admission` service of this coordinator.
 #[derive(Debug, Clone)]
 pub struct AdmissionService {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
 }
 
 impl AdmissionService {
     /// Serves operators, and hosts that leave.
-    pub const fn new(shared: Arc<Shared>) -> Self {
+    pub const fn new(shared: Arc<CoordinatorContext>) -> Self {
         Self { shared }
     }
 
     async fn propose(&self, with: &str, wish: Admission) -> Result<Applied, Status> {
         must_lead(&self.shared).await?;
         let applied = self.shared.store.propose_signed(with, Cmd::Admission(wish)).await;
-        applied.map_err(|e| calls::refused(&e))
+        applied.map_err(|e| auth::refused(&e))
     }
 
     async fn create(&self, request: Request<TokenRequest>) -> Result<TokenAnswer, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let wish = request.into_inner();
         let host = match wish.host.as_str() {
             "" => None,
@@ -507,7 +508,8 @@ impl AdmissionService {
             joining::JoinToken::make(Fingerprint::of(&ca), coordinators.clone(), host.clone());
         let made = made.ok_or_else(|| unusable(&"the system has no randomness"))?;
         let until_ms = wall_ms().saturating_add(wish.valid_ms);
-        let admits = if wish.coordinator { Admits::Coordinator } else { Admits::Host(host) };
+        let admits =
+            if wish.coordinator { TokenScope::Coordinator } else { TokenScope::Host(host) };
         let offer = Admission::Offer {
             id: made.id.clone(),
             secret: joining::hash_of(made.secret()),
@@ -535,7 +537,7 @@ impl AdmissionService {
     }
 
     async fn list(&self, request: &Request<Empty>) -> Result<Document, Status> {
-        calls::operator(request)?;
+        auth::operator(request)?;
         must_lead(&self.shared).await?;
         let (state, now_ms) = (self.shared.store.state(), wall_ms());
         let lines: Vec<JoinTokenLine> =
@@ -548,7 +550,7 @@ impl AdmissionService {
         &self,
         host: HostId,
         reason: String,
-        by: calls::Operator,
+        by: auth::Operator,
     ) -> Result<ControlAnswer, Status> {
         tracing::info!(%host, by = by.name, "a host leaves");
         let leave = Admission::Leave { host: host.clone(), reason, by: by.name };
@@ -560,7 +562,7 @@ impl AdmissionService {
     }
 
     async fn remove(&self, request: Request<HostName>) -> Result<ControlAnswer, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let HostName { name, reason } = request.into_inner();
         let host = HostId::new(name).map_err(|e| bad_request(&e.to_string()))?;
         check_reason(&reason)?;
@@ -578,7 +580,7 @@ impl AdmissionService {
     }
 
     fn greeting(&self, request: &Request<Empty>) -> Result<Greeting, Status> {
-        let who = calls::identity(request)?;
+        let who = auth::identity(request)?;
         let shared = &self.shared;
         let leader = shared.leadership().leader;
         let mut greeting = Greeting {
@@ -606,9 +608,9 @@ fn line(id: &str, kept: &Kept, now_ms: u64) -> JoinTokenLine {
         None => "open".to_owned(),
     };
     let admits = match &kept.admits {
-        Admits::Host(Some(host)) => host.to_string(),
-        Admits::Host(None) => "any host".to_owned(),
-        Admits::Coordinator => "a coordinator".to_owned(),
+        TokenScope::Host(Some(host)) => host.to_string(),
+        TokenScope::Host(None) => "any host".to_owned(),
+        TokenScope::Coordinator => "a coordinator".to_owned(),
     };
     let (by, until_ms) = (kept.by.clone(), kept.until_ms);
     JoinTokenLine { id: id.to_owned(), admits, state, by, until_ms }
@@ -631,7 +633,7 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
         &self,
         request: Request<TokenName>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let id = request.into_inner().id;
         let (token, by_name) = (id.chars().take(32).collect::<String>(), &by.name);
         tracing::info!(token, by = by_name, "a token is revoked");
@@ -648,9 +650,9 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
     }
 
     async fn leave(&self, request: Request<Empty>) -> Result<Response<ControlAnswer>, Status> {
-        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
         let certificate = certificates::serial_of_peer(&request);
-        let by = calls::Operator { name: format!("host {host}"), certificate };
+        let by = auth::Operator { name: format!("host {host}"), certificate };
         let reason = "`grayfin-agent leave`".to_owned();
         bounded(CONTROL_MAX, self.leave(host, reason, by)).await
     }

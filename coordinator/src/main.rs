@@ -3,6 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    grayfin_proto::running::warn_of_test_switches();
+    grayfin_proto::logging::warn_of_test_switches();
     grayfin_coordinator::cli::main(std::env::args_os())
 }

@@ -13,28 +13,28 @@ use axum::{
 };
 use grayfin_coordinator_core::{
     State, View, fleet,
-    situation::{self, lists, outlook},
+    status_view::{self, impact, lists},
 };
 use grayfin_proto::{
     certificates::{self, Identity},
-    incoming::Connection,
-    running::wall_ms,
+    clock::wall_ms,
+    server::ClientConnection,
 };
 use grayfin_types::{
     fleet::CampaignState,
     rollout::{RolloutState, RolloutStatus},
-    situation::{HostGroup, Standing},
+    status_view::{HostGroup, RolloutHealth},
 };
 use prometheus::{GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::Connected;
 
-use crate::{coordinators::leads, http, raft::monotonic_ms, shared::Shared};
+use crate::{context::CoordinatorContext, coordinators::leads, http, raft::monotonic_ms};
 
 /// Serves until the coordinator stops.
 pub(crate) async fn serve(
-    shared: Arc<Shared>,
-    mut connections: impl Stream<Item = io::Result<Connection>> + Unpin,
+    shared: Arc<CoordinatorContext>,
+    mut connections: impl Stream<Item = io::Result<ClientConnection>> + Unpin,
 ) {
     let routes = Router::new().route("/metrics", get(scrape)).with_state(Arc::clone(&shared));
     loop {
@@ -45,14 +45,19 @@ pub(crate) async fn serve(
         let chain = connection.connect_info().peer_certs().unwrap_or_default();
         let who = chain.first().and_then(|own| certificates::of_certificate(own).ok());
         let routes = routes.clone().layer(Extension(who));
-        tokio::spawn(http::serve(Arc::clone(&shared), connection, http::Visit::default(), routes));
+        tokio::spawn(http::serve(
+            Arc::clone(&shared),
+            connection,
+            http::ConnectInfo::default(),
+            routes,
+        ));
     }
 }
 
 async fn scrape(
-    Given(shared): Given<Arc<Shared>>,
+    Given(shared): Given<Arc<CoordinatorContext>>,
     Extension(who): Extension<Option<Identity>>,
-    Extension(visit): Extension<http::Visit>,
+    Extension(visit): Extension<http::ConnectInfo>,
 ) -> Response {
     if !matches!(who, Some(Identity::Viewer(_) | Identity::Operator(_))) {
         return (StatusCode::FORBIDDEN, "metrics are for a viewer's certificate\n").into_response();
@@ -68,7 +73,7 @@ async fn scrape(
     }
 }
 
-type Written = prometheus::Result<()>;
+type WriteResult = prometheus::Result<()>;
 
 /// The samples of one scrape.
 #[derive(Default)]
@@ -84,7 +89,7 @@ impl Samples {
         help: &str,
         labels: &[(&str, &str)],
         value: impl Into<f64>,
-    ) -> Written {
+    ) -> WriteResult {
         if !self.gauges.contains_key(name) {
             let names: Vec<&str> = labels.iter().map(|(name, _)| *name).collect();
             let gauge = GaugeVec::new(Opts::new(name, help), &names)?;
@@ -102,7 +107,7 @@ fn seconds(ms: u64) -> f64 {
 }
 
 /// Blocks.
-fn gather(shared: &Shared, leads: bool) -> prometheus::Result<String> {
+fn gather(shared: &CoordinatorContext, leads: bool) -> prometheus::Result<String> {
     let mut out = Samples::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     out.set("grayfin_build_info", "The coordinator's version.", &version, 1)?;
@@ -132,7 +137,7 @@ fn gather(shared: &Shared, leads: bool) -> prometheus::Result<String> {
     TextEncoder::new().encode_to_string(&out.registry.gather())
 }
 
-fn hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> Written {
+fn hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteResult {
     for line in lists::enrolled(state, view, now_ms) {
         for cluster in &line.clusters {
             let at = [("cluster", cluster.as_str()), ("host", line.host.as_str())];
@@ -183,10 +188,10 @@ fn hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> Written 
 /// The newest one of a cluster.
 fn rollout(
     out: &mut Samples,
-    shared: &Shared,
+    shared: &CoordinatorContext,
     (state, view, now_ms): (&State, &View, u64),
     status: &RolloutStatus,
-) -> Written {
+) -> WriteResult {
     use RolloutState as S;
     let Some(rollout) = state.rollouts.get(&status.id) else { return Ok(()) };
     let cluster = ("cluster", status.cluster.as_str());
@@ -214,7 +219,7 @@ fn rollout(
             one == status.state,
         )?;
     }
-    let now = situation::of(state, rollout, status, Some((view, now_ms)), wall_ms());
+    let now = status_view::of(state, rollout, status, Some((view, now_ms)), wall_ms());
     for (group, word) in [
         (HostGroup::ToCome, "to_come"),
         (HostGroup::InTurn, "in_turn"),
@@ -226,7 +231,7 @@ fn rollout(
         out.set("grayfin_rollout_hosts", "Its hosts.", &[cluster, ("group", word)], count as f64)?;
     }
     let at = [cluster];
-    let needs = matches!(now.standing, Standing::NeedsPerson | Standing::Halted);
+    let needs = matches!(now.standing, RolloutHealth::NeedsPerson | RolloutHealth::Halted);
     out.set(
         "grayfin_rollout_needs_person",
         "1 if it does not go on without a person.",
@@ -242,7 +247,7 @@ fn rollout(
     if let Some(ended_ms) = status.ended_ms {
         out.set("grayfin_rollout_end_timestamp_seconds", "When it ended.", &at, seconds(ended_ms))?;
     } else {
-        let urgent = outlook::of(state, view, rollout, now_ms).urgent;
+        let urgent = impact::of(state, view, rollout, now_ms).urgent;
         out.set(
             "grayfin_rollout_urgent",
             "1 if the database may not serve, or nobody knows.",
@@ -277,7 +282,7 @@ fn rollout(
     Ok(())
 }
 
-fn fleet(out: &mut Samples, state: &State, view: &View) -> Written {
+fn fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
     for line in fleet::shown(state, view).clusters {
         let at = [("cluster", line.cluster.as_str())];
         out.set(

@@ -12,10 +12,10 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, State, notices::Waits, situation::outlook, state::commands::NoticeAct,
+    Cmd, State, notices::WaitTracker, state::commands::NoticeAction, status_view::impact,
 };
 use grayfin_proto::{
-    running::wall_ms,
+    clock::wall_ms,
     v1::{Empty, NoticeWay, NoticesTried, notices_server::Notices},
 };
 use grayfin_types::{Code, notices::Notice, text::millis};
@@ -23,10 +23,10 @@ use tokio::{task::JoinSet, time::Instant};
 use tonic::{Request, Response, Status};
 
 use crate::{
-    calls,
+    auth,
+    context::{CoordinatorContext, DeliveryFailures},
+    notifiers::{DeliveryError, Message, NotifyConfig},
     raft::monotonic_ms,
-    shared::{Shared, Unsent},
-    ways::{Failure, Message, Settings},
 };
 
 /// How often it is looked whether there is something to tell.
@@ -47,20 +47,19 @@ const PAUSES: [Duration; 8] = [
     Duration::from_mins(60),
 ];
 
-/// What came of one way: its place, its name and the outcome.
-type Tried = (usize, String, Result<(), Failure>);
+/// A notifier's index and name, and the result of its delivery.
+type DeliveryResult = (usize, String, Result<(), DeliveryError>);
 
-/// What telling needs.
-struct Round<'a> {
-    settings: &'a Settings,
-    unsent: &'a Unsent,
+struct DeliveryContext<'a> {
+    settings: &'a NotifyConfig,
+    unsent: &'a DeliveryFailures,
     /// Adds how things stand now.
     message: &'a dyn Fn(&Notice) -> Message,
 }
 
-/// How far a notice is, in this coordinator's lead.
+/// Attempts and backoff of one notification. Not replicated: a new leader starts again.
 #[derive(Debug)]
-struct Telling {
+struct DeliveryState {
     /// Rounds that were begun: each tries every way that has not worked yet.
     count: usize,
     /// When the next round is due; none if it was given up.
@@ -68,10 +67,10 @@ struct Telling {
     /// Ways that took it: only the others are tried again.
     told: BTreeSet<usize>,
     /// The ways that are tried now. Nobody waits for them: another notice may be more urgent.
-    trying: JoinSet<Tried>,
+    trying: JoinSet<DeliveryResult>,
 }
 
-impl Telling {
+impl DeliveryState {
     fn new() -> Self {
         let (next, told, trying) = (Some(Instant::now()), BTreeSet::new(), JoinSet::new());
         Self { count: 0, next, told, trying }
@@ -79,8 +78,8 @@ impl Telling {
 
     /// Hears what came of the last round, and begins the next one when it is due. Tells whether there is nothing
     /// more to do.
-    fn go_on(&mut self, notice: &Notice, round: &Round<'_>) -> bool {
-        let Round { settings, unsent, message } = round;
+    fn go_on(&mut self, notice: &Notice, round: &DeliveryContext<'_>) -> bool {
+        let DeliveryContext { settings, unsent, message } = round;
         let mut heard = false;
         while let Some(tried) = self.trying.try_join_next() {
             heard = true;
@@ -108,20 +107,25 @@ impl Telling {
         self.next.is_none()
     }
 
-    fn begin(&mut self, message: &Message, settings: &Settings) {
+    fn begin(&mut self, message: &Message, settings: &NotifyConfig) {
         self.count += 1;
         for (number, way) in settings.ways.iter().enumerate() {
             if !self.told.contains(&number) {
                 let (way, message, limit) = (way.clone(), message.clone(), settings.limit);
                 self.trying.spawn(async move {
-                    let told = way.tell(&message, limit).await;
+                    let told = way.send(&message, limit).await;
                     (number, way.name(), told)
                 });
             }
         }
     }
 
-    fn hear(&mut self, notice: &Notice, (number, way, told): Tried, unsent: &Unsent) {
+    fn hear(
+        &mut self,
+        notice: &Notice,
+        (number, way, told): DeliveryResult,
+        unsent: &DeliveryFailures,
+    ) {
         unsent.note(notice, &way, &told);
         let notice = notice.id.as_str();
         match told {
@@ -129,7 +133,7 @@ impl Telling {
                 tracing::info!(notice, way, "a notice was sent");
                 self.told.insert(number);
             }
-            Err(Failure { why, .. }) => {
+            Err(DeliveryError { why, .. }) => {
                 let (code, attempt) = (Code::NoticeFailed, self.count);
                 tracing::warn!(%code, notice, way, attempt, why, "a notice could not be sent");
             }
@@ -144,22 +148,22 @@ impl Telling {
 }
 
 /// Tells what there is to tell, until the coordinator stops.
-pub async fn run(shared: Arc<Shared>) {
+pub async fn run(shared: Arc<CoordinatorContext>) {
     tokio::select! {
         () = shared.stopped() => {}
         () = work(&shared) => {}
     }
 }
 
-async fn work(shared: &Shared) {
-    let mut all: BTreeMap<String, Telling> = BTreeMap::new();
-    let mut waits = Waits::default();
+async fn work(shared: &CoordinatorContext) {
+    let mut all: BTreeMap<String, DeliveryState> = BTreeMap::new();
+    let mut waits = WaitTracker::default();
     loop {
         tokio::time::sleep(TICK).await;
         if !shared.drives() {
             // Whoever leads now tells it anyway; but no command of the site is ended half-way for that.
             all.retain(|_, telling| telling.is_under_way());
-            waits = Waits::default();
+            waits = WaitTracker::default();
             continue;
         }
         let state = shared.store.state();
@@ -175,13 +179,16 @@ async fn work(shared: &Shared) {
             let since_ms = shared.view.read(|view| view.fleet.since_ms);
             let led_ms = since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
             pending.retain(|it| all.contains_key(&it.id) || may_begin(led_ms, || message(it)));
-            let over =
-                tell(&Round { settings, unsent: &shared.unsent, message }, &pending, &mut all);
+            let over = start_deliveries(
+                &DeliveryContext { settings, unsent: &shared.unsent, message },
+                &pending,
+                &mut all,
+            );
             ids.retain(|id| over.contains(id));
         }
         drop(state);
         if !ids.is_empty() {
-            commands.push(Cmd::Notice(NoticeAct::Told { ids }));
+            commands.push(Cmd::Notice(NoticeAction::Told { ids }));
         }
         if !commands.is_empty()
             && let Err(refused) = shared.store.propose_all(commands).await
@@ -196,11 +203,11 @@ fn may_begin(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
     led_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
 }
 
-fn message(shared: &Shared, state: &State, notice: &Notice) -> Message {
+fn message(shared: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
     let rollout = notice.rollout.as_ref().and_then(|id| state.rollouts.get(id));
     let outlook = shared.view.read(|view| match rollout {
-        Some(rollout) => outlook::of(state, view, rollout, monotonic_ms()),
-        None => outlook::of_all(state, view, monotonic_ms()),
+        Some(rollout) => impact::of(state, view, rollout, monotonic_ms()),
+        None => impact::of_all(state, view, monotonic_ms()),
     });
     let path = rollout.map_or_else(|| "fleet".to_owned(), |it| format!("rollout/{}", it.id));
     let page = shared.config.web.as_ref().map(|web| format!("{}/{path}", web.url));
@@ -209,11 +216,15 @@ fn message(shared: &Shared, state: &State, notice: &Notice) -> Message {
 }
 
 /// Tells what is due. Returns the ids of what need not be told any more.
-fn tell(round: &Round<'_>, pending: &[Notice], all: &mut BTreeMap<String, Telling>) -> Vec<String> {
+fn start_deliveries(
+    round: &DeliveryContext<'_>,
+    pending: &[Notice],
+    all: &mut BTreeMap<String, DeliveryState>,
+) -> Vec<String> {
     all.retain(|id, _| pending.iter().any(|notice| &notice.id == id));
     let mut over = Vec::new();
     for notice in pending {
-        let telling = all.entry(notice.id.clone()).or_insert_with(Telling::new);
+        let telling = all.entry(notice.id.clone()).or_insert_with(DeliveryState::new);
         if telling.go_on(notice, round) {
             over.push(notice.id.clone());
         }
@@ -227,12 +238,12 @@ fn tell(round: &Round<'_>, pending: &[Notice], all: &mut BTreeMap<String, Tellin
 /// The `Notices` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct NoticeService {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
 }
 
 impl NoticeService {
     /// Serves operators.
-    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) const fn new(shared: Arc<CoordinatorContext>) -> Self {
         Self { shared }
     }
 }
@@ -241,7 +252,7 @@ impl NoticeService {
 impl Notices for NoticeService {
     /// Whoever leads: each one may have to tell some day.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
-        let by = calls::operator(&request)?.name;
+        let by = auth::operator(&request)?.name;
         let coordinator = self.shared.store.id();
         let text = format!("A test by {by}: coordinator {coordinator} can send you notices");
         let id = format!("test-{}", uuid::Uuid::new_v4().simple());
@@ -254,9 +265,9 @@ impl Notices for NoticeService {
         for (number, way) in settings.ways.iter().cloned().enumerate() {
             let (message, limit) = (message.clone(), settings.limit);
             trying.spawn(async move {
-                let problem = match way.tell(&message, limit).await {
+                let problem = match way.send(&message, limit).await {
                     Ok(()) => String::new(),
-                    Err(failure) => failure.words(),
+                    Err(failure) => failure.describe(),
                 };
                 (number, NoticeWay { way: way.name(), problem })
             });
@@ -273,24 +284,24 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::ways::Way;
+    use crate::notifiers::Notifier;
 
-    fn shell(script: &str, folder: &Path) -> Way {
+    fn shell(script: &str, folder: &Path) -> Notifier {
         let script = format!("cd '{}'; {script}", folder.display());
-        Way::Command(["sh", "-c", script.as_str()].map(str::to_owned).to_vec())
+        Notifier::Command(["sh", "-c", script.as_str()].map(str::to_owned).to_vec())
     }
 
     /// Goes on with them until the one with this id need not be told any more.
     async fn until_over(
         id: &str,
-        settings: &Settings,
+        settings: &NotifyConfig,
         pending: &[Notice],
-        all: &mut BTreeMap<String, Telling>,
+        all: &mut BTreeMap<String, DeliveryState>,
     ) {
         let over = async {
             let message = &|notice: &Notice| Message::test(notice.clone());
-            let round = Round { settings, unsent: &Unsent::default(), message };
-            while !tell(&round, pending, all).iter().any(|one| one == id) {
+            let round = DeliveryContext { settings, unsent: &DeliveryFailures::default(), message };
+            while !start_deliveries(&round, pending, all).iter().any(|one| one == id) {
                 // Nobody waits for the pause.
                 let resting = all.values_mut().filter(|one| one.trying.is_empty());
                 resting.for_each(|one| one.next = one.next.map(|_| Instant::now()));
@@ -311,7 +322,7 @@ mod tests {
     #[test]
     fn a_new_leader_wakes_nobody_before_it_has_looked() {
         let message = |urgent| {
-            let outlook = outlook::Outlook { urgent, ..outlook::Outlook::default() };
+            let outlook = impact::ImpactSummary { urgent, ..impact::ImpactSummary::default() };
             Message { outlook, ..Message::test(notice("a")) }
         };
         assert!(may_begin(0, || message(false)));
@@ -325,7 +336,7 @@ mod tests {
         let good = shell("cat >> good", dir.path());
         let bad = shell("cat >> bad; test $(wc -l < bad) = 3", dir.path());
         let limit = Duration::from_secs(60);
-        let mut settings = Settings { ways: vec![good, bad], limit, wait: limit };
+        let mut settings = NotifyConfig { ways: vec![good, bad], limit, wait: limit };
         let (pending, mut all) = ([notice("a")], BTreeMap::new());
         until_over("a", &settings, &pending, &mut all).await;
         assert_eq!((lines(dir.path(), "good"), lines(dir.path(), "bad")), (1, 3));
@@ -346,7 +357,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let hangs = shell("read line; case $line in *slow*) sleep 600;; esac", dir.path());
         let limit = Duration::from_secs(600);
-        let settings = Settings { ways: vec![hangs], limit, wait: limit };
+        let settings = NotifyConfig { ways: vec![hangs], limit, wait: limit };
         let (pending, mut all) = ([notice("slow"), notice("quick")], BTreeMap::new());
         until_over("quick", &settings, &pending, &mut all).await;
         assert!(all.get_mut("slow").unwrap().is_under_way());

@@ -4,20 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
     Cmd, Response as Applied, State, lost_state,
-    situation::lists as core_status,
     state::{
         Rollout,
-        commands::{Action, Control},
+        commands::{Control, ControlAction},
     },
+    status_view::lists as core_status,
     vouching,
 };
 use grayfin_proto::{
+    clock::wall_ms,
     documents,
-    incoming::{CallLimits, Place},
-    running::wall_ms,
+    server::{CallSlot, ConcurrencyLimits},
     v1::{
-        ControlAction, ControlAnswer, ControlRequest, CoordinatorsAnswer, CoordinatorsRequest,
-        Document, Empty, RevokedCertificates, RolloutName, StartAnswer, StartRequest, WatchRequest,
+        self, ControlAnswer, ControlRequest, CoordinatorsAnswer, CoordinatorsRequest, Document,
+        Empty, RevokedCertificates, RolloutName, StartAnswer, StartRequest, WatchRequest,
         operator_server::Operator,
     },
 };
@@ -27,11 +27,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use crate::{
-    calls::{self, bad_request, bounded, check_reason, check_request_id, control_answer, read},
+    auth::{self, bad_request, bounded, check_reason, check_request_id, control_answer, read},
+    context::{CoordinatorContext, events::EventSubscriber},
     coordinators::{self, leads, must_lead},
     planning,
-    raft::{Error, Refused, monotonic_ms},
-    shared::{Shared, events::Follower},
+    raft::{Error, StoreRefusal, monotonic_ms},
 };
 
 /// A plan waits up to 45 s for fresh facts.
@@ -46,13 +46,13 @@ const WATCHES_MAX: usize = 1_024;
 /// The `Operator` service of this coordinator.
 #[derive(Debug, Clone)]
 pub struct OperatorService {
-    shared: Arc<Shared>,
-    watches: Arc<CallLimits>,
+    shared: Arc<CoordinatorContext>,
+    watches: Arc<ConcurrencyLimits>,
 }
 
 impl OperatorService {
     /// Serves operators and viewers.
-    pub fn new(shared: Arc<Shared>) -> Self {
+    pub fn new(shared: Arc<CoordinatorContext>) -> Self {
         Self { shared, watches: Arc::default() }
     }
 
@@ -61,47 +61,51 @@ impl OperatorService {
     async fn is_stale(&self) -> Result<bool, Status> {
         match leads(&self.shared).await {
             Ok(()) => Ok(false),
-            Err(elsewhere @ Refused::NotLeader { leader: Some(_) }) => {
-                Err(calls::refused(&elsewhere))
+            Err(elsewhere @ StoreRefusal::NotLeader { leader: Some(_) }) => {
+                Err(auth::refused(&elsewhere))
             }
             Err(_) => Ok(true),
         }
     }
 
     async fn plan(&self, request: Request<Document>) -> Result<Document, Status> {
-        let by = calls::viewer(&request)?;
+        let by = auth::viewer(&request)?;
         let wanted: PlanRequest = read("PlanRequest", Some(request.get_ref()))?;
         planning::plan(&self.shared, wanted, by).await.map(documents::wrap_with_facts)
     }
 
     async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let wish = request.into_inner();
         let wanted: PlanRequest = read("PlanRequest", wish.request.as_ref())?;
         planning::start(&self.shared, &wish, wanted, by).await
     }
 
-    async fn status(&self, request: Request<RolloutName>) -> Result<Aged, Status> {
+    async fn status(&self, request: Request<RolloutName>) -> Result<PossiblyStale, Status> {
         self.status_of(request, false).await
     }
 
-    async fn renew_turn(&self, request: Request<RolloutName>) -> Result<Aged, Status> {
+    async fn renew_turn(&self, request: Request<RolloutName>) -> Result<PossiblyStale, Status> {
         // A waiting client calls four times a second, so only a refusal is logged.
-        if !calls::is_operator(&request) {
-            calls::operator(&request)?;
+        if !auth::is_operator(&request) {
+            auth::operator(&request)?;
         }
         self.status_of(request, true).await
     }
 
-    async fn status_of(&self, request: Request<RolloutName>, renews: bool) -> Result<Aged, Status> {
-        let by = calls::viewer(&request)?;
-        let acts = calls::is_operator(&request);
+    async fn status_of(
+        &self,
+        request: Request<RolloutName>,
+        renews: bool,
+    ) -> Result<PossiblyStale, Status> {
+        let by = auth::viewer(&request)?;
+        let acts = auth::is_operator(&request);
         let stale = self.is_stale().await?;
         let state = self.shared.store.state();
         let rollout = match find(&state, request.get_ref()) {
             // Perhaps it was started since.
             Err(_) if stale => {
-                return Err(calls::refused(&Refused::NotLeader { leader: None }));
+                return Err(auth::refused(&StoreRefusal::NotLeader { leader: None }));
             }
             found => found?,
         };
@@ -117,22 +121,22 @@ impl OperatorService {
         if let Some(now) = &mut status.situation {
             now.unsent = self.shared.unsent.of(&status.id, acts);
         }
-        Ok(Aged { document: documents::wrap_with_facts(status), stale })
+        Ok(PossiblyStale { document: documents::wrap_with_facts(status), stale })
     }
 
-    async fn list(&self, request: Request<Empty>) -> Result<Aged, Status> {
-        calls::viewer(&request)?;
+    async fn list(&self, request: Request<Empty>) -> Result<PossiblyStale, Status> {
+        auth::viewer(&request)?;
         let stale = self.is_stale().await?;
         let state = self.shared.store.state();
         let list = self.shared.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
             core_status::list_in_words(&state, live, wall_ms())
         });
-        Ok(Aged { document: documents::wrap_with_facts(list), stale })
+        Ok(PossiblyStale { document: documents::wrap_with_facts(list), stale })
     }
 
     async fn control(&self, request: Request<ControlRequest>) -> Result<ControlAnswer, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let wish = request.into_inner();
         check_request_id(&wish.request_id)?;
         check_reason(&wish.reason)?;
@@ -143,7 +147,7 @@ impl OperatorService {
             Err(refused) => return Ok(control_answer(refused)),
         };
         let rollout = match &action {
-            Action::AttestPoweredOff { host, .. } => {
+            ControlAction::AttestPoweredOff { host, .. } => {
                 if self.shared.view.read(|view| view.is_connected(host)) {
                     return Ok(control_answer(Applied::Refused {
                         code: Code::WrongState,
@@ -158,21 +162,24 @@ impl OperatorService {
                 }
                 rollout_of(&state, host)
             }
-            Action::Readmit { host, .. } => rollout_of(&state, host),
-            Action::Pause
-            | Action::Resume
-            | Action::Abort
-            | Action::Retry
-            | Action::Skip { .. }
-            | Action::RollbackHost
-            | Action::GiveBack
-            | Action::Vouch { .. }
-            | Action::AcknowledgeLoss
-            | Action::BreakLock { .. } => named(&state, &wish.rollout)?.id.clone(),
+            ControlAction::Readmit { host, .. } => rollout_of(&state, host),
+            ControlAction::Pause
+            | ControlAction::Resume
+            | ControlAction::Abort
+            | ControlAction::Retry
+            | ControlAction::Skip { .. }
+            | ControlAction::RollbackHost
+            | ControlAction::GiveBack
+            | ControlAction::Vouch { .. }
+            | ControlAction::AcknowledgeLoss
+            | ControlAction::BreakLock { .. } => named(&state, &wish.rollout)?.id.clone(),
         };
         tracing::info!(%rollout, action = action.word(), by = by.name, "operator's request");
-        let readmitted =
-            if let Action::Readmit { host, .. } = &action { Some(host.clone()) } else { None };
+        let readmitted = if let ControlAction::Readmit { host, .. } = &action {
+            Some(host.clone())
+        } else {
+            None
+        };
         let command = Cmd::Control(Control {
             request_id: wish.request_id,
             rollout,
@@ -181,7 +188,7 @@ impl OperatorService {
             by: by.name,
         });
         let proposed = self.shared.store.propose_signed(&by.certificate, command).await;
-        let applied = proposed.map_err(|e| calls::refused(&e))?;
+        let applied = proposed.map_err(|e| auth::refused(&e))?;
         if let Some(host) = readmitted.filter(|_| applied == Applied::Done) {
             // It takes the act in when it says hello.
             self.shared
@@ -197,8 +204,11 @@ impl OperatorService {
         wish: &ControlRequest,
         state: &State,
         by: &str,
-    ) -> Result<Result<Action, Applied>, Status> {
-        if matches!(wish.action(), ControlAction::RetryVouching | ControlAction::ResumeVouching) {
+    ) -> Result<Result<ControlAction, Applied>, Status> {
+        if matches!(
+            wish.action(),
+            v1::ControlAction::RetryVouching | v1::ControlAction::ResumeVouching
+        ) {
             let request = vouch_request(wish, by)?;
             let rollout = named(state, &wish.rollout)?;
             let review =
@@ -208,7 +218,7 @@ impl OperatorService {
         if !wish.overrides.is_empty() {
             return Err(bad_request("this action takes no overrides"));
         }
-        if wish.action() != ControlAction::Readmit {
+        if wish.action() != v1::ControlAction::Readmit {
             return plain(wish).map(Ok);
         }
         if wish.reason.trim().is_empty() {
@@ -225,7 +235,7 @@ impl OperatorService {
     }
 
     async fn hosts(&self, request: Request<Empty>) -> Result<Document, Status> {
-        calls::viewer(&request)?;
+        auth::viewer(&request)?;
         must_lead(&self.shared).await?;
         planning::look_at_hosts(&self.shared).await;
         let (shared, state) = (&self.shared, self.shared.store.state());
@@ -235,14 +245,14 @@ impl OperatorService {
     }
 
     async fn holds(&self, request: Request<Empty>) -> Result<Document, Status> {
-        calls::viewer(&request)?;
+        auth::viewer(&request)?;
         must_lead(&self.shared).await?;
         Ok(documents::wrap(&core_status::holds(&self.shared.store.state())))
     }
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Document, Status> {
-        calls::viewer(&request)?;
-        let acts = calls::is_operator(&request);
+        auth::viewer(&request)?;
+        let acts = auth::is_operator(&request);
         must_lead(&self.shared).await?;
         let state = self.shared.store.state();
         let id = find(&state, request.get_ref())?.id.clone();
@@ -258,18 +268,18 @@ impl OperatorService {
     }
 }
 
-/// An answer that may be old: whoever asked may find a newer one at another coordinator.
-struct Aged {
+/// A response that may be stale: another coordinator may have a newer one.
+struct PossiblyStale {
     document: Document,
     stale: bool,
 }
 
-impl Aged {
+impl PossiblyStale {
     fn answer(aged: Response<Self>) -> Response<Document> {
         let Self { document, stale } = aged.into_inner();
         let mut answer = Response::new(document);
         if stale {
-            answer.metadata_mut().insert(calls::STALE, MetadataValue::from_static("1"));
+            answer.metadata_mut().insert(auth::STALE, MetadataValue::from_static("1"));
         }
         answer
     }
@@ -277,13 +287,13 @@ impl Aged {
 
 fn no_such_rollout(name: &str) -> Status {
     let why = format!("there is no rollout `{name}`: `grayfin rollout list` shows all");
-    calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
+    auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
 fn none_yet(cluster: Option<&ClusterId>) -> Status {
     let of = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
     let why = format!("there was no rollout{of} yet: `grayfin rollout start` begins one");
-    calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
+    auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
 /// Finds a rollout by its id, or the beginning of one; without an id, the newest.
@@ -331,38 +341,38 @@ fn vouch_request(wish: &ControlRequest, by: &str) -> Result<vouching::Request, S
     Ok(vouching::Request {
         host: host.transpose().map_err(|e| bad_request(&e.to_string()))?,
         overrides: wish.overrides.clone().into_iter().collect(),
-        resume: wish.action() == ControlAction::ResumeVouching,
+        resume: wish.action() == v1::ControlAction::ResumeVouching,
         by: by.to_owned(),
     })
 }
 
-fn plain(wish: &ControlRequest) -> Result<Action, Status> {
+fn plain(wish: &ControlRequest) -> Result<ControlAction, Status> {
     let host = || HostId::new(wish.host.clone()).map_err(|e| bad_request(&e.to_string()));
     Ok(match wish.action() {
-        ControlAction::Unspecified
-        | ControlAction::Readmit
-        | ControlAction::RetryVouching
-        | ControlAction::ResumeVouching => {
+        v1::ControlAction::Unspecified
+        | v1::ControlAction::Readmit
+        | v1::ControlAction::RetryVouching
+        | v1::ControlAction::ResumeVouching => {
             return Err(bad_request("the action is missing or unknown"));
         }
-        ControlAction::Pause => Action::Pause,
-        ControlAction::Resume => Action::Resume,
-        ControlAction::Abort => Action::Abort,
-        ControlAction::Retry => Action::Retry,
-        ControlAction::Skip if wish.host.is_empty() => Action::Skip { host: None },
-        ControlAction::Skip => Action::Skip { host: Some(host()?) },
-        ControlAction::RollbackHost => Action::RollbackHost,
-        ControlAction::GiveBack => Action::GiveBack,
-        ControlAction::AcknowledgeLoss => Action::AcknowledgeLoss,
-        ControlAction::BreakHold if wish.token == 0 || wish.reason.trim().is_empty() => {
+        v1::ControlAction::Pause => ControlAction::Pause,
+        v1::ControlAction::Resume => ControlAction::Resume,
+        v1::ControlAction::Abort => ControlAction::Abort,
+        v1::ControlAction::Retry => ControlAction::Retry,
+        v1::ControlAction::Skip if wish.host.is_empty() => ControlAction::Skip { host: None },
+        v1::ControlAction::Skip => ControlAction::Skip { host: Some(host()?) },
+        v1::ControlAction::RollbackHost => ControlAction::RollbackHost,
+        v1::ControlAction::GiveBack => ControlAction::GiveBack,
+        v1::ControlAction::AcknowledgeLoss => ControlAction::AcknowledgeLoss,
+        v1::ControlAction::BreakHold if wish.token == 0 || wish.reason.trim().is_empty() => {
             return Err(bad_request("breaking a lock needs its token and a reason"));
         }
-        ControlAction::BreakHold => Action::BreakLock { token: Token(wish.token) },
-        ControlAction::AttestPoweredOff if wish.reason.trim().is_empty() => {
+        v1::ControlAction::BreakHold => ControlAction::BreakLock { token: Token(wish.token) },
+        v1::ControlAction::AttestPoweredOff if wish.reason.trim().is_empty() => {
             return Err(bad_request("declaring a host dead needs a reason"));
         }
-        ControlAction::AttestPoweredOff => {
-            Action::AttestPoweredOff { host: host()?, token: Token(wish.token) }
+        v1::ControlAction::AttestPoweredOff => {
+            ControlAction::AttestPoweredOff { host: host()?, token: Token(wish.token) }
         }
     })
 }
@@ -383,7 +393,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let who = calls::viewer(&request)?;
+        let who = auth::viewer(&request)?;
         let wanted = request.into_inner();
         let rollout = RolloutId::new(wanted.rollout).map_err(|e| bad_request(&e.to_string()))?;
         let place = self.watches.take(&who, WATCHES_MAX).ok_or_else(|| {
@@ -391,22 +401,22 @@ impl Operator for OperatorService {
             tracing::warn!(route, who, max = WATCHES_MAX, "call refused: it watches too often");
             Status::unavailable(format!("`{who}` watches {WATCHES_MAX} times already: end some"))
         })?;
-        bounded(calls::READ_MAX, start_watch(&self.shared, rollout, wanted.from, place)).await
+        bounded(auth::READ_MAX, start_watch(&self.shared, rollout, wanted.from, place)).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
-        bounded(calls::READ_MAX, self.status(request)).await.map(Aged::answer)
+        bounded(auth::READ_MAX, self.status(request)).await.map(PossiblyStale::answer)
     }
 
     async fn renew_turn(
         &self,
         request: Request<RolloutName>,
     ) -> Result<Response<Document>, Status> {
-        bounded(calls::READ_MAX, self.renew_turn(request)).await.map(Aged::answer)
+        bounded(auth::READ_MAX, self.renew_turn(request)).await.map(PossiblyStale::answer)
     }
 
     async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        bounded(calls::READ_MAX, self.list(request)).await.map(Aged::answer)
+        bounded(auth::READ_MAX, self.list(request)).await.map(PossiblyStale::answer)
     }
 
     async fn control(
@@ -417,30 +427,30 @@ impl Operator for OperatorService {
     }
 
     async fn hosts(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        bounded(calls::READ_MAX, self.hosts(request)).await
+        bounded(auth::READ_MAX, self.hosts(request)).await
     }
 
     async fn holds(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        bounded(calls::READ_MAX, self.holds(request)).await
+        bounded(auth::READ_MAX, self.holds(request)).await
     }
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
-        bounded(calls::READ_MAX, self.explain(request)).await
+        bounded(auth::READ_MAX, self.explain(request)).await
     }
 
     async fn coordinators(
         &self,
         request: Request<Empty>,
     ) -> Result<Response<CoordinatorsAnswer>, Status> {
-        calls::viewer(&request)?;
-        bounded(calls::READ_MAX, async { Ok(coordinators::describe(&self.shared).await) }).await
+        auth::viewer(&request)?;
+        bounded(auth::READ_MAX, async { Ok(coordinators::describe(&self.shared).await) }).await
     }
 
     async fn change_coordinators(
         &self,
         request: Request<CoordinatorsRequest>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let work = coordinators::change(&self.shared, request.into_inner(), by);
         bounded(coordinators::CHANGE_MAX, work).await
     }
@@ -449,7 +459,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<Empty>,
     ) -> Result<Response<RevokedCertificates>, Status> {
-        calls::viewer(&request)?;
+        auth::viewer(&request)?;
         let state = self.shared.store.state();
         let revoked = state.coordinators.revoked.iter().cloned().collect();
         Ok(Response::new(RevokedCertificates { revoked }))
@@ -473,16 +483,16 @@ const APPEARS_MAX: Duration = Duration::from_secs(2);
 
 /// Starts a stream. It has its place until its end.
 async fn start_watch(
-    shared: &Arc<Shared>,
+    shared: &Arc<CoordinatorContext>,
     rollout: RolloutId,
     from: u64,
-    place: Place,
+    place: CallSlot,
 ) -> Result<ReceiverStream<Result<Document, Status>>, Status> {
     let mut changes = shared.store.changes();
     let appears = changes.wait_for(|_| shared.store.state().rollouts.contains_key(&rollout));
     if !matches!(tokio::time::timeout(APPEARS_MAX, appears).await, Ok(Ok(_))) {
         let why = format!("there is no rollout `{rollout}`: `grayfin rollout list` shows all");
-        return Err(calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
+        return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
     }
     let (out, stream) = mpsc::channel(QUEUE);
     let shared = Arc::clone(shared);
@@ -499,9 +509,9 @@ async fn start_watch(
 const LEADERLESS_MAX: Duration = Duration::from_secs(6);
 
 struct Watcher {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
     rollout: RolloutId,
-    news: Follower,
+    news: EventSubscriber,
     next: Seq,
     out: mpsc::Sender<Result<Document, Status>>,
 }
@@ -566,7 +576,7 @@ impl Watcher {
 }
 
 /// Returns when nobody was known to lead for a while.
-async fn leaderless(shared: &Shared) {
+async fn leaderless(shared: &CoordinatorContext) {
     let mut leadership = shared.store.leadership();
     loop {
         if leadership.wait_for(|l| l.leader.is_none()).await.is_err() {
@@ -581,5 +591,5 @@ async fn leaderless(shared: &Shared) {
 
 fn damaged(error: &Error) -> Status {
     tracing::error!(%error, "read events");
-    calls::status_with(Code::StoreDamaged, tonic::Code::DataLoss, &error.to_string())
+    auth::status_with(Code::StoreDamaged, tonic::Code::DataLoss, &error.to_string())
 }

@@ -17,15 +17,15 @@ use grayfin_coordinator_core::{
     Cmd,
     packages::{lines, offered},
     state::{
-        Added,
-        commands::{PackageAct, PackageWish as Wish},
+        PackageRecord,
+        commands::{PackageAction, PackageRequest as Wish},
     },
 };
 use grayfin_proto::{
     MESSAGE_MAX,
     certificates::{self, Identity},
     documents,
-    incoming::Place,
+    server::CallSlot,
     v1::{
         ControlAnswer, Document, Empty, FetchPackageRequest, PackageChunk, PackageFile, PackageGet,
         PackageHeld, PackagePiece, PackagePut, PackageReceived, PackageWanted, PackageWish,
@@ -34,7 +34,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Code, HostId,
-    packages::{CoordinatorCopy, PackageArrival, PackageLine, parse_name},
+    packages::{CoordinatorCopy, PackageLine, PackageTransfer, parse_name},
     text::millis,
 };
 use sha2::{Digest, Sha256};
@@ -47,13 +47,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 use crate::{
-    calls::{self, READ_MAX, check_reason, check_request_id, control_answer, place_of},
+    auth::{self, READ_MAX, check_reason, check_request_id, control_answer, place_of},
+    context::{
+        CoordinatorContext,
+        package_store::{Error, PackageStore, piece_for},
+    },
     coordinators::{must_lead, revoked},
     raft::Member,
-    shared::{
-        Shared,
-        package_files::{Error, Shelf, piece_for},
-    },
 };
 
 /// For another coordinator to give a piece that this one lacks. The host agent waits for 30 s, and there may be two
@@ -63,7 +63,7 @@ const HELP_MAX: Duration = Duration::from_secs(10);
 /// The `Packages` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct PackageService {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
     /// The coordinator that had the last piece that this one lacked: it is asked first.
     helped: Arc<AtomicU64>,
 }
@@ -76,7 +76,7 @@ fn refused(error: &Error) -> Status {
             tonic::Code::FailedPrecondition
         }
     };
-    calls::status_with(error.code(), kind, &error.words())
+    auth::status_with(error.code(), kind, &error.describe())
 }
 
 fn named(package: Option<PackageFile>) -> Result<PackageFile, Status> {
@@ -86,7 +86,7 @@ fn named(package: Option<PackageFile>) -> Result<PackageFile, Status> {
 
 impl PackageService {
     /// Serves packages.
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<CoordinatorContext>) -> Self {
         Self { shared, helped: Arc::default() }
     }
 
@@ -101,13 +101,13 @@ impl PackageService {
             "another `{0}` was added before, with SHA-256 {1}: `grayfin package remove {0}` first",
             package.file, known.sha256
         );
-        Err(calls::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
+        Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
     }
 
     async fn act(&self, with: &str, wish: Wish) -> Result<ControlAnswer, Status> {
         tracing::info!(file = wish.file, by = wish.by, what = ?wish.what, "operator's request");
         let applied = self.shared.store.propose_signed(with, Cmd::Package(wish)).await;
-        applied.map(control_answer).map_err(|e| calls::refused(&e))
+        applied.map(control_answer).map_err(|e| auth::refused(&e))
     }
 
     /// What each coordinator has of each package.
@@ -185,12 +185,12 @@ fn later(line: Duration) -> Response<PackagePiece> {
 }
 
 /// Asks another coordinator what it has.
-async fn ask(shared: &Shared, member: &Member) -> Result<PackagesHeld, String> {
+async fn ask(shared: &CoordinatorContext, member: &Member) -> Result<PackagesHeld, String> {
     let channel = channel_to(shared, &member.address)?;
     let call = async move { PackagesClient::new(channel).held(Empty {}).await };
     match tokio::time::timeout(READ_MAX / 2, call).await {
         Ok(answer) => {
-            answer.map(Response::into_inner).map_err(|refused| calls::status_words(&refused))
+            answer.map(Response::into_inner).map_err(|refused| auth::status_words(&refused))
         }
         Err(_) => Err("it does not answer".to_owned()),
     }
@@ -217,7 +217,7 @@ impl Packages for PackageService {
         let goes_on = !request.get_ref().data.is_empty()
             && matches!(certificates::of_peer(&request), Ok(Identity::Operator(_)));
         if !goes_on {
-            calls::operator(&request)?;
+            auth::operator(&request)?;
         }
         if !goes_on || !self.shared.drives() {
             must_lead(&self.shared).await?;
@@ -233,7 +233,7 @@ impl Packages for PackageService {
     }
 
     async fn add(&self, request: Request<PackageWish>) -> Result<Response<ControlAnswer>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
@@ -243,7 +243,7 @@ impl Packages for PackageService {
         let shelf = &self.shared.shelf;
         on_shelf(shelf, &package, |shelf, it| shelf.prove(it)).await.map_err(|e| refused(&e))?;
         let PackageFile { file, sha256, bytes } = package.clone();
-        let what = PackageAct::Add { sha256, bytes };
+        let what = PackageAction::Add { sha256, bytes };
         let answer =
             self.act(&by.certificate, Wish { request_id, file, what, reason, by: by.name }).await?;
         if answer.accepted {
@@ -259,20 +259,20 @@ impl Packages for PackageService {
         &self,
         request: Request<PackageWish>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         must_lead(&self.shared).await?;
         let file = named(package)?.file;
-        let what = PackageAct::Remove;
+        let what = PackageAction::Remove;
         self.act(&by.certificate, Wish { request_id, file, what, reason, by: by.name })
             .await
             .map(Response::new)
     }
 
     async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        calls::viewer(&request)?;
+        auth::viewer(&request)?;
         must_lead(&self.shared).await?;
         let state = self.shared.store.state();
         let mut all = self.shared.view.read(|view| lines(&state, view));
@@ -283,7 +283,7 @@ impl Packages for PackageService {
 
     async fn get(&self, request: Request<PackageGet>) -> Result<Response<PackagePiece>, Status> {
         let state = self.shared.store.state();
-        calls::fetcher(&request, &state)?;
+        auth::fetcher(&request, &state)?;
         let most = piece_for(state.hosts.len());
         drop(state);
         // Coordinators ask each other by themselves.
@@ -310,7 +310,7 @@ impl Packages for PackageService {
     }
 
     async fn held(&self, request: Request<Empty>) -> Result<Response<PackagesHeld>, Status> {
-        calls::coordinator(&request)?;
+        auth::coordinator(&request)?;
         Ok(Response::new(self.held()))
     }
 
@@ -320,7 +320,7 @@ impl Packages for PackageService {
         &self,
         request: Request<Streaming<Document>>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
         if !self.shared.drives() {
             must_lead(&self.shared).await?;
         }
@@ -350,10 +350,10 @@ static STREAMS: AtomicU64 = AtomicU64::new(1);
 
 /// Begins to follow a host agent, and to be followed. The stream is `counted` until its end.
 fn begin(
-    shared: &Arc<Shared>,
+    shared: &Arc<CoordinatorContext>,
     host: HostId,
     said: Streaming<Document>,
-    counted: Option<Arc<Place>>,
+    counted: Option<Arc<CallSlot>>,
 ) -> ReceiverStream<Result<PackagesWanted, Status>> {
     let (out, stream) = mpsc::channel(QUEUE);
     let shared = Arc::clone(shared);
@@ -373,7 +373,7 @@ fn begin(
 }
 
 async fn follow(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     host: &HostId,
     number: u64,
     mut said: Streaming<Document>,
@@ -410,8 +410,8 @@ async fn follow(
     }
 }
 
-fn read(message: &Document) -> Result<Vec<PackageArrival>, String> {
-    let all: Vec<PackageArrival> = documents::read("PackageArrival list", Some(message))
+fn read(message: &Document) -> Result<Vec<PackageTransfer>, String> {
+    let all: Vec<PackageTransfer> = documents::read("PackageArrival list", Some(message))
         .map_err(|e| format!("GF0703: {e}"))?;
     if all.len() > SAID_MAX {
         return Err(format!("GF0703: more than {SAID_MAX} packages"));
@@ -419,10 +419,10 @@ fn read(message: &Document) -> Result<Vec<PackageArrival>, String> {
     Ok(all)
 }
 
-fn wanted(shared: &Shared, host: &HostId) -> PackagesWanted {
+fn wanted(shared: &CoordinatorContext, host: &HostId) -> PackagesWanted {
     let state = shared.store.state();
     let offered = shared.view.read(|view| offered(&state, view, host));
-    let one = |it: grayfin_coordinator_core::packages::Offered| PackageWanted {
+    let one = |it: grayfin_coordinator_core::packages::PackageOffer| PackageWanted {
         free_floor_bytes: shared.config.policy(&it.cluster).free_floor_bytes,
         cluster: it.cluster.to_string(),
         package: Some(file_of(&it.file, &it.package)),
@@ -447,14 +447,14 @@ const AGAIN: Duration = Duration::from_secs(10);
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 
 /// Fetches and removes packages until the coordinator stops.
-pub async fn keep_packages(shared: Arc<Shared>) {
+pub async fn keep_packages(shared: Arc<CoordinatorContext>) {
     tokio::select! {
         () = shared.stopped() => {}
         () = keep(&shared) => {}
     }
 }
 
-async fn keep(shared: &Arc<Shared>) {
+async fn keep(shared: &Arc<CoordinatorContext>) {
     let mut changes = shared.store.changes();
     let (mut before, mut fetches) = (BTreeMap::new(), Fetches::default());
     loop {
@@ -503,11 +503,14 @@ impl Fetches {
 }
 
 /// Names a package on the wire.
-fn file_of(file: &str, added: &Added) -> PackageFile {
+fn file_of(file: &str, added: &PackageRecord) -> PackageFile {
     PackageFile { file: file.to_owned(), sha256: added.sha256.clone(), bytes: added.bytes }
 }
 
-async fn fetch_from_others(shared: &Shared, package: &PackageFile) -> Result<(), String> {
+async fn fetch_from_others(
+    shared: &CoordinatorContext,
+    package: &PackageFile,
+) -> Result<(), String> {
     // All of it may have come from an operator, right before this coordinator ended.
     if settle(&shared.shelf, package).await.is_ok() {
         return Ok(());
@@ -517,18 +520,20 @@ async fn fetch_from_others(shared: &Shared, package: &PackageFile) -> Result<(),
     for member in shared.store.members().into_iter().filter(|member| member.id != own) {
         let fetched = match channel_to(shared, &member.address) {
             Ok(channel) => in_time(from(&shared.shelf, package, channel)).await,
-            Err(why) => Err(Ended::There(why)),
+            Err(why) => Err(PeerFetchError::There(why)),
         };
         match fetched {
             Ok(()) => {
-                settle(&shared.shelf, package).await.map_err(|e| e.words())?;
+                settle(&shared.shelf, package).await.map_err(|e| e.describe())?;
                 let (file, bytes) = (&package.file, package.bytes);
                 tracing::info!(file, bytes, from = member.id, "a package has arrived");
                 return Ok(());
             }
-            Err(Ended::Here(error)) => return Err(error.words()),
-            Err(Ended::Missing) => {}
-            Err(Ended::There(why)) => whys.push(format!("coordinator {}: {why}", member.id)),
+            Err(PeerFetchError::Here(error)) => return Err(error.describe()),
+            Err(PeerFetchError::Missing) => {}
+            Err(PeerFetchError::There(why)) => {
+                whys.push(format!("coordinator {}: {why}", member.id))
+            }
         }
     }
     if whys.is_empty() {
@@ -538,18 +543,18 @@ async fn fetch_from_others(shared: &Shared, package: &PackageFile) -> Result<(),
 }
 
 /// Makes a channel to another coordinator. One whose certificate was revoked is none.
-fn channel_to(shared: &Shared, address: &str) -> Result<Channel, String> {
+fn channel_to(shared: &CoordinatorContext, address: &str) -> Result<Channel, String> {
     let revoked = revoked(shared.store.as_ref());
     shared.config.tls.channel_without(address, revoked).map_err(|e| e.to_string())
 }
 
 /// Checks what has arrived and gives it its name.
-async fn settle(shelf: &Arc<Shelf>, package: &PackageFile) -> Result<(), Error> {
+async fn settle(shelf: &Arc<PackageStore>, package: &PackageFile) -> Result<(), Error> {
     on_shelf(shelf, package, |shelf, it| shelf.prove(it).and_then(|()| shelf.settle(it))).await
 }
 
-/// Why a package does not come from another coordinator.
-enum Ended {
+/// Why a package could not be fetched from another coordinator.
+enum PeerFetchError {
     /// This coordinator cannot take it.
     Here(Error),
     /// The other one does not have it.
@@ -558,31 +563,38 @@ enum Ended {
     There(String),
 }
 
-impl From<Status> for Ended {
+impl From<Status> for PeerFetchError {
     fn from(refused: Status) -> Self {
         if refused.code() == tonic::Code::NotFound {
             return Self::Missing;
         }
-        Self::There(calls::status_words(&refused))
+        Self::There(auth::status_words(&refused))
     }
 }
 
-async fn in_time(fetch: impl Future<Output = Result<(), Ended>>) -> Result<(), Ended> {
-    let late = |_| Ended::There("it sends too slowly; the rest is fetched later".to_owned());
+async fn in_time(
+    fetch: impl Future<Output = Result<(), PeerFetchError>>,
+) -> Result<(), PeerFetchError> {
+    let late =
+        |_| PeerFetchError::There("it sends too slowly; the rest is fetched later".to_owned());
     tokio::time::timeout(FETCH_MAX, fetch).await.map_err(late)?
 }
 
-async fn from(shelf: &Arc<Shelf>, package: &PackageFile, channel: Channel) -> Result<(), Ended> {
+async fn from(
+    shelf: &Arc<PackageStore>,
+    package: &PackageFile,
+    channel: Channel,
+) -> Result<(), PeerFetchError> {
     let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
     let mut have = on_shelf(shelf, package, |shelf, it| shelf.put(it, 0, &[])).await;
     loop {
-        let offset = have.map_err(Ended::Here)?;
+        let offset = have.map_err(PeerFetchError::Here)?;
         if offset == package.bytes {
             return Ok(());
         }
         let asked = PackageGet { package: Some(package.clone()), offset };
         let answer = tokio::time::timeout(PIECE_MAX, client.get(asked)).await;
-        let piece = answer.map_err(|_| Ended::There("no answer in time".to_owned()))?;
+        let piece = answer.map_err(|_| PeerFetchError::There("no answer in time".to_owned()))?;
         let piece = piece?.into_inner();
         if piece.data.is_empty() {
             let again = Duration::from_millis(piece.again_ms.into());
@@ -594,9 +606,9 @@ async fn from(shelf: &Arc<Shelf>, package: &PackageFile, channel: Channel) -> Re
 
 /// Works on the shelf on a thread that may block.
 async fn on_shelf<T: Send + 'static>(
-    shelf: &Arc<Shelf>,
+    shelf: &Arc<PackageStore>,
     package: &PackageFile,
-    work: impl FnOnce(&Shelf, &PackageFile) -> Result<T, Error> + Send + 'static,
+    work: impl FnOnce(&PackageStore, &PackageFile) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let (shelf, package) = (Arc::clone(shelf), package.clone());
     let done = tokio::task::spawn_blocking(move || work(&shelf, &package)).await;
@@ -618,14 +630,14 @@ const AHEAD: usize = 4;
 /// `counted` until then.
 pub(crate) async fn send_to_host(
     host: &HostId,
-    shared: &Shared,
+    shared: &CoordinatorContext,
     request: &FetchPackageRequest,
-    counted: Option<Arc<Place>>,
+    counted: Option<Arc<CallSlot>>,
 ) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
-    let missing = |why: &str| calls::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
+    let missing = |why: &str| auth::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
     // The folder is the site's: whatever else lies there is nobody's business.
     if parse_name(&request.file).is_none() {
-        return Err(calls::bad_request(
+        return Err(auth::bad_request(
             "a package is asked for by the name that the vendor gave it",
         ));
     }
@@ -690,7 +702,7 @@ async fn send_file(
         return Ok(());
     }
     let why = format!("the coordinator's package has SHA-256 {found}, the plan pins {wanted}");
-    Err(calls::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
+    Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
 }
 
 /// Reads the next piece, and adds it to the digest; an empty one is the end.

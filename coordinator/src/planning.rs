@@ -10,17 +10,17 @@ use grayfin_proto::{
 use grayfin_types::{
     ClusterId, Code, DdbVersion,
     host::{BackupPart, PackageFacts},
-    plan::{Plan, PlanAnswer, PlanRequest},
+    plan::{Plan, PlanRequest, PlanResponse},
+    reason::{Decision, Finding, Reason},
     text::millis,
-    why::{Decision, Finding, Reason},
 };
 use tonic::Status;
 
 use crate::{
-    calls::{self, check_request_id, new_id},
+    auth::{self, check_request_id, new_id},
+    context::CoordinatorContext,
     coordinators::must_lead,
     raft::{monotonic_ms, sha256_hex},
-    shared::Shared,
 };
 
 /// The longest wait for fresh facts. Hashing and inflating a package of 1 GiB takes some 10 s the
@@ -32,10 +32,10 @@ const STAYS_WANTED_MS: u64 = 30_000;
 
 /// Makes a plan, or says what stands against it.
 pub(crate) async fn plan(
-    shared: &Arc<Shared>,
+    shared: &Arc<CoordinatorContext>,
     mut request: PlanRequest,
     by: String,
-) -> Result<PlanAnswer, Status> {
+) -> Result<PlanResponse, Status> {
     request.by = by;
     must_lead(shared).await?;
     // A text that is no version is refused without looking at the cluster.
@@ -60,10 +60,10 @@ pub(crate) async fn plan(
 
 /// Starts a rollout.
 pub(crate) async fn start(
-    shared: &Arc<Shared>,
+    shared: &Arc<CoordinatorContext>,
     wish: &StartRequest,
     request: PlanRequest,
-    by: calls::Operator,
+    by: auth::Operator,
 ) -> Result<StartAnswer, Status> {
     check_request_id(&wish.request_id)?;
     must_lead(shared).await?;
@@ -89,7 +89,7 @@ pub(crate) async fn start(
         );
         return Ok(refuse(answer, reason));
     }
-    let command = Cmd::Start(Box::new(rollout::Start {
+    let command = Cmd::Start(Box::new(rollout::RolloutStart {
         request_id: wish.request_id.clone(),
         rollout: new_id(&shared.store.state()),
         plan: plan.clone(),
@@ -100,7 +100,7 @@ pub(crate) async fn start(
         .store
         .propose_request(&by.certificate, digest, command)
         .await
-        .map_err(|e| calls::refused(&e))?
+        .map_err(|e| auth::refused(&e))?
     {
         Response::Started { rollout } => Ok(answered(rollout.to_string(), answer)),
         Response::Refused { code, why } => {
@@ -132,16 +132,16 @@ fn reused(request_id: &str) -> StartAnswer {
 }
 
 /// An answer for which no check was run.
-const fn unchecked(plan: Option<Plan>) -> PlanAnswer {
-    PlanAnswer { plan, findings: Vec::new(), ready: true, assessment: None, preflight: None }
+const fn unchecked(plan: Option<Plan>) -> PlanResponse {
+    PlanResponse { plan, findings: Vec::new(), ready: true, assessment: None, preflight: None }
 }
 
 /// `rollout` is empty where none was started.
-fn answered(rollout: String, answer: PlanAnswer) -> StartAnswer {
+fn answered(rollout: String, answer: PlanResponse) -> StartAnswer {
     StartAnswer { rollout, answer: Some(documents::wrap_with_facts(answer)) }
 }
 
-fn refuse(mut answer: PlanAnswer, reason: Reason) -> StartAnswer {
+fn refuse(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
     answer.ready = false;
     answer.findings.push(Finding {
         gate: "start".to_owned(),
@@ -155,7 +155,12 @@ fn refuse(mut answer: PlanAnswer, reason: Reason) -> StartAnswer {
 
 /// Asks every host agent of the cluster for a deep look and waits until the answers are there. One question
 /// at a time: two versions at once would take turns at the hosts, and neither would have all of its answers.
-async fn look_closely(shared: &Shared, cluster: &ClusterId, by: &str, target: &DdbVersion) {
+async fn look_closely(
+    shared: &CoordinatorContext,
+    cluster: &ClusterId,
+    by: &str,
+    target: &DdbVersion,
+) {
     if shared.store.state().hosts_of(cluster).next().is_none() {
         // Nobody to ask; the core says so.
         return;
@@ -177,7 +182,7 @@ async fn look_closely(shared: &Shared, cluster: &ClusterId, by: &str, target: &D
         // Before the driver wakes up: it would ask for the same looks twice.
         shared.agent_sessions.hurry(cluster);
         shared.view.update(|view| view.demand(cluster, Some(target.clone()), until_ms));
-        let _question = Question { shared, cluster };
+        let _question = DeepProbeGuard { shared, cluster };
         // Its sender is part of `shared`.
         drop(changes.wait_for(|_| is_seen()).await);
     };
@@ -193,7 +198,7 @@ const LOOKED_AT_MAX: usize = 200;
 const HOSTS_MAX: Duration = Duration::from_millis(1_500);
 
 /// Asks every host agent how its host is, and waits for the answers.
-pub(crate) async fn look_at_hosts(shared: &Shared) {
+pub(crate) async fn look_at_hosts(shared: &CoordinatorContext) {
     let state = shared.store.state();
     if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
         return;
@@ -218,13 +223,13 @@ pub(crate) async fn look_at_hosts(shared: &Shared) {
     tokio::time::timeout(HOSTS_MAX, looking).await.ok();
 }
 
-/// Waits for deep looks, until it is dropped.
-struct Question<'a> {
-    shared: &'a Shared,
+/// Keeps deep probes of a cluster coming until it is dropped.
+struct DeepProbeGuard<'a> {
+    shared: &'a CoordinatorContext,
     cluster: &'a ClusterId,
 }
 
-impl Drop for Question<'_> {
+impl Drop for DeepProbeGuard<'_> {
     fn drop(&mut self) {
         self.shared.view.update(|view| view.answered(self.cluster));
     }
@@ -295,7 +300,7 @@ fn is_later(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use grayfin_types::{host::BackupClass, why::Probe};
+    use grayfin_types::{host::BackupClass, reason::Observed};
 
     use super::*;
 
@@ -308,7 +313,7 @@ mod tests {
             path: "/data/own".to_owned(),
             bytes,
         };
-        let parts = [part(Probe::Known(Some(7))), part(Probe::Unknown("never".to_owned()))];
+        let parts = [part(Observed::Known(Some(7))), part(Observed::Unknown("never".to_owned()))];
         assert!(is_weighed(&parts, Some(3)));
         assert!(!is_weighed(&parts, None), "an older host agent may still weigh it");
         assert!(is_weighed(&parts[..1], None) && !is_weighed(&[], Some(3)));

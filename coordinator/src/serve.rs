@@ -5,8 +5,8 @@ use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc, time::Dur
 use grayfin_proto::{
     MESSAGE_MAX, certificate_files,
     documents::REQUEST_MAX,
-    incoming::{self, Arrivals},
     packages::PIECE,
+    server::{self, Incoming},
     v1::{
         admission_server::AdmissionServer, fleet_server::FleetServer, group_server::GroupServer,
         host_agent_link_server::HostAgentLinkServer, notices_server::NoticesServer,
@@ -21,9 +21,10 @@ use tokio::{
 };
 
 use crate::{
-    calls::Calls,
+    auth::AuthLayer,
     certificates,
     config::{self, Config},
+    context::CoordinatorContext,
     coordinators::service::{self, GroupService},
     driver, fleet,
     host_agents::HostAgentLinkService,
@@ -31,8 +32,7 @@ use crate::{
     metrics, notices,
     operators::OperatorService,
     packages,
-    raft::{self, Replicated, engine},
-    shared::Shared,
+    raft::{self, ReplicatedStore, engine},
     web,
 };
 
@@ -53,7 +53,7 @@ pub enum Error {
     Tls(#[from] certificate_files::Error),
     /// Certificate and key do not belong together.
     #[error("GF0103: {0}")]
-    Misfit(#[from] certificate_files::Misfit),
+    Misfit(#[from] certificate_files::CertMismatch),
     /// The address cannot be bound.
     #[error("listen on `{address}`")]
     Listen {
@@ -88,19 +88,19 @@ pub enum Error {
     Serve(#[from] tonic::transport::Error),
 }
 
-/// A running coordinator.
+/// Handle to a running coordinator.
 #[derive(Debug)]
-pub struct Running {
-    shared: Arc<Shared>,
-    store: Replicated,
+pub struct CoordinatorHandle {
+    shared: Arc<CoordinatorContext>,
+    store: ReplicatedStore,
     group: GroupService,
     address: SocketAddr,
     driver: JoinHandle<()>,
     server: JoinHandle<Result<(), tonic::transport::Error>>,
-    tls: incoming::Server,
+    tls: server::TlsServer,
 }
 
-impl Running {
+impl CoordinatorHandle {
     /// Checks everything, opens the store, binds the port and starts to serve.
     pub async fn start(mut config: Config) -> Result<Self, Error> {
         config.tls.check()?;
@@ -111,7 +111,7 @@ impl Running {
         let browsers = browsers.min(room.saturating_sub(config.host_agents_max).max(room / 4));
         config.host_agents_max = room - browsers;
         let tls = config.tls.server()?;
-        let entrance = web::Entrance::new(&config, &tls, browsers)?;
+        let entrance = web::WebListener::new(&config, &tls, browsers)?;
         if let Some(dir) = &config.package_dir {
             // On a machine that took the place of a lost one, nobody has made it yet.
             std::fs::read_dir(dir)
@@ -128,7 +128,7 @@ impl Running {
             timing: config.raft,
             form: !config.join,
         };
-        let store = Replicated::open(&config.state_dir, &options).await?;
+        let store = ReplicatedStore::open(&config.state_dir, &options).await?;
         let (listener, for_browsers, for_metrics) = match bind_all(&config).await {
             Ok(bound) => bound,
             Err(error) => {
@@ -154,7 +154,7 @@ impl Running {
                 "other machines cannot reach this coordinator at that address: set `advertise` in coordinator.toml"
             );
         }
-        let shared = Shared::new(config, Arc::new(store.clone()));
+        let shared = CoordinatorContext::new(config, Arc::new(store.clone()));
         // Before the first connection is accepted.
         tls.revoke(shared.store.state().coordinators.revoked.clone());
         let group = GroupService::new(&store, &shared.config.tls);
@@ -184,12 +184,12 @@ impl Running {
     }
 
     /// Returns what its parts share.
-    pub const fn shared(&self) -> &Arc<Shared> {
+    pub const fn shared(&self) -> &Arc<CoordinatorContext> {
         &self.shared
     }
 
     /// Returns its store.
-    pub const fn store(&self) -> &Replicated {
+    pub const fn store(&self) -> &ReplicatedStore {
         &self.store
     }
 
@@ -258,7 +258,7 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(system("wait for SIGINT"))?;
     let mut hang_up = signal(SignalKind::hangup()).map_err(system("wait for SIGHUP"))?;
     let config = Config::read(config_file)?;
-    let mut running = Running::start(config).await?;
+    let mut running = CoordinatorHandle::start(config).await?;
     let failed = loop {
         tokio::select! {
             _ = terminate.recv() => break None,
@@ -307,10 +307,10 @@ const REVOKED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Serves until the coordinator is told to stop, and then until the calls that run have ended.
 pub async fn serve_calls(
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
     group: GroupService,
     pages: web::WebService,
-    server: incoming::Server,
+    server: server::TlsServer,
     listener: TcpListener,
 ) -> Result<(), tonic::transport::Error> {
     let operators = OperatorServer::new(OperatorService::new(Arc::clone(&shared)))
@@ -343,14 +343,14 @@ pub async fn serve_calls(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(Some(CALLS_MAX))
-        .add_service(Calls::of_people(operators, &shared.store))
-        .add_service(Calls::of_host_agents(agents))
-        .add_service(Calls::of_coordinators(group))
-        .add_service(Calls::of_anybody(admission, &shared.store))
-        .add_service(Calls::of_anybody(packages, &shared.store))
-        .add_service(Calls::of_people(notices, &shared.store))
-        .add_service(Calls::of_people(fleet, &shared.store))
-        .add_service(Calls::of_anybody(pages, &shared.store))
+        .add_service(AuthLayer::of_people(operators, &shared.store))
+        .add_service(AuthLayer::of_host_agents(agents))
+        .add_service(AuthLayer::of_coordinators(group))
+        .add_service(AuthLayer::of_anybody(admission, &shared.store))
+        .add_service(AuthLayer::of_anybody(packages, &shared.store))
+        .add_service(AuthLayer::of_people(notices, &shared.store))
+        .add_service(AuthLayer::of_people(fleet, &shared.store))
+        .add_service(AuthLayer::of_anybody(pages, &shared.store))
         .serve_with_incoming_shutdown(arrivals.members, async move {
             stopping.stopped().await;
         });
@@ -363,7 +363,11 @@ pub async fn serve_calls(
 }
 
 /// Accepts connections. Those without a certificate are accepted only where certificates are issued.
-fn arrivals(shared: &Shared, server: &incoming::Server, listener: TcpListener) -> Arrivals {
+fn arrivals(
+    shared: &CoordinatorContext,
+    server: &server::TlsServer,
+    listener: TcpListener,
+) -> Incoming {
     if shared.config.issuer_dir.is_some() {
         server.arrivals(listener)
     } else {
@@ -372,7 +376,7 @@ fn arrivals(shared: &Shared, server: &incoming::Server, listener: TcpListener) -
 }
 
 /// Refuses certificates that were revoked.
-async fn refuse_revoked(shared: &Shared, server: &incoming::Server) -> Infallible {
+async fn refuse_revoked(shared: &CoordinatorContext, server: &server::TlsServer) -> Infallible {
     let mut look = tokio::time::interval(REVOKED_WITHIN);
     loop {
         look.tick().await;

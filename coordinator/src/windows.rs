@@ -9,22 +9,22 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd, State, View,
     state::{Fleet, SharedMap, fleet::FleetCmd},
-    view::Opening,
+    view::OpenWindow,
 };
 use grayfin_proto::{
+    clock::wall_ms,
     documents,
-    running::wall_ms,
     v1::{CalendarWanted, CalendarsWanted, Document},
 };
 use grayfin_types::{
     ClusterId, HostId,
-    why::Probe,
+    reason::Observed,
     windows::{CalendarFacts, Day, MaintenanceWindow, Span},
 };
 use jiff::{Timestamp, ToSpan, civil::Date, tz::TimeZone};
 use tonic::Status;
 
-use crate::{calls, shared::Shared};
+use crate::{auth, context::CoordinatorContext};
 
 /// So far ahead openings are known.
 const DAYS_AHEAD: i32 = 62;
@@ -44,14 +44,14 @@ impl Market {
     }
 }
 
-/// Openings by cluster, as a view has them.
-pub type Openings = BTreeMap<ClusterId, Arc<Vec<Opening>>>;
+/// The open maintenance windows of each cluster.
+pub type OpenWindows = BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>;
 
 /// Returns the openings of every cluster that is bounded by windows or freezes.
-pub fn openings(state: &State, now: Timestamp) -> Openings {
+pub fn openings(state: &State, now: Timestamp) -> OpenWindows {
     let fleet = &state.fleet;
     if fleet.changes == 0 {
-        return Openings::new();
+        return OpenWindows::new();
     }
     let mut clusters = state.hosts.clusters();
     clusters.extend(fleet.settings().into_iter().flat_map(|it| it.clusters.keys().cloned()));
@@ -65,7 +65,7 @@ pub fn openings(state: &State, now: Timestamp) -> Openings {
 }
 
 /// Returns the present and next openings of a cluster, in order.
-pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<Opening> {
+pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<OpenWindow> {
     let declared = fleet.settings().and_then(|settings| settings.clusters.get(cluster));
     let windows = declared.map(|declared| declared.windows.as_slice()).unwrap_or_default();
     let market = fleet
@@ -84,7 +84,7 @@ pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<Ope
     let zone = windows.first().map_or("UTC", |window| window.zone.as_str());
     let tz = TimeZone::get(zone).unwrap_or(TimeZone::UTC);
     let spans = spans.into_iter().filter(|span| now_ms < span.until_ms);
-    spans.map(|span| Opening { span, begins: words(span.from_ms, &tz, zone) }).collect()
+    spans.map(|span| OpenWindow { span, begins: format_time(span.from_ms, &tz, zone) }).collect()
 }
 
 /// Returns a time as the view and the state have it.
@@ -150,7 +150,7 @@ fn without(spans: Vec<Span>, from_ms: u64, until_ms: u64) -> Vec<Span> {
     spans.into_iter().flat_map(parts).filter(|span| span.from_ms < span.until_ms).collect()
 }
 
-fn words(at_ms: u64, tz: &TimeZone, zone: &str) -> String {
+fn format_time(at_ms: u64, tz: &TimeZone, zone: &str) -> String {
     let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     at.map_or_else(String::new, |at| {
         format!("{} ({zone})", at.to_zoned(tz.clone()).strftime("%a %Y-%m-%d %H:%M"))
@@ -168,13 +168,13 @@ const RENEWED_AFTER: Duration = Duration::from_mins(5);
 pub(crate) struct Windows {
     /// What they follow from, and since when those of all clusters are known.
     known: Option<(Fleet, Instant)>,
-    openings: Openings,
+    openings: OpenWindows,
 }
 
 impl Windows {
     /// Works the openings out where that is due. It takes a while for hundreds of clusters, so nobody should
     /// have to wait for it.
-    pub(crate) fn renewed(&mut self, state: &State) -> Option<Openings> {
+    pub(crate) fn renewed(&mut self, state: &State) -> Option<OpenWindows> {
         let fleet = &state.fleet;
         let known = self.known.as_ref().filter(|(_, since)| since.elapsed() < RENEWED_AFTER);
         if known.is_some_and(|(of, _)| of.changes == fleet.changes) {
@@ -205,7 +205,7 @@ impl Windows {
 }
 
 /// Tells the view.
-pub(crate) fn tell(view: &mut View, openings: Option<Openings>) {
+pub(crate) fn update_view(view: &mut View, openings: Option<OpenWindows>) {
     view.fleet.wall_ms = wall_ms();
     if let Some(openings) = openings {
         view.fleet.openings = openings;
@@ -220,15 +220,15 @@ const DAYS_MAX: usize = 800;
 
 /// Takes what a host agent says, and returns what its clusters are to be asked for now.
 pub(crate) async fn calendars_told(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     host: &HostId,
     said: &Document,
 ) -> Result<CalendarsWanted, Status> {
     let said: Vec<CalendarFacts> = documents::read("CalendarFacts", Some(said))
-        .map_err(|e| calls::bad_request(&e.to_string()))?;
+        .map_err(|e| auth::bad_request(&e.to_string()))?;
     let commands = commands(&shared.store.state(), host, said, wall_ms());
     if !commands.is_empty() {
-        shared.store.propose_all(commands).await.map_err(|refused| calls::refused(&refused))?;
+        shared.store.propose_all(commands).await.map_err(|refused| auth::refused(&refused))?;
     }
     let (state, now_ms) = (shared.store.state(), wall_ms());
     let wanted = clusters(&state, host).into_iter().filter_map(|cluster| {
@@ -256,13 +256,13 @@ fn commands(state: &State, host: &HostId, said: Vec<CalendarFacts>, now_ms: u64)
 fn checked(facts: CalendarFacts) -> CalendarFacts {
     let is_day = |day: &String| day.parse::<Date>().is_ok_and(|date| date.to_string() == *day);
     let trading_days = match facts.trading_days {
-        Probe::Known(days) if days.len() <= DAYS_MAX && days.iter().all(is_day) => {
-            Probe::Known(days)
+        Observed::Known(days) if days.len() <= DAYS_MAX && days.iter().all(is_day) => {
+            Observed::Known(days)
         }
-        Probe::Known(_) => {
-            Probe::Unknown("the host agent sent something that is not a calendar".to_owned())
+        Observed::Known(_) => {
+            Observed::Unknown("the host agent sent something that is not a calendar".to_owned())
         }
-        Probe::Unknown(why) => Probe::Unknown(grayfin_types::text::cut(&why).into_owned()),
+        Observed::Unknown(why) => Observed::Unknown(grayfin_types::text::cut(&why).into_owned()),
     };
     CalendarFacts { trading_days, ..facts }
 }
@@ -272,11 +272,11 @@ mod tests {
     use std::path::Path;
 
     use grayfin_coordinator_core::{
-        Stamped, apply,
+        StampedCmd, apply,
         state::{
-            Declared, MarketCalendar,
+            AppliedSettings, MarketCalendar,
             commands::Enrol,
-            fleet::{FleetAct, FleetWish},
+            fleet::{FleetAction, FleetChangeRequest},
         },
     };
     use grayfin_types::{Generation, LedgerId};
@@ -295,7 +295,7 @@ window = { zone = "UTC", start = "10:00", duration = "6h" }
     #[test]
     fn a_calendar_that_is_told_has_the_openings_of_its_own_cluster_alone_worked_out_again() {
         let settings = file::parse(Path::new("fleet.toml"), SETTINGS).unwrap();
-        let declared = Declared { settings, by: "ann".to_owned(), at_ms: 1 };
+        let declared = AppliedSettings { settings, by: "ann".to_owned(), at_ms: 1 };
         let mut state = State::default();
         state.fleet.declared = Some(Arc::new(declared));
         state.fleet.changes = 1;
@@ -336,16 +336,16 @@ calendar = { market = "XSHG" }
             last_orders: BTreeMap::new(),
             ledger: None,
         };
-        let wish = FleetWish {
+        let wish = FleetChangeRequest {
             request_id: "apply".to_owned(),
-            act: FleetAct::Declare { settings: Box::new(settings) },
+            act: FleetAction::Declare { settings: Box::new(settings) },
             reason: String::new(),
             by: "ann".to_owned(),
         };
         let mut state = State::default();
         for command in [Cmd::Enrol(enrol), Cmd::Fleet(FleetCmd::Wish(wish))] {
             let hasher = |bytes: &[u8]| bytes.len().to_string();
-            let applied = apply(&mut state, &Stamped::new(1, command), &hasher);
+            let applied = apply(&mut state, &StampedCmd::new(1, command), &hasher);
             assert_eq!(applied.violations, []);
         }
         state
@@ -356,7 +356,7 @@ calendar = { market = "XSHG" }
         CalendarFacts {
             cluster: ClusterId::new(cluster).unwrap(),
             market: market.to_owned(),
-            trading_days: Probe::Known(days),
+            trading_days: Observed::Known(days),
         }
     }
 

@@ -1,4 +1,4 @@
-//! See `integration-tests/hostile`.
+//! See `integration-tests/fuzzing`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hostile::run("script_output", bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| fuzzing::run("script_output", bytes));

@@ -46,10 +46,10 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// answer takes a second, would otherwise be cut off again and again.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The three files that every party has.
+/// The paths of CA, certificate and key.
 #[derive(Debug, Clone, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Files {
+pub struct TlsFiles {
     /// The CA's certificate, PEM.
     pub ca: PathBuf,
     /// This party's certificate chain, PEM.
@@ -120,11 +120,11 @@ pub fn identity_of(file: &Path) -> Result<certificates::Identity, Error> {
     only(file).own_identity()
 }
 
-fn only(cert: &Path) -> Files {
-    Files { ca: PathBuf::new(), cert: cert.to_owned(), key: PathBuf::new() }
+fn only(cert: &Path) -> TlsFiles {
+    TlsFiles { ca: PathBuf::new(), cert: cert.to_owned(), key: PathBuf::new() }
 }
 
-impl Files {
+impl TlsFiles {
     /// Reads the serial number of this party's own certificate.
     pub fn serial(&self) -> Result<String, Error> {
         let chain = self.chain()?;
@@ -205,7 +205,7 @@ impl Files {
 
 #[derive(Debug)]
 pub(crate) struct Reloadable {
-    pub(crate) files: Files,
+    pub(crate) files: TlsFiles,
     pub(crate) current: ArcSwap<rustls::sign::CertifiedKey>,
 }
 
@@ -221,9 +221,9 @@ impl rustls::server::ResolvesServerCert for Reloadable {
 // ----
 // Whether certificate, key and CA belong together: found out before anybody is called.
 
-/// What does not fit.
+/// How certificate, key and CA fail to match.
 #[derive(Debug, thiserror::Error)]
-pub enum Misfit {
+pub enum CertMismatch {
     /// A file cannot be used.
     #[error(transparent)]
     Files(#[from] Error),
@@ -255,15 +255,15 @@ pub enum Misfit {
     },
 }
 
-impl Files {
+impl TlsFiles {
     /// Checks that certificate and key belong together. Whether the certificate has ended is for the clock of
-    /// whoever looks at it: [`Files::lifetime`].
-    pub fn check(&self) -> Result<(), Misfit> {
+    /// whoever looks at it: [`TlsFiles::lifetime`].
+    pub fn check(&self) -> Result<(), CertMismatch> {
         let (cert, key) = (self.cert.clone(), self.key.clone());
         let chain = self.chain()?;
         if chain.is_empty() {
             return Err(if PrivateKeyDer::from_pem_file(&cert).is_ok() {
-                Misfit::KeyAsCertificate(cert)
+                CertMismatch::KeyAsCertificate(cert)
             } else {
                 self.content("certificate", "there is none in it").into()
             });
@@ -271,26 +271,26 @@ impl Files {
         if let Err(error) = self.private_key() {
             let holds_certificate = CertificateDer::from_pem_file(&key).is_ok();
             return Err(if holds_certificate {
-                Misfit::CertificateAsKey(key)
+                CertMismatch::CertificateAsKey(key)
             } else {
                 error.into()
             });
         }
         let inconsistent = rustls::InconsistentKeys::KeyMismatch.into();
         if self.certified()?.keys_match() == Err(inconsistent) {
-            return Err(Misfit::OtherKey { key, cert });
+            return Err(CertMismatch::OtherKey { key, cert });
         }
         Ok(())
     }
 
     /// Checks that the CA made the certificate. While one CA takes the place of another it may be from the
     /// older one, and good all the same.
-    pub fn check_issuer(&self) -> Result<(), Misfit> {
+    pub fn check_issuer(&self) -> Result<(), CertMismatch> {
         let chain = self.chain()?;
         if is_issued(&chain, self.roots()?) {
             return Ok(());
         }
-        Err(Misfit::OtherCa { cert: self.cert.clone(), ca: self.ca.clone() })
+        Err(CertMismatch::OtherCa { cert: self.cert.clone(), ca: self.ca.clone() })
     }
 
     /// Returns the certificate of the CA that this party's own certificate is from.
@@ -311,7 +311,7 @@ fn is_issued(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) ->
     let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let (Ok(verifier), Some((own, rest))) = (built, chain.split_first()) else { return false };
     // In the middle of its life, for one that has ended was issued all the same.
-    let at_ms = Lifetime::of(own).map_or(0, |life| life.from_ms.midpoint(life.until_ms));
+    let at_ms = Validity::of(own).map_or(0, |life| life.from_ms.midpoint(life.until_ms));
     let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
     let verified = verifier.verify_client_cert(own, rest, at);
     !matches!(verified, Err(rustls::Error::InvalidCertificate(why)) if is_of_another_ca(&why))
@@ -327,12 +327,12 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// not last longer.
 const LATE_MS: u64 = 122 * DAY_MS;
 
-/// Why a party cannot renew its own certificate with a CA that is at hand.
+/// Why a certificate cannot be renewed with a local CA.
 #[derive(Debug, thiserror::Error)]
-pub enum NotRenewed {
+pub enum RenewalError {
     /// Certificate, key and CA do not belong together.
     #[error(transparent)]
-    Misfit(#[from] Misfit),
+    Misfit(#[from] CertMismatch),
     /// The CA cannot be used.
     #[error(transparent)]
     Issuer(#[from] certificates::Error),
@@ -349,9 +349,9 @@ pub enum NotRenewed {
     Files(#[from] Error),
 }
 
-/// From when to when a certificate is good, in milliseconds since 1970.
+/// A certificate's validity period, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lifetime {
+pub struct Validity {
     /// From when.
     pub from_ms: u64,
     /// Until when.
@@ -367,7 +367,7 @@ pub fn day(ms: u64) -> String {
     (rcgen::date_time_ymd(1970, 1, 1) + since_1970).date().to_string()
 }
 
-impl Lifetime {
+impl Validity {
     /// Reads it from a DER certificate.
     pub fn of(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -392,17 +392,17 @@ impl Lifetime {
     }
 }
 
-impl Files {
+impl TlsFiles {
     /// Reads how long this party's own certificate is good.
-    pub fn lifetime(&self) -> Result<Lifetime, Error> {
+    pub fn lifetime(&self) -> Result<Validity, Error> {
         let chain = self.chain()?;
-        let first = chain.first().and_then(|der| Lifetime::of(der));
+        let first = chain.first().and_then(|der| Validity::of(der));
         first.ok_or_else(|| self.content("certificate", "it cannot be read"))
     }
 
     /// Puts a renewed certificate in the place of this party's own: the same identity and key, and a later
     /// end. New connections use it.
-    pub fn renew(&self, pem: &str) -> Result<Lifetime, Error> {
+    pub fn renew(&self, pem: &str) -> Result<Validity, Error> {
         let (chain, old) = (self.chain_of(pem.as_bytes())?, self.chain()?);
         let refused = |why: &str| self.content("certificate", &format!("the renewed one {why}"));
         let (Some(new), Some(old)) = (chain.first(), old.first()) else {
@@ -424,11 +424,11 @@ impl Files {
         }
         // An old one that begins after the new one was made while a clock was ahead, and nobody
         // accepts it yet.
-        let is_better = |new: &Lifetime, old: Lifetime| {
+        let is_better = |new: &Validity, old: Validity| {
             new.until_ms > old.until_ms || new.from_ms < old.from_ms
         };
-        let later = Lifetime::of(new)
-            .filter(|new| Lifetime::of(old).is_some_and(|old| is_better(new, old)));
+        let later = Validity::of(new)
+            .filter(|new| Validity::of(old).is_some_and(|old| is_better(new, old)));
         let later = later.ok_or_else(|| refused("does not last longer"))?;
         replace(&self.cert, pem.as_bytes())
             .map_err(|source| Error::Write { file: self.cert.clone(), source })?;
@@ -438,7 +438,7 @@ impl Files {
     /// Makes a new certificate with the CA in a folder, for the same key and the same names, and puts
     /// it in the place of this party's own. It is good for a year, also where the CA ends before:
     /// TLS does not ask when a CA ends that is trusted.
-    pub fn renew_with(&self, ca_dir: &Path) -> Result<Lifetime, NotRenewed> {
+    pub fn renew_with(&self, ca_dir: &Path) -> Result<Validity, RenewalError> {
         self.check()?;
         // Others may know only the CA that made the old one.
         Self { ca: ca_dir.join("ca.pem"), ..self.clone() }.check_issuer()?;
@@ -449,7 +449,7 @@ impl Files {
         let kept = new.first().map(|der| names(der)).unwrap_or_default();
         let lost: Vec<String> = names(old).difference(&kept).cloned().collect();
         if !lost.is_empty() {
-            return Err(NotRenewed::Names { cert: self.cert.clone(), names: lost.join(", ") });
+            return Err(RenewalError::Names { cert: self.cert.clone(), names: lost.join(", ") });
         }
         Ok(self.renew(&pem)?)
     }
@@ -494,9 +494,9 @@ fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
 // ----
 // Certificates that nobody accepts any more: kept in a file, so that a restart forgets none.
 
-/// What is known of them: serial numbers, and names of host agents.
+/// The stored list of revoked serial numbers and host agents.
 #[derive(Debug)]
-pub struct Revoked {
+pub struct RevocationFile {
     file: PathBuf,
     /// None before the file was read.
     names: Mutex<Option<Arc<BTreeSet<String>>>>,
@@ -504,7 +504,7 @@ pub struct Revoked {
     unsaved: Mutex<bool>,
 }
 
-impl Revoked {
+impl RevocationFile {
     /// They are kept in this file; each has a line of its own.
     pub const fn new(file: PathBuf) -> Self {
         Self { file, names: Mutex::new(None), unsaved: Mutex::new(false) }
@@ -574,13 +574,13 @@ mod tests {
     use super::*;
     use crate::{
         certificates::{self, Identity},
-        running::system_ms,
+        clock::system_ms,
     };
 
-    fn files(dir: &Path, name: &str) -> Files {
+    fn files(dir: &Path, name: &str) -> TlsFiles {
         certificates::issue(dir, &Identity::Operator(name.to_owned()), &dir.join(name)).unwrap();
         let file = |suffix: &str| dir.join(format!("{name}{suffix}"));
-        Files { ca: dir.join("ca.pem"), cert: file(".pem"), key: file(".key") }
+        TlsFiles { ca: dir.join("ca.pem"), cert: file(".pem"), key: file(".key") }
     }
 
     /// Only the folder's sync keeps the new name through a power loss. The kernel tells who opens it, and when.
@@ -589,7 +589,7 @@ mod tests {
         use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("revoked");
-        let (revoked, told) = (Revoked::new(file.clone()), ["3f".to_owned()]);
+        let (revoked, told) = (RevocationFile::new(file.clone()), ["3f".to_owned()]);
         fs::create_dir(file.with_extension("new")).unwrap();
         revoked.learn(&told).unwrap_err();
         assert!(revoked.names().unwrap().contains("3f"));
@@ -604,7 +604,7 @@ mod tests {
         let seen: Vec<(ReadFlags, bool)> = std::iter::from_fn(next).collect();
         let mut after = seen.iter().skip_while(|(what, _)| !what.contains(ReadFlags::MOVED_TO));
         assert!(after.any(|(what, itself)| *itself && what.contains(ReadFlags::OPEN)), "{seen:?}");
-        assert!(Revoked::new(file).names().unwrap().contains("3f"));
+        assert!(RevocationFile::new(file).names().unwrap().contains("3f"));
     }
 
     #[test]
@@ -624,16 +624,16 @@ mod tests {
             |ca: &Path| ann.renew(&certificates::renew(ca, &own, certificates::YEAR * 2).unwrap());
         assert!(renewed(&theirs).unwrap_err().to_string().contains("is from another CA"));
         renewed(&ours).unwrap();
-        let says = |files: Files| {
+        let says = |files: TlsFiles| {
             let checked = files.check().and_then(|()| files.check_issuer());
             checked.unwrap_err().to_string()
         };
         for (files, words) in [
-            (Files { key: bob.key, ..ann.clone() }, "bob.key` does not belong to `"),
-            (Files { cert: ann.key.clone(), ..ann.clone() }, "ann.key` is a private key"),
-            (Files { key: ann.cert.clone(), ..ann.clone() }, "ann.pem` is a certificate"),
-            (Files { ca: theirs.join("ca.pem"), ..ann.clone() }, "ann.pem` was not issued by `"),
-            (Files { cert: dir.join("none.pem"), ..ann }, "none.pem"),
+            (TlsFiles { key: bob.key, ..ann.clone() }, "bob.key` does not belong to `"),
+            (TlsFiles { cert: ann.key.clone(), ..ann.clone() }, "ann.key` is a private key"),
+            (TlsFiles { key: ann.cert.clone(), ..ann.clone() }, "ann.pem` is a certificate"),
+            (TlsFiles { ca: theirs.join("ca.pem"), ..ann.clone() }, "ann.pem` was not issued by `"),
+            (TlsFiles { cert: dir.join("none.pem"), ..ann }, "none.pem"),
         ] {
             let said = says(files);
             assert!(said.contains(words), "{said} should contain {words}");
@@ -664,7 +664,7 @@ mod tests {
     }
 
     /// Makes a coordinator's certificate with more names, and as if its time were another one.
-    fn issue(dir: &Path, more: &[&str], days: Days) -> Files {
+    fn issue(dir: &Path, more: &[&str], days: Days) -> TlsFiles {
         let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
         let ca_key = KeyPair::from_pem(&read("ca.key")).unwrap();
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), ca_key).unwrap();
@@ -680,7 +680,7 @@ mod tests {
         let (cert, key_file) = (dir.join("own.pem"), dir.join("own.key"));
         fs::write(&cert, params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
         fs::write(&key_file, key.serialize_pem()).unwrap();
-        Files { ca: dir.join("ca.pem"), cert, key: key_file }
+        TlsFiles { ca: dir.join("ca.pem"), cert, key: key_file }
     }
 
     #[test]
@@ -702,7 +702,7 @@ mod tests {
         symlink(&files.cert, &link).unwrap();
         // A run that was cut off has left it.
         fs::write(dir.join("own.pem.new"), "half").unwrap();
-        let linked = Files { cert: link.clone(), ..files.clone() };
+        let linked = TlsFiles { cert: link.clone(), ..files.clone() };
         let life = linked.renew_with(dir).unwrap();
         assert!(!life.is_late(system_ms()) && life.from_ms < system_ms());
         assert_eq!((files.lifetime().unwrap(), owner(&files.cert)), (life, before));
@@ -741,7 +741,7 @@ mod tests {
     #[test]
     fn one_for_many_years_is_renewed_when_the_new_one_lasts_longer() {
         let now_ms = 4_000 * DAY_MS;
-        let life = |left: u64| Lifetime { from_ms: 0, until_ms: now_ms + left * DAY_MS };
+        let life = |left: u64| Validity { from_ms: 0, until_ms: now_ms + left * DAY_MS };
         assert!(!life(300).is_late(now_ms) && life(121).is_late(now_ms));
     }
 
@@ -766,7 +766,7 @@ mod tests {
     fn what_was_revoked_stays_so() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("revoked");
-        let load = || Revoked::new(file.clone());
+        let load = || RevocationFile::new(file.clone());
         assert!(load().names().unwrap().is_empty());
         for told in [&["3f2a".to_owned()][..], &["77".to_owned()], &[]] {
             load().learn(told).unwrap();

@@ -64,9 +64,9 @@ const DAY_S: u64 = 24 * 60 * 60;
 /// Clocks of hosts differ: a certificate is good since the day before it was made.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(DAY_S);
 
-/// Whom a certificate is for, and for how long.
+/// Subject and lifetime of a certificate to issue.
 #[derive(Debug, Clone)]
-pub struct Terms<'a> {
+pub struct CertParams<'a> {
     /// What the certificate proves: a role, and a name or a host.
     pub identity: &'a Identity,
     /// The clusters that a host agent may speak for; any if there are none.
@@ -75,7 +75,7 @@ pub struct Terms<'a> {
     pub life: Duration,
 }
 
-impl Terms<'_> {
+impl CertParams<'_> {
     fn params(&self) -> Result<CertificateParams, Error> {
         let names = match self.identity {
             Identity::Coordinator(_) => vec![crate::COORDINATOR_NAME.to_owned()],
@@ -97,7 +97,7 @@ impl Terms<'_> {
 
 /// Sets from when to when a certificate is good.
 fn last(params: &mut CertificateParams, life: Duration) {
-    let since_1970 = Duration::from_millis(crate::running::system_ms());
+    let since_1970 = Duration::from_millis(crate::clock::system_ms());
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + since_1970.saturating_sub(CLOCKS_DIFFER);
     params.not_after = epoch + since_1970 + life;
@@ -132,11 +132,11 @@ pub fn make_ca(dir: &Path) -> Result<(), Error> {
 /// Issues a certificate for `identity`, good for a year, from the CA in `ca_dir`: `<out>.pem` and
 /// `<out>.key`.
 pub fn issue(ca_dir: &Path, identity: &Identity, out: &Path) -> Result<(), Error> {
-    issue_as(ca_dir, &Terms { identity, clusters: &[], life: YEAR }, out)
+    issue_as(ca_dir, &CertParams { identity, clusters: &[], life: YEAR }, out)
 }
 
 /// The same on other terms.
-pub fn issue_as(ca_dir: &Path, terms: &Terms<'_>, out: &Path) -> Result<(), Error> {
+pub fn issue_as(ca_dir: &Path, terms: &CertParams<'_>, out: &Path) -> Result<(), Error> {
     let key = KeyPair::generate()?;
     let certificate = terms.params()?.signed_by(&key, &issuer(ca_dir)?)?;
     write_new(&with_suffix(out, ".key"), key.serialize_pem().as_bytes(), 0o600)?;
@@ -151,33 +151,33 @@ pub fn renew(ca_dir: &Path, certificate: &[u8], life: Duration) -> Result<String
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| not_ours(&e))?;
     let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
     let clusters = clusters(certificate);
-    let terms = Terms { identity: &identity, clusters: &clusters, life };
+    let terms = CertParams { identity: &identity, clusters: &clusters, life };
     let (mut params, old) = (terms.params()?, parsed.validity());
     params.not_before = params.not_before.min(old.not_before.to_datetime());
     params.not_after = params.not_after.max(old.not_after.to_datetime());
     Ok(params.signed_by(&key, &issuer(ca_dir)?)?.pem())
 }
 
-/// A new private key, and the request for a certificate for it; both PEM.
+/// A new private key and its certificate signing request, both PEM.
 #[derive(Clone)]
-pub struct Asking {
+pub struct KeyAndCsr {
     /// The key. It stays where it was made.
     pub key: String,
     /// The request.
     pub request: String,
 }
 
-impl fmt::Debug for Asking {
+impl fmt::Debug for KeyAndCsr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Asking").field("request", &self.request).finish_non_exhaustive()
     }
 }
 
 /// Makes a key, and asks for a certificate. Who it is for is the issuer's to say.
-pub fn ask() -> Result<Asking, Error> {
+pub fn ask() -> Result<KeyAndCsr, Error> {
     let key = KeyPair::generate()?;
     let request = CertificateParams::new(Vec::new())?.serialize_request(&key)?;
-    Ok(Asking { key: key.serialize_pem(), request: request.pem()? })
+    Ok(KeyAndCsr { key: key.serialize_pem(), request: request.pem()? })
 }
 
 /// Returns a hash of the key that a request is for, which was signed with it.
@@ -187,7 +187,7 @@ pub fn key_of(request: &str) -> Result<String, Error> {
 }
 
 /// Issues a certificate for the key of a request. Whatever else the request says does not count.
-pub fn grant(ca_dir: &Path, terms: &Terms<'_>, request: &str) -> Result<String, Error> {
+pub fn grant(ca_dir: &Path, terms: &CertParams<'_>, request: &str) -> Result<String, Error> {
     let asked = CertificateSigningRequestParams::from_pem(request)?;
     Ok(terms.params()?.signed_by(&asked.public_key, &issuer(ca_dir)?)?.pem())
 }

@@ -13,17 +13,17 @@ const FIRST_BYTES: usize = 256;
 /// Messages that are ready are sent together up to this, as in tonic.
 const TOGETHER_BYTES: usize = 32 << 10;
 
-/// Writes `T`, and reads `U`.
+/// A prost codec with small buffers, which encodes `T` and decodes `U`.
 #[derive(Debug)]
-pub(crate) struct Small<T, U>(PhantomData<(T, U)>);
+pub(crate) struct SmallBufferCodec<T, U>(PhantomData<(T, U)>);
 
-impl<T, U> Default for Small<T, U> {
+impl<T, U> Default for SmallBufferCodec<T, U> {
     fn default() -> Self {
         Self(PhantomData)
     }
 }
 
-impl<T: Message + 'static, U: Message + Default + 'static> Codec for Small<T, U> {
+impl<T: Message + 'static, U: Message + Default + 'static> Codec for SmallBufferCodec<T, U> {
     type Encode = T;
     type Decode = U;
     type Encoder = <ProstCodec<T, U> as Codec>::Encoder;

@@ -10,7 +10,7 @@ use std::{
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use grayfin_language::{Language, locale, say};
+use grayfin_language::{Language, locale, translate};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -21,13 +21,13 @@ pub const LANGUAGE: &str = "GRAYFIN_LANG";
 
 /// The language that somebody wishes for.
 #[derive(Debug, Clone, Copy, Default, Args)]
-pub struct Wish {
+pub struct LanguageOption {
     /// The language of screens, `en` or `zh` (中文); if not given, a terminal gets that of the locale
     #[arg(long, global = true, env = LANGUAGE, value_name = "en|zh")]
     pub lang: Option<Language>,
 }
 
-impl Wish {
+impl LanguageOption {
     /// Chooses the language of this process, and says why if it is not the one that was wished for.
     pub fn grant(self) {
         let chosen = Language::choose(self.lang, &locale(), io::stdout().is_terminal());
@@ -45,9 +45,9 @@ impl Wish {
 /// The environment variable that holds a token.
 pub const TOKEN: &str = "GRAYFIN_TOKEN";
 
-/// Why there is no token.
+/// Why no join token could be read.
 #[derive(Debug, thiserror::Error)]
-pub enum NoToken {
+pub enum TokenInputError {
     /// None was given, and nobody can be asked.
     #[error(
         "no token was given, and there is no terminal to ask on: set `{TOKEN}` (`sudo` does not pass it on), or use `--token-file`"
@@ -75,16 +75,16 @@ pub fn is_somebody_there() -> bool {
 }
 
 /// Reads a token: from the file, or the environment, or else from whoever sits at the terminal.
-pub fn read_token(file: Option<&Path>) -> Result<JoinToken, NoToken> {
+pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     if let Some(file) = file {
-        let failed = |source| NoToken::File { file: file.to_owned(), source };
+        let failed = |source| TokenInputError::File { file: file.to_owned(), source };
         return Ok(fs::read_to_string(file).map_err(failed)?.parse()?);
     }
     if let Some(text) = env::var(TOKEN).ok().filter(|text| !text.trim().is_empty()) {
         return Ok(text.parse()?);
     }
     if !is_somebody_there() {
-        return Err(NoToken::Missing);
+        return Err(TokenInputError::Missing);
     }
     Ok(hidden("Token (it is not shown): ")?.parse()?)
 }
@@ -98,7 +98,7 @@ pub fn hidden(question: &str) -> io::Result<String> {
     silent.local_modes.insert(LocalModes::ECHONL);
     // Before it is asked: what is typed earlier is dropped, and a program may answer at once.
     tcsetattr(io::stdin(), OptionalActions::Flush, &silent)?;
-    write!(stderr, "{}", harmless(&say(question)))?;
+    write!(stderr, "{}", harmless(&translate(question)))?;
     stderr.flush()?;
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
@@ -111,7 +111,7 @@ pub fn hidden(question: &str) -> io::Result<String> {
 pub fn ask_openly(question: &str, offered: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
     let offer = if offered.is_empty() { String::new() } else { format!(" [{offered}]") };
-    write!(stderr, "{}: ", harmless(&format!("{}{offer}", say(question))))?;
+    write!(stderr, "{}: ", harmless(&format!("{}{offer}", translate(question))))?;
     stderr.flush()?;
     let mut answer = String::new();
     if io::stdin().read_line(&mut answer)? == 0 {
@@ -151,7 +151,7 @@ pub fn for_stdout(text: &str) -> String {
 }
 
 fn for_reader(text: &str, columns: Option<usize>) -> String {
-    let text = harmless(&say(text)).into_owned();
+    let text = harmless(&translate(text)).into_owned();
     match columns {
         Some(columns) => fitted(&text, columns),
         None => text,
@@ -194,11 +194,11 @@ pub fn harmless_json(document: &str) -> Cow<'_, str> {
     Cow::Owned(document.chars().map(escaped).collect())
 }
 
-/// Writes on what it gets, but nothing that a terminal obeys.
+/// Filters out control characters, so that foreign text cannot drive the terminal.
 #[derive(Debug)]
-pub struct Harmless<W>(pub W);
+pub struct SanitizingWriter<W>(pub W);
 
-impl<W: Write> Write for Harmless<W> {
+impl<W: Write> Write for SanitizingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write_all(harmless(&String::from_utf8_lossy(bytes)).as_bytes())?;
         Ok(bytes.len())
@@ -234,7 +234,7 @@ pub fn fitted(text: &str, columns: usize) -> String {
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
-    for word in words(text, width) {
+    for word in split_words(text, width) {
         for (at, part) in parts(&word).into_iter().enumerate() {
             let space = usize::from(at == 0 && !line.is_empty());
             if !line.is_empty() && line.width() + space + part.width() > width {
@@ -250,7 +250,7 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Splits text at spaces, but for those in a command that fits into a line.
-fn words(text: &str, width: usize) -> Vec<String> {
+fn split_words(text: &str, width: usize) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match words.last_mut() {
@@ -338,7 +338,7 @@ mod tests {
     fn nothing_that_a_terminal_obeys_is_left_in_a_text() {
         let name = "data\x1b[2K\x1b]0;title\x07\u{9b}1A\r\u{202e}x\u{7f}";
         let mut written = Vec::new();
-        writeln!(Harmless(&mut written), "{name}").unwrap();
+        writeln!(SanitizingWriter(&mut written), "{name}").unwrap();
         for text in [&for_stderr(name), &for_stdout(name), std::str::from_utf8(&written).unwrap()] {
             assert!(!text.trim_end().contains(is_obeyed), "{text:?}");
             assert!(text.starts_with("data\u{fffd}[2K"), "{text:?}");

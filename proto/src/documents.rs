@@ -1,7 +1,7 @@
 //! Typed JSON inside gRPC messages, and how large they may be; texts in any encoding.
 
 use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
-use grayfin_types::why::HasReasons;
+use grayfin_types::reason::HasReasons;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::v1::Document;
@@ -116,9 +116,9 @@ pub fn size(request: &impl prost::Message) -> usize {
 // byte-order mark says what they were saved in. Without one they are UTF-8 or, where bytes do not fit
 // that, GBK, which most of the database's users write their comments in.
 
-/// What a file says.
+/// A file's text, and whether its encoding was guessed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Text {
+pub struct DecodedText {
     /// Its text, without a byte-order mark.
     pub text: String,
     /// Letters beyond ASCII may be others: nothing in the file says which encoding it has.
@@ -126,7 +126,7 @@ pub struct Text {
 }
 
 /// Decodes the bytes of a file.
-pub fn decode(bytes: &[u8]) -> Text {
+pub fn decode(bytes: &[u8]) -> DecodedText {
     let mut decoded = decoded(bytes);
     // Lines that end as on an old Mac would all be one.
     if !decoded.text.contains('\n') {
@@ -135,20 +135,20 @@ pub fn decode(bytes: &[u8]) -> Text {
     decoded
 }
 
-fn decoded(bytes: &[u8]) -> Text {
+fn decoded(bytes: &[u8]) -> DecodedText {
     let marked = Encoding::for_bom(bytes);
     let unmarked = || unmarked_utf16(bytes).map(|encoding| (encoding, 0));
     if let Some((encoding, mark)) = marked.or_else(unmarked) {
         let bytes = bytes.get(mark..).unwrap_or_default();
         let (text, damaged) = encoding.decode_without_bom_handling(bytes);
-        return Text { text: text.into_owned(), guessed: damaged };
+        return DecodedText { text: text.into_owned(), guessed: damaged };
     }
     match std::str::from_utf8(bytes) {
-        Ok(text) => Text { text: text.to_owned(), guessed: false },
+        Ok(text) => DecodedText { text: text.to_owned(), guessed: false },
         // A superset of GBK.
         Err(_) => {
             let (text, _) = GB18030.decode_without_bom_handling(bytes);
-            Text { text: text.into_owned(), guessed: true }
+            DecodedText { text: text.into_owned(), guessed: true }
         }
     }
 }
@@ -185,9 +185,9 @@ mod tests {
             ("UTF-16 BE without a mark", big, false),
             ("GBK", gbk, true),
         ] {
-            assert_eq!(decode(&bytes), Text { text: SAID.to_owned(), guessed }, "{name}");
+            assert_eq!(decode(&bytes), DecodedText { text: SAID.to_owned(), guessed }, "{name}");
         }
-        assert_eq!(decode(b""), Text::default());
+        assert_eq!(decode(b""), DecodedText::default());
         assert_eq!(decode(b"a=1\rb=2\r").text, "a=1\nb=2\n");
         assert_eq!(decode(b"\0").text, "\0", "one zero is no encoding");
     }

@@ -28,8 +28,8 @@ use tonic::{
 };
 
 use crate::{
-    calling::{Told, Trouble, dial, endpoint},
     certificate_files::{self, Reloadable},
+    client::{ConnectError, ConnectErrorContext, dial, endpoint},
     v1::{JoinAnswer, JoinRequest, joining_client::JoiningClient},
 };
 
@@ -44,7 +44,8 @@ pub(crate) fn server(
     resolver: &Arc<Reloadable>,
 ) -> Result<rustls::ServerConfig, certificate_files::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let shows = WithCa { own: Arc::clone(resolver), authorities: resolver.files.authorities()? };
+    let shows =
+        ChainResolver { own: Arc::clone(resolver), authorities: resolver.files.authorities()? };
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| certificate_files::Error::Setup(e.to_string()))?
@@ -54,14 +55,14 @@ pub(crate) fn server(
     Ok(config)
 }
 
-/// Shows the CA's certificates behind the coordinator's own one: whoever joins knows only their hash.
+/// Sends the CA's certificates with the server's own: a joining client knows only their hash.
 #[derive(Debug)]
-struct WithCa {
+struct ChainResolver {
     own: Arc<Reloadable>,
     authorities: Vec<CertificateDer<'static>>,
 }
 
-impl ResolvesServerCert for WithCa {
+impl ResolvesServerCert for ChainResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let own = self.own.current.load_full();
         let chain = own.cert.iter().chain(&self.authorities).cloned().collect();
@@ -69,10 +70,10 @@ impl ResolvesServerCert for WithCa {
     }
 }
 
-/// Nobody answered: each coordinator that was tried, with what stood in the way.
+/// The error of each coordinator that was tried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", listed(.0))]
-pub struct Unanswered(pub Vec<String>);
+pub struct UnreachableCoordinators(pub Vec<String>);
 
 fn listed(troubles: &[String]) -> String {
     if troubles.is_empty() {
@@ -86,7 +87,7 @@ pub async fn ask(
     token: &JoinToken,
     first: Option<&str>,
     request: &JoinRequest,
-) -> Result<JoinAnswer, Unanswered> {
+) -> Result<JoinAnswer, UnreachableCoordinators> {
     let mut queue: Vec<String> = first.map(str::to_owned).into_iter().collect();
     queue.extend(token.addresses.iter().filter(|it| Some(it.as_str()) != first).cloned());
     let (mut troubles, mut tried) = (Vec::new(), BTreeSet::new());
@@ -104,7 +105,7 @@ pub async fn ask(
             Err(trouble) => troubles.push(trouble),
         }
     }
-    Err(Unanswered(troubles))
+    Err(UnreachableCoordinators(troubles))
 }
 
 async fn ask_one(
@@ -125,7 +126,7 @@ async fn ask_one(
 pub async fn channel(ca: &Fingerprint, address: &str) -> Result<Channel, String> {
     let failed = |why: &dyn fmt::Display| format!("`{address}`: {why}");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let known = Arc::new(Known { ca: ca.clone(), provider: Arc::clone(&provider) });
+    let known = Arc::new(PinnedCaVerifier { ca: ca.clone(), provider: Arc::clone(&provider) });
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| failed(&e))?
@@ -139,14 +140,13 @@ pub async fn channel(ca: &Fingerprint, address: &str) -> Result<Channel, String>
         let (config, told) = (Arc::clone(&config), Arc::clone(&told));
         async move { dial(config, &told, &BTreeSet::new()).await.map(TokioIo::new) }
     });
-    endpoint
-        .connect_with_connector(connector)
-        .await
-        .map_err(|error| Trouble::find(&error).map_or_else(|| failed(&error), ToString::to_string))
+    endpoint.connect_with_connector(connector).await.map_err(|error| {
+        ConnectError::find(&error).map_or_else(|| failed(&error), ToString::to_string)
+    })
 }
 
-fn told(address: &str) -> Told {
-    Told {
+fn told(address: &str) -> ConnectErrorContext {
+    ConnectErrorContext {
         address: address.to_owned(),
         ca: "the CA that the token names".to_owned(),
         cert: String::new(),
@@ -154,14 +154,14 @@ fn told(address: &str) -> Told {
     }
 }
 
-/// Takes a coordinator whose certificate is from the CA with this hash, and nobody else.
+/// Accepts only a server certificate from the CA with the pinned hash.
 #[derive(Debug)]
-struct Known {
+struct PinnedCaVerifier {
     ca: Fingerprint,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Known {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,

@@ -1,19 +1,22 @@
 //! The wire contract: generated messages and services, documents, and what else both ends share: the
-//! TLS set-up, the clock, logs, the mechanism of fail points, manual pages.
+//! TLS set-up, the clock, logging, fail points and manual pages.
 
-pub mod calling;
+pub mod boot;
 pub mod certificate_files;
 pub mod certificates;
+pub mod client;
+pub mod clock;
 mod codec;
 pub mod command_line;
+pub mod dial;
 pub mod documents;
-pub mod incoming;
+pub mod facts_delta;
+pub mod failpoint;
 pub mod joining;
-pub mod looks;
-pub mod outgoing;
+pub mod logging;
 pub mod packages;
 pub mod recovery_act;
-pub mod running;
+pub mod server;
 pub mod service;
 
 /// Messages and services generated from `proto/grayfin.proto`.

@@ -14,7 +14,7 @@ use rustls::{
 };
 
 use crate::{
-    certificate_files::{self, Files},
+    certificate_files::{self, TlsFiles},
     certificates::{self, Identity},
 };
 
@@ -49,7 +49,7 @@ fn invalid(why: impl ToString) -> Error {
 
 /// Signs an act with an operator's key. Returns the operator's name too.
 pub fn sign(
-    files: &Files,
+    files: &TlsFiles,
     recovery_act: &RecoveryAct,
 ) -> Result<(SignedRecoveryAct, String), Error> {
     let Identity::Operator(by) = files.own_identity()? else {
@@ -127,10 +127,10 @@ mod tests {
     use super::*;
     use crate::{certificate_files, certificates};
 
-    fn files(dir: &Path, identity: &Identity, name: &str) -> Files {
+    fn files(dir: &Path, identity: &Identity, name: &str) -> TlsFiles {
         let out = dir.join(name);
         certificates::issue(dir, identity, &out).unwrap();
-        Files {
+        TlsFiles {
             ca: dir.join("ca.pem"),
             cert: dir.join(format!("{name}.pem")),
             key: dir.join(format!("{name}.key")),

@@ -60,9 +60,9 @@ pub struct Service {
     pub shipped: &'static str,
 }
 
-/// What starts services on this machine.
+/// systemd, or init scripts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Manager {
+enum ServiceManager {
     Systemd,
     /// The service's own script.
     Script(PathBuf),
@@ -74,12 +74,12 @@ impl Service {
         self.manager().map(|_| self)
     }
 
-    fn manager(&self) -> Option<Manager> {
+    fn manager(&self) -> Option<ServiceManager> {
         if Path::new(RUNS).is_dir() {
-            return Some(Manager::Systemd);
+            return Some(ServiceManager::Systemd);
         }
         let script = Path::new(SCRIPTS).join(self.name());
-        script.exists().then_some(Manager::Script(script))
+        script.exists().then_some(ServiceManager::Script(script))
     }
 
     fn name(&self) -> &'static str {
@@ -94,7 +94,7 @@ impl Service {
 
     /// Makes the unit for a program, unless something starts it already.
     pub fn install(&self, program: &Path) -> Result<(), Error> {
-        if self.manager() != Some(Manager::Systemd) || self.file().is_some() {
+        if self.manager() != Some(ServiceManager::Systemd) || self.file().is_some() {
             return Ok(());
         }
         let file = Path::new(OWN).join(self.unit);
@@ -112,8 +112,10 @@ impl Service {
     /// Tells whether it runs.
     pub fn is_active(&self) -> bool {
         match self.manager() {
-            Some(Manager::Systemd) => systemctl(&["is-active", "--quiet", self.unit]).is_ok(),
-            Some(Manager::Script(script)) => run(&script, &["status"]).is_ok(),
+            Some(ServiceManager::Systemd) => {
+                systemctl(&["is-active", "--quiet", self.unit]).is_ok()
+            }
+            Some(ServiceManager::Script(script)) => run(&script, &["status"]).is_ok(),
             None => false,
         }
     }
@@ -121,7 +123,7 @@ impl Service {
     /// Starts it, or starts it again with what is new, now and at each boot.
     pub fn start(&self) -> Result<(), Error> {
         // A script that is there is run at each boot.
-        if let Some(Manager::Script(script)) = self.manager() {
+        if let Some(ServiceManager::Script(script)) = self.manager() {
             return run(&script, &["restart"]);
         }
         systemctl(&["daemon-reload"])?;
@@ -132,7 +134,7 @@ impl Service {
     /// Ends it, and keeps it from being started at the next boot.
     pub fn stop(&self) -> Result<(), Error> {
         // At a boot the script does nothing without the configuration, which goes next.
-        if let Some(Manager::Script(script)) = self.manager() {
+        if let Some(ServiceManager::Script(script)) = self.manager() {
             return run(&script, &["stop"]);
         }
         systemctl(&["stop", self.unit])?;
@@ -153,9 +155,9 @@ impl Service {
     /// What a person types to start it.
     pub fn how_to_start(&self) -> String {
         match self.manager() {
-            Some(Manager::Script(script)) => format!("sudo {} start", script.display()),
+            Some(ServiceManager::Script(script)) => format!("sudo {} start", script.display()),
             // `enable --now` is newer than systemd 219.
-            Some(Manager::Systemd) | None => {
+            Some(ServiceManager::Systemd) | None => {
                 format!("sudo systemctl enable {0}; sudo systemctl start {0}", self.name())
             }
         }
@@ -164,16 +166,18 @@ impl Service {
     /// What a person types to have it read its configuration again.
     pub fn how_to_restart(&self) -> String {
         match self.manager() {
-            Some(Manager::Script(script)) => format!("sudo {} restart", script.display()),
-            Some(Manager::Systemd) | None => format!("sudo systemctl restart {}", self.name()),
+            Some(ServiceManager::Script(script)) => format!("sudo {} restart", script.display()),
+            Some(ServiceManager::Systemd) | None => {
+                format!("sudo systemctl restart {}", self.name())
+            }
         }
     }
 
     /// Where it writes what goes wrong.
     pub fn log(&self) -> String {
         match self.manager() {
-            Some(Manager::Script(_)) => format!("`/var/log/{}.log`", self.name()),
-            Some(Manager::Systemd) | None => format!("`journalctl -u {}`", self.name()),
+            Some(ServiceManager::Script(_)) => format!("`/var/log/{}.log`", self.name()),
+            Some(ServiceManager::Systemd) | None => format!("`journalctl -u {}`", self.name()),
         }
     }
 }

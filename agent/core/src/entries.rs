@@ -5,40 +5,40 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Term, Token,
-    host_sequence::{Happened, Report, SequenceState, Step, TakenBackup},
+    host_sequence::{Report, ReportKind, SequenceState, Step, VerifiedBackup},
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
-    temporary_settings::{DebtOrder, Effect, TemporarySettings},
+    temporary_settings::{LegacySettingOrder, TemporarySetting, TemporarySettings},
     vouch::Vouch,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The key under which the step `backup` notes a backup that is taken and proven: a [`TakenBackup`] and more.
+/// The key under which the step `backup` notes a backup that is taken and proven: a [`VerifiedBackup`] and more.
 pub const BACKUP_TAKEN: &str = "taken";
 
 /// The key under which a step notes the units that went down with a node and do not run again.
 pub const UNITS_DOWN: &str = "units-down";
 
 /// The newest form of entries that this build knows; it reads this one and older ones. Each entry is
-/// written in the oldest form that has it ([`Body::version`]).
+/// written in the oldest form that has it ([`EntryBody::version`]).
 ///
 /// 6: a start that changed nothing is taken back. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
 pub const VERSION: u8 = 8;
 
-/// One entry. Its position in the ledger is its number, from 1.
+/// An entry of the write-ahead ledger. Positions count from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct LedgerEntry {
     /// The wall clock, milliseconds since 1970; for display only.
     pub at_ms: u64,
     /// What is recorded.
-    pub body: Body,
+    pub body: EntryBody,
 }
 
-/// What is recorded.
+/// The payload of a [`LedgerEntry`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
-pub enum Body {
+pub enum EntryBody {
     /// The ledger was made; always the first entry and only that.
     Made {
         /// Its random id (S8).
@@ -83,7 +83,7 @@ pub enum Body {
         /// The order.
         order: Box<Order>,
         /// What was answered, and is answered again to repeats.
-        answer: Answer,
+        answer: OrderResponse,
         /// The kernel's boot id at this time.
         boot_id: String,
     },
@@ -111,7 +111,7 @@ pub enum Body {
         /// What was asked for.
         asked: TemporarySettings,
         /// What is changed on the controller from here on, or may be, with what was there before.
-        changed: Vec<Effect>,
+        changed: Vec<TemporarySetting>,
     },
     /// The intent of an older host agent to change a setting on every controller, or to restore it. It is not
     /// written any more.
@@ -119,7 +119,7 @@ pub enum Body {
         /// The cluster.
         cluster: ClusterId,
         /// The setting, and what was there before.
-        debt: DebtOrder,
+        debt: LegacySettingOrder,
     },
     /// The sequence of the open lock went on.
     Sequence {
@@ -130,7 +130,7 @@ pub enum Body {
     },
 }
 
-impl Body {
+impl EntryBody {
     /// Returns the oldest form that has it.
     pub fn version(&self) -> u8 {
         match self {
@@ -150,7 +150,7 @@ impl Body {
                 ..
             }
             | Self::Ordered {
-                answer: Answer { state: Some(SequenceState::Running { step }), .. },
+                answer: OrderResponse { state: Some(SequenceState::Running { step }), .. },
                 ..
             } => form_of(*step),
             Self::Made { .. }
@@ -250,10 +250,10 @@ pub enum Task {
         /// Of which rollout.
         canary: CanaryOrder,
     },
-    /// The outcome of a [`Body::Effect`]. It is not ordered any more.
+    /// The outcome of a [`EntryBody::Effect`]. It is not ordered any more.
     Debt {
         /// The change, and whether it was made or undone.
-        debt: DebtOrder,
+        debt: LegacySettingOrder,
     },
 }
 
@@ -276,9 +276,9 @@ impl Task {
     }
 }
 
-/// What an order was answered with.
+/// The host agent's response to an order. It is stored, so that a repeated order gets the same one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct OrderResponse {
     /// It was taken up.
     pub accepted: bool,
     /// Why not.
@@ -289,7 +289,7 @@ pub struct Answer {
     pub state: Option<SequenceState>,
 }
 
-impl Answer {
+impl OrderResponse {
     /// Says yes.
     pub const fn yes(state: Option<SequenceState>) -> Self {
         Self { accepted: true, code: None, why: String::new(), state }
@@ -349,7 +349,7 @@ pub enum Event {
         took_ms: u64,
         /// The backup that was taken, where that was the step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        backup: Option<TakenBackup>,
+        backup: Option<VerifiedBackup>,
         /// What it noted under [`UNITS_DOWN`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
@@ -434,78 +434,78 @@ pub enum Event {
 // What the coordinator is told about each entry. A pure function of the entry, so that after a
 // reconnect the same reports are sent again.
 
-/// What a report is about: step, undo or not, what happened, what was seen.
-type Told = (Token, Step, bool, Happened, String);
+/// Token, step, whether it is an undo, kind of report, and its summary.
+type ReportContent = (Token, Step, bool, ReportKind, String);
 
 /// Returns the report for the entry at `position`, if it makes one. `chain` is the ledger's running
 /// hash there.
-pub fn report_of(host: &HostId, position: u64, chain: &str, entry: &Entry) -> Option<Report> {
+pub fn report_of(host: &HostId, position: u64, chain: &str, entry: &LedgerEntry) -> Option<Report> {
     let (token, step, undo, happened, seen) = match &entry.body {
-        Body::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
+        EntryBody::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
             let state = answer.state.clone()?;
-            (order.token, step_of(&state), false, Happened::State { state }, String::new())
+            (order.token, step_of(&state), false, ReportKind::State { state }, String::new())
         }
-        Body::Sequence { token, event } => sequence(*token, event)?,
-        Body::Staging { event, .. } => staging(event),
-        Body::Made { .. }
-        | Body::Raised { .. }
-        | Body::Welcomed { .. }
-        | Body::Promised { .. }
-        | Body::Readmitted { .. }
-        | Body::Ordered { .. }
-        | Body::CanaryAnswered { .. }
-        | Body::Temporary { .. }
-        | Body::Effect { .. } => return None,
+        EntryBody::Sequence { token, event } => sequence(*token, event)?,
+        EntryBody::Staging { event, .. } => staging(event),
+        EntryBody::Made { .. }
+        | EntryBody::Raised { .. }
+        | EntryBody::Welcomed { .. }
+        | EntryBody::Promised { .. }
+        | EntryBody::Readmitted { .. }
+        | EntryBody::Ordered { .. }
+        | EntryBody::CanaryAnswered { .. }
+        | EntryBody::Temporary { .. }
+        | EntryBody::Effect { .. } => return None,
     };
     let staged_for =
-        if let Body::Staging { cluster, .. } = &entry.body { Some(cluster) } else { None };
+        if let EntryBody::Staging { cluster, .. } = &entry.body { Some(cluster) } else { None };
     let (host, cluster, at_ms) = (host.clone(), staged_for.cloned(), entry.at_ms);
     let chain = chain.to_owned();
     Some(Report { host, token, cluster, step, undo, happened, seen, position, chain, at_ms })
 }
 
-fn sequence(token: Token, event: &Event) -> Option<Told> {
+fn sequence(token: Token, event: &Event) -> Option<ReportContent> {
     let nothing = String::new;
     Some(match event {
         Event::Started { step, attempt } => {
             let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
-            (token, *step, false, Happened::Started, seen)
+            (token, *step, false, ReportKind::Started, seen)
         }
         Event::Finished { step, seen, took_ms, backup, units_down } => {
             let (backup, units_down) = (backup.clone(), units_down.clone());
-            let happened = Happened::Finished { took_ms: *took_ms, backup, units_down };
+            let happened = ReportKind::Finished { took_ms: *took_ms, backup, units_down };
             (token, *step, false, happened, seen.clone())
         }
         Event::Failed { step, code, message } => {
-            let happened = Happened::Failed { code: *code, message: message.clone() };
+            let happened = ReportKind::Failed { code: *code, message: message.clone() };
             (token, *step, false, happened, nothing())
         }
         // The sequence may have ended before: it is at work again.
         Event::UndoStarted { step, again: true, .. } => {
             let state = SequenceState::Running { step: *step };
-            (token, *step, true, Happened::State { state }, nothing())
+            (token, *step, true, ReportKind::State { state }, nothing())
         }
         // It goes on with the start, as far as anybody knows; the end of the sequence says what was found.
         Event::UndoStarted { step: Step::Start, .. } => {
             let seen = "it failed; are the metadata as they were?".to_owned();
-            (token, Step::Start, false, Happened::Started, seen)
+            (token, Step::Start, false, ReportKind::Started, seen)
         }
         Event::Undone { step: Step::Start, .. } | Event::UndoFailed { step: Step::Start, .. } => {
             return None;
         }
         Event::UndoStarted { step, attempt, .. } => {
             let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
-            (token, *step, true, Happened::Started, seen)
+            (token, *step, true, ReportKind::Started, seen)
         }
         Event::Undone { step, seen, took_ms } => {
-            (token, *step, true, Happened::finished(*took_ms), seen.clone())
+            (token, *step, true, ReportKind::finished(*took_ms), seen.clone())
         }
         Event::UndoFailed { step, code, message } => {
-            let happened = Happened::Failed { code: *code, message: message.clone() };
+            let happened = ReportKind::Failed { code: *code, message: message.clone() };
             (token, *step, true, happened, nothing())
         }
         Event::Ended { state } => {
-            (token, step_of(state), false, Happened::State { state: state.clone() }, nothing())
+            (token, step_of(state), false, ReportKind::State { state: state.clone() }, nothing())
         }
         Event::FirstStart
         | Event::Captured { .. }
@@ -515,12 +515,12 @@ fn sequence(token: Token, event: &Event) -> Option<Told> {
     })
 }
 
-fn staging(event: &StagingEvent) -> Told {
+fn staging(event: &StagingEvent) -> ReportContent {
     let (happened, seen) = match event {
-        StagingEvent::Started { .. } => (Happened::Started, String::new()),
-        StagingEvent::Finished { seen, took_ms } => (Happened::finished(*took_ms), seen.clone()),
+        StagingEvent::Started { .. } => (ReportKind::Started, String::new()),
+        StagingEvent::Finished { seen, took_ms } => (ReportKind::finished(*took_ms), seen.clone()),
         StagingEvent::Failed { code, message } => {
-            (Happened::Failed { code: *code, message: message.clone() }, String::new())
+            (ReportKind::Failed { code: *code, message: message.clone() }, String::new())
         }
     };
     (Token(0), Step::Stage, false, happened, seen)

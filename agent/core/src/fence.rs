@@ -4,11 +4,11 @@ use grayfin_types::{
     ClusterId, Code, HostId, Token,
     host_sequence::{SequenceState, Step},
     lost_state::{Readmit, RecoveryAct},
-    rule::{broken, rule},
+    rule::{check_rule, mutant_active},
 };
 
 use crate::{
-    entries::{Answer, Authority, Body, Order, Task},
+    entries::{Authority, EntryBody, Order, OrderResponse, Task},
     host_sequence::{HostLock, Phase},
     state::{LastOrder, State},
 };
@@ -31,35 +31,35 @@ pub enum AuthorityRank {
     Higher,
 }
 
-/// What to do about a promise request.
+/// The fence's decision on a promise request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Promise {
+pub enum PromiseVerdict {
     /// Record it, then say yes.
-    Record(Body),
+    Record(EntryBody),
     /// Say yes: what is promised holds already.
     Already,
     /// Say no.
     Refuse(Refusal),
 }
 
-/// What to do about a readmission.
+/// The fence's decision on a readmission.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Readmission {
+pub enum ReadmissionVerdict {
     /// Record it, and say hello again.
-    Record(Box<Body>),
+    Record(Box<EntryBody>),
     /// It is recorded.
     Already,
     /// Not now.
     Refuse(Refusal),
 }
 
-/// What to do about an order.
+/// The fence's decision on an order: record it, answer a duplicate, or refuse it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum OrderVerdict {
     /// Record it, then give the answer, then act.
-    Record(Box<Body>, Answer),
+    Record(Box<EntryBody>, OrderResponse),
     /// It was answered before: the same again.
-    Repeat(Answer),
+    Repeat(OrderResponse),
     /// It is stale or not for us: say no, record nothing.
     Refuse(Refusal),
 }
@@ -79,7 +79,7 @@ pub fn welcome(
     asked: &Authority,
     membership: u64,
     recovery_act: Option<&RecoveryAct>,
-) -> Result<Option<Body>, Refusal> {
+) -> Result<Option<EntryBody>, Refusal> {
     let known = state.authority.as_ref();
     let raised = known.filter(|k| k.group == asked.group && k.incarnation < asked.incarnation);
     if let Some(known) = raised {
@@ -88,7 +88,7 @@ pub fn welcome(
                 && recovery_act.to == asked.incarnation
                 && recovery_act.from >= known.incarnation
         });
-        if !rule("raise-proven", proven) {
+        if !check_rule("raise-proven", proven) {
             return Err(outdated(format!(
                 "it has incarnation {}, this host agent knows {}, and no operator's signed act raises it",
                 asked.incarnation, known.incarnation
@@ -96,7 +96,7 @@ pub fn welcome(
         }
     } else {
         authority(state, asked)?;
-        if !rule("membership-not-older", membership >= state.membership) {
+        if !check_rule("membership-not-older", membership >= state.membership) {
             return Err(outdated(format!(
                 "it knows the group's membership of log entry {membership}, this host agent has seen that of {}: it was removed, or is a copy from before the group changed",
                 state.membership
@@ -104,7 +104,7 @@ pub fn welcome(
         }
     }
     let news = known != Some(asked) || membership > state.membership;
-    Ok(news.then(|| Body::Welcomed { authority: asked.clone(), membership }))
+    Ok(news.then(|| EntryBody::Welcomed { authority: asked.clone(), membership }))
 }
 
 /// Checks who commands. A higher incarnation is never taken from here: [`welcome`] wants proof.
@@ -127,7 +127,9 @@ pub fn authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refu
     }
     let (asked_at, known_at) = ((asked.incarnation, asked.term), (known.incarnation, known.term));
     match asked_at.cmp(&known_at) {
-        std::cmp::Ordering::Less if broken("authority-not-older") => Ok(AuthorityRank::Known),
+        std::cmp::Ordering::Less if mutant_active("authority-not-older") => {
+            Ok(AuthorityRank::Known)
+        }
         std::cmp::Ordering::Less => Err(stale(format!(
             "it comes from incarnation {} term {}, this host agent has seen incarnation {} term {}",
             asked.incarnation, asked.term, known.incarnation, known.term
@@ -145,32 +147,32 @@ pub fn promise(
     cluster: &ClusterId,
     token: Token,
     held: Option<&HostId>,
-) -> Promise {
+) -> PromiseVerdict {
     let standing = match authority(state, asked) {
         Ok(standing) => standing,
-        Err(refusal) => return Promise::Refuse(refusal),
+        Err(refusal) => return PromiseVerdict::Refuse(refusal),
     };
     if token == Token(0) {
         let why = "token 0 is no token".to_owned();
-        return Promise::Refuse(Refusal { code: Code::BadRequest, why });
+        return PromiseVerdict::Refuse(Refusal { code: Code::BadRequest, why });
     }
     if let Some(lock) = &state.lock
-        && !broken("no-promise-while-held")
+        && !mutant_active("no-promise-while-held")
     {
         let why = format!(
             "lock {} of cluster `{}` is open on this host ({})",
             lock.token,
             lock.cluster,
-            words(&lock.state())
+            describe_state(&lock.state())
         );
-        return Promise::Refuse(Refusal { code: Code::LockOpen, why });
+        return PromiseVerdict::Refuse(Refusal { code: Code::LockOpen, why });
     }
     let told = held.is_none_or(|host| state.promised_for.get(host).is_some_and(|of| *of >= token));
     if token <= state.floor && standing == AuthorityRank::Known && told {
-        return Promise::Already;
+        return PromiseVerdict::Already;
     }
     let (cluster, authority, held) = (cluster.clone(), asked.clone(), held.cloned());
-    Promise::Record(Body::Promised { cluster, token, authority, held })
+    PromiseVerdict::Record(EntryBody::Promised { cluster, token, authority, held })
 }
 
 /// Checks an operator's readmission that came with the welcome of `by` (S8). `stale_ledger` says whether the
@@ -183,12 +185,12 @@ pub fn readmission(
     readmit: &Readmit,
     stale_ledger: bool,
     boot_id: &str,
-) -> Readmission {
+) -> ReadmissionVerdict {
     if state.readmitted.as_ref() == Some(&readmit.act) {
-        return Readmission::Already;
+        return ReadmissionVerdict::Already;
     }
     if let Err(refusal) = authority(state, by) {
-        return Readmission::Refuse(refusal);
+        return ReadmissionVerdict::Refuse(refusal);
     }
     if let Some(lock) = &state.lock {
         if readmit.closes != Some(lock.token) {
@@ -196,44 +198,44 @@ pub fn readmission(
                 "lock {} is open on this host, and the operator's act does not name it",
                 lock.token
             );
-            return Readmission::Refuse(Refusal { code: Code::LockOpen, why });
+            return ReadmissionVerdict::Refuse(Refusal { code: Code::LockOpen, why });
         }
         let lock = lock.in_boot(boot_id);
         if !stale_ledger
             && (!matches!(lock.phase, Phase::Ended(_)) || lock.undo_once_more().is_some())
         {
-            let why = format!("lock {} is {}", lock.token, words(&lock.state()));
-            return Readmission::Refuse(Refusal { code: Code::WrongState, why });
+            let why = format!("lock {} is {}", lock.token, describe_state(&lock.state()));
+            return ReadmissionVerdict::Refuse(Refusal { code: Code::WrongState, why });
         }
     }
     let (readmit, authority) = (readmit.clone(), by.clone());
-    Readmission::Record(Box::new(Body::Readmitted { readmit, authority }))
+    ReadmissionVerdict::Record(Box::new(EntryBody::Readmitted { readmit, authority }))
 }
 
 /// Checks an order. `boot_id` is the kernel's, now.
-pub fn order(state: &State, order: &Order, boot_id: &str) -> Verdict {
+pub fn order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict {
     if let Err(refusal) = authority(state, &order.authority) {
-        return Verdict::Refuse(refusal);
+        return OrderVerdict::Refuse(refusal);
     }
     let last = state.cluster(&order.cluster).and_then(|c| c.last_order.as_ref());
     if let Some(last) = last
-        && !rule("each-order-once", order.number > last.number)
+        && !check_rule("each-order-once", order.number > last.number)
     {
         if last.is(order) {
-            return Verdict::Repeat(last.answer.clone());
+            return OrderVerdict::Repeat(last.answer.clone());
         }
-        return Verdict::Refuse(stale(not_in_turn(order, last)));
+        return OrderVerdict::Refuse(stale(not_in_turn(order, last)));
     }
     if order.number.0 == 0 {
-        return Verdict::Refuse(stale("an order needs a number".to_owned()));
+        return OrderVerdict::Refuse(stale("an order needs a number".to_owned()));
     }
     let answer = evaluate(state, order, boot_id);
-    let body = Body::Ordered {
+    let body = EntryBody::Ordered {
         order: Box::new(order.clone()),
         answer: answer.clone(),
         boot_id: boot_id.to_owned(),
     };
-    Verdict::Record(Box::new(body), answer)
+    OrderVerdict::Record(Box::new(body), answer)
 }
 
 /// Says why an order is not the next one, nor the last one again.
@@ -247,36 +249,40 @@ fn not_in_turn(order: &Order, last: &LastOrder) -> String {
     )
 }
 
-fn evaluate(state: &State, order: &Order, boot_id: &str) -> Answer {
+fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
     if order.task.needs_token() && order.token == Token(0) {
-        return Answer::no(Code::BadRequest, "this order needs a token");
+        return OrderResponse::no(Code::BadRequest, "this order needs a token");
     }
     match &order.task {
         Task::Run { plan } => run(state, order, plan),
         Task::Stage { plan } => match plan_fits(state, order, plan) {
-            Ok(()) => Answer::yes(None),
+            Ok(()) => OrderResponse::yes(None),
             Err(answer) => answer,
         },
         Task::Retry => on_lock(state, order, retry),
         Task::Undo => on_lock(state, order, undo),
-        Task::Vouch { .. } => on_lock(state, order, |_| Answer::yes(None)),
+        Task::Vouch { .. } => on_lock(state, order, |_| OrderResponse::yes(None)),
         Task::Abort => on_lock(state, order, |lock| after(lock, HostLock::abort)),
         Task::Close => close(state, order, boot_id),
         Task::CanaryStart { canary }
         | Task::CanaryStop { canary }
         | Task::CanaryCheck { canary } => {
             if canary.rollout == order.rollout {
-                Answer::yes(None)
+                OrderResponse::yes(None)
             } else {
-                Answer::no(Code::BadRequest, "the canary belongs to another rollout")
+                OrderResponse::no(Code::BadRequest, "the canary belongs to another rollout")
             }
         }
-        Task::Debt { .. } => Answer::no(Code::BadRequest, "it is not ordered any more"),
+        Task::Debt { .. } => OrderResponse::no(Code::BadRequest, "it is not ordered any more"),
     }
 }
 
-fn plan_fits(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> Result<(), Answer> {
-    let no = |why: String| Err(Answer::no(Code::BadRequest, why));
+fn plan_fits(
+    state: &State,
+    order: &Order,
+    plan: &grayfin_types::plan::Plan,
+) -> Result<(), OrderResponse> {
+    let no = |why: String| Err(OrderResponse::no(Code::BadRequest, why));
     if plan.cluster != order.cluster {
         return no(format!("the plan is for cluster `{}`", plan.cluster));
     }
@@ -287,44 +293,50 @@ fn plan_fits(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> 
     }
 }
 
-fn run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> Answer {
+fn run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> OrderResponse {
     if let Some(lock) = &state.lock
-        && !broken("one-lock-at-a-time")
+        && !mutant_active("one-lock-at-a-time")
     {
         let why = format!(
             "lock {} of cluster `{}` is open on this host: close it first",
             lock.token, lock.cluster
         );
-        return Answer::no(Code::LockOpen, why);
+        return OrderResponse::no(Code::LockOpen, why);
     }
-    if !rule("token-above-floor", order.token > state.floor) {
+    if !check_rule("token-above-floor", order.token > state.floor) {
         let why = format!(
             "token {} is closed or was promised away; tokens up to {} are refused",
             order.token, state.floor
         );
-        return Answer::no(Code::TokenStale, why);
+        return OrderResponse::no(Code::TokenStale, why);
     }
     match plan_fits(state, order, plan) {
         Ok(()) if plan.turn.is_some() => {
-            Answer::yes(Some(SequenceState::Running { step: Step::Guard }))
+            OrderResponse::yes(Some(SequenceState::Running { step: Step::Guard }))
         }
-        Ok(()) => Answer::yes(Some(SequenceState::Running { step: Step::Stage })),
+        Ok(()) => OrderResponse::yes(Some(SequenceState::Running { step: Step::Stage })),
         Err(answer) => answer,
     }
 }
 
-fn on_lock(state: &State, order: &Order, evaluate: impl Fn(&HostLock) -> Answer) -> Answer {
+fn on_lock(
+    state: &State,
+    order: &Order,
+    evaluate: impl Fn(&HostLock) -> OrderResponse,
+) -> OrderResponse {
     match &state.lock {
         Some(lock) if lock.token == order.token && lock.cluster == order.cluster => evaluate(lock),
-        Some(lock) => Answer::no(
+        Some(lock) => OrderResponse::no(
             Code::TokenStale,
             format!("token {} is not open here, token {} is", order.token, lock.token),
         ),
-        None => Answer::no(Code::TokenStale, format!("token {} is not open here", order.token)),
+        None => {
+            OrderResponse::no(Code::TokenStale, format!("token {} is not open here", order.token))
+        }
     }
 }
 
-fn retry(lock: &HostLock) -> Answer {
+fn retry(lock: &HostLock) -> OrderResponse {
     match &lock.phase {
         Phase::Ended(
             SequenceState::Lent
@@ -334,31 +346,34 @@ fn retry(lock: &HostLock) -> Answer {
         ) => after(lock, HostLock::retry),
         Phase::Ended(
             state @ (SequenceState::Up | SequenceState::Running { .. } | SequenceState::Closed),
-        ) => Answer::no(Code::WrongState, format!("there is nothing to retry: {}", words(state))),
-        Phase::Forward | Phase::Undoing | Phase::Stuck => Answer::no(
+        ) => OrderResponse::no(
             Code::WrongState,
-            format!("the sequence has not ended yet: {}", words(&lock.state())),
+            format!("there is nothing to retry: {}", describe_state(state)),
+        ),
+        Phase::Forward | Phase::Undoing | Phase::Stuck => OrderResponse::no(
+            Code::WrongState,
+            format!("the sequence has not ended yet: {}", describe_state(&lock.state())),
         ),
     }
 }
 
-fn undo(lock: &HostLock) -> Answer {
-    if !rule("no-undo-after-first-start", !lock.first_start) {
+fn undo(lock: &HostLock) -> OrderResponse {
+    if !check_rule("no-undo-after-first-start", !lock.first_start) {
         let why = "processes of the new version may have run on this host, and the first start rewrites metadata that the old version cannot read; the way is forward";
-        return Answer::no(Code::UndoImpossible, why);
+        return OrderResponse::no(Code::UndoImpossible, why);
     }
     after(lock, HostLock::undo)
 }
 
 /// Says yes with the state that follows.
-fn after(lock: &HostLock, change: impl FnOnce(&mut HostLock)) -> Answer {
+fn after(lock: &HostLock, change: impl FnOnce(&mut HostLock)) -> OrderResponse {
     let mut lock = lock.clone();
     change(&mut lock);
-    Answer::yes(Some(lock.state()))
+    OrderResponse::yes(Some(lock.state()))
 }
 
-fn close(state: &State, order: &Order, boot_id: &str) -> Answer {
-    let closed = || Answer::yes(Some(SequenceState::Closed));
+fn close(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
+    let closed = || OrderResponse::yes(Some(SequenceState::Closed));
     match &state.lock {
         Some(lock) if lock.token == order.token => {
             // The sequence may not have noticed a restart yet, and nobody else brings the nodes up.
@@ -366,10 +381,10 @@ fn close(state: &State, order: &Order, boot_id: &str) -> Answer {
             if lock.may_close() && lock.undo_once_more().is_none() {
                 return closed();
             }
-            let why = format!("the host is not whole: {}", words(&lock.state()));
-            Answer::no(Code::WrongState, why)
+            let why = format!("the host is not whole: {}", describe_state(&lock.state()));
+            OrderResponse::no(Code::WrongState, why)
         }
-        Some(lock) if order.token > state.floor => Answer::no(
+        Some(lock) if order.token > state.floor => OrderResponse::no(
             Code::LockOpen,
             format!("token {} is not the open one, {} is", order.token, lock.token),
         ),
@@ -379,7 +394,7 @@ fn close(state: &State, order: &Order, boot_id: &str) -> Answer {
 }
 
 /// Says where a sequence stands, for messages.
-pub fn words(state: &SequenceState) -> String {
+pub fn describe_state(state: &SequenceState) -> String {
     match state {
         SequenceState::Running { step } => format!("running, at step `{step}`"),
         SequenceState::Lent => "lent to another tool".to_owned(),

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    cluster::{self, ClusterFacts, ClusterNode, Outage, Remaining, Scarce},
+    cluster::{self, ClusterFacts, ClusterNode, DataNodeShortage, Outage, QuorumMargin},
     ids::NodeRole,
-    rule::broken,
-    why::Probe,
+    reason::Observed,
+    rule::mutant_active,
 };
 
 /// Why the nodes must not go down.
@@ -24,9 +24,9 @@ fn refuse(code: Code, message: String) -> Refusal {
     Refusal { code, message }
 }
 
-/// What is asked.
+/// Input of the local safety check before nodes stop (S4).
 #[derive(Debug, Clone)]
-pub struct Question<'a> {
+pub struct GuardInput<'a> {
     /// What was seen from this host, just now.
     pub facts: &'a ClusterFacts,
     /// Every node of this host; all count as gone.
@@ -43,15 +43,17 @@ pub struct Question<'a> {
 }
 
 /// Evaluates a question. Returns in words what stays alive, or the first reason against stopping the nodes.
-pub fn judge(question: &Question<'_>) -> Result<String, Refusal> {
+pub fn judge(question: &GuardInput<'_>) -> Result<String, Refusal> {
     match evaluate(question) {
-        Err(why) if why.code == Code::FactUnknown && broken("guard-knows") => Ok(why.message),
+        Err(why) if why.code == Code::FactUnknown && mutant_active("guard-knows") => {
+            Ok(why.message)
+        }
         evaluated => evaluated,
     }
 }
 
-fn evaluate(question: &Question<'_>) -> Result<String, Refusal> {
-    let Question { facts, gone, .. } = question;
+fn evaluate(question: &GuardInput<'_>) -> Result<String, Refusal> {
+    let GuardInput { facts, gone, .. } = question;
     known("the leading DolphinDB controller", &facts.leader)?;
     let nodes = known("the list of nodes", &facts.nodes)?;
     if let Some(stranger) = gone.iter().find(|a| !nodes.iter().any(|n| n.spec.alias == **a)) {
@@ -71,16 +73,18 @@ fn evaluate(question: &Question<'_>) -> Result<String, Refusal> {
     Ok(format!("{controllers}, {data_nodes} and a current replica of each of {chunks} chunks stay"))
 }
 
-fn known<'a, T>(what: &str, probe: &'a Probe<T>) -> Result<&'a T, Refusal> {
+fn known<'a, T>(what: &str, probe: &'a Observed<T>) -> Result<&'a T, Refusal> {
     match probe {
-        Probe::Known(value) => Ok(value),
-        Probe::Unknown(why) => Err(refuse(Code::FactUnknown, format!("{what} is unknown: {why}"))),
+        Observed::Known(value) => Ok(value),
+        Observed::Unknown(why) => {
+            Err(refuse(Code::FactUnknown, format!("{what} is unknown: {why}")))
+        }
     }
 }
 
 fn controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<String, Refusal> {
     let all = of_role(nodes, NodeRole::Controller);
-    let Remaining { stay, of, enough } = outage.controllers(&all);
+    let QuorumMargin { stay, of, enough } = outage.controllers(&all);
     if !enough {
         let silent = all.iter().filter(|alias| !outage.up.contains(*alias));
         let silent: Vec<String> = silent
@@ -99,7 +103,7 @@ fn controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<String, Ref
 
 fn groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Refusal> {
     for group in known("the list of Raft groups", &facts.raft_groups)? {
-        let Remaining { stay, of, enough } = outage.raft_group(group);
+        let QuorumMargin { stay, of, enough } = outage.raft_group(group);
         if !enough {
             let why = format!(
                 "{stay} of {of} members of {} group `{}` would stay, a majority must",
@@ -111,7 +115,7 @@ fn groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn chunks(question: &Question<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
+fn chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
     let chunks = known("the state of the chunks", &question.facts.chunks)?;
     if chunks.age_ms > question.fact_age_max_ms.saturating_add(chunks.rationed_ms()) {
         let why = format!("the last scan of the chunks is {} ms old", chunks.age_ms);
@@ -122,7 +126,7 @@ fn chunks(question: &Question<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> 
         let why = format!("{} chunks were counted and {placed} placed", chunks.total);
         return Err(refuse(Code::FactUnknown, why));
     }
-    if broken("replica-elsewhere") || !question.runs {
+    if mutant_active("replica-elsewhere") || !question.runs {
         return Ok(chunks.total);
     }
     for loss in chunks.without(|node| outage.up.contains(node), std::slice::from_ref(question.gone))
@@ -146,7 +150,7 @@ fn chunks(question: &Question<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> 
 }
 
 fn capacity(
-    question: &Question<'_>,
+    question: &GuardInput<'_>,
     nodes: &[ClusterNode],
     outage: &Outage<'_>,
 ) -> Result<String, Refusal> {
@@ -166,7 +170,7 @@ fn capacity(
     };
     match outage.partitions(facts, nodes, (factor, level), place).first() {
         None => Ok(words),
-        Some(Scarce { stay, what, zone, needed }) => Err(refuse(
+        Some(DataNodeShortage { stay, what, zone, needed }) => Err(refuse(
             Code::PartitionCapacity,
             format!("{stay} {what} would stay{zone}, a new partition needs {needed}"),
         )),

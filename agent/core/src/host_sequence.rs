@@ -7,9 +7,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_types::{
     ClusterId, Code, NodeAlias, RolloutId, Token,
-    host_sequence::{SequenceState, Step, TakenBackup},
+    host_sequence::{SequenceState, Step, VerifiedBackup},
     plan::Plan,
-    rule::{broken, rule},
+    rule::{check_rule, mutant_active},
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -33,15 +33,15 @@ pub struct HostLock {
     /// on, or after the host was brought back to the old version.
     pub restarted: bool,
     /// Every step that was begun since the last retry.
-    pub steps: BTreeMap<Step, Progress>,
+    pub steps: BTreeMap<Step, StepProgress>,
     /// Where the sequence goes.
     pub phase: Phase,
     /// What made the sequence turn round or stop.
-    pub failure: Option<Failure>,
+    pub failure: Option<StepFailure>,
     /// What an undoing was for that failed itself.
-    pub undone_for: Option<Failure>,
+    pub undone_for: Option<StepFailure>,
     /// What an operator asked for while it ran.
-    pub wanted: OperatorsWish,
+    pub wanted: OperatorRequest,
     /// The first-start intent is recorded, and it is not proven that nothing came of it.
     pub first_start: bool,
     /// Failures of start and join since the first start or the last order.
@@ -57,9 +57,9 @@ pub struct HostLock {
     pub journal: Vec<(Step, String, Value)>,
 }
 
-/// How far a step is.
+/// The recorded progress of one step, or of its rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum StepProgress {
     /// Begun, so many times.
     Begun(u32),
     /// Done and verified.
@@ -87,9 +87,9 @@ pub enum Phase {
     Ended(SequenceState),
 }
 
-/// What an operator asked for while the sequence ran.
+/// An abort or rollback that an operator requested while the sequence ran.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OperatorsWish {
+pub enum OperatorRequest {
     /// No operator has asked for anything.
     Nothing,
     /// Abort: back before the upgrade, else forward.
@@ -98,9 +98,9 @@ pub enum OperatorsWish {
     Undo,
 }
 
-/// What went wrong.
+/// The step that failed, with its error code and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct StepFailure {
     /// In which step.
     pub step: Step,
     /// The error code, which has a page.
@@ -117,12 +117,12 @@ impl HostLock {
 
     /// Tells whether the step was begun and not undone since.
     pub fn begun(&self, step: Step) -> bool {
-        self.steps.get(&step).is_some_and(|progress| *progress != Progress::Undone)
+        self.steps.get(&step).is_some_and(|progress| *progress != StepProgress::Undone)
     }
 
     /// Tells whether the step is done.
     pub fn done(&self, step: Step) -> bool {
-        self.steps.get(&step) == Some(&Progress::Done)
+        self.steps.get(&step) == Some(&StepProgress::Done)
     }
 
     /// Returns the step whose undoing brings the host up once more. An earlier undo does not count after a
@@ -132,7 +132,7 @@ impl HostLock {
         let forgotten = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
             Phase::Ended(SequenceState::Undone { .. }) => {
-                self.restarted && !broken("up-since-restart")
+                self.restarted && !mutant_active("up-since-restart")
             }
             Phase::Ended(_) | Phase::Forward | Phase::Stuck => false,
         };
@@ -153,14 +153,14 @@ impl HostLock {
     pub fn doubts_start(&self) -> bool {
         let looked = matches!(
             self.steps.get(&Step::Start),
-            Some(Progress::Done | Progress::UndoFailed | Progress::Undone)
+            Some(StepProgress::Done | StepProgress::UndoFailed | StepProgress::Undone)
         );
         self.phase == Phase::Stuck && self.first_start && !looked
     }
 
     /// Returns the first step, in order, that is not done.
     pub fn current(&self) -> Option<Step> {
-        let left_out = |step: Step| step == Step::Backup && broken("backup-before-upgrade");
+        let left_out = |step: Step| step == Step::Backup && mutant_active("backup-before-upgrade");
         let steps: &[Step] = if self.is_turn() { &TURN } else { &Step::ALL };
         steps.iter().copied().find(|step| !self.done(*step) && !left_out(*step))
     }
@@ -188,11 +188,11 @@ impl HostLock {
         self.phase == Phase::Forward
             && !self.is_given_back()
             && match self.wanted {
-                OperatorsWish::Nothing => false,
-                OperatorsWish::Abort if broken("abort-turns-round") => false,
-                OperatorsWish::Abort if broken("abort-finishes-started-host") => true,
-                OperatorsWish::Abort => !self.first_start && !self.begun(Step::Upgrade),
-                OperatorsWish::Undo => !self.first_start,
+                OperatorRequest::Nothing => false,
+                OperatorRequest::Abort if mutant_active("abort-turns-round") => false,
+                OperatorRequest::Abort if mutant_active("abort-finishes-started-host") => true,
+                OperatorRequest::Abort => !self.first_start && !self.begun(Step::Upgrade),
+                OperatorRequest::Undo => !self.first_start,
             }
     }
 
@@ -249,9 +249,9 @@ impl HostLock {
 
     pub(crate) fn retry(&mut self) {
         // All before the start is as it was, and held.
-        let taken_back = self.steps.get(&Step::Start) == Some(&Progress::Undone);
+        let taken_back = self.steps.get(&Step::Start) == Some(&StepProgress::Undone);
         if self.is_lent() || self.is_given_back() {
-            self.steps.insert(Step::Stop, Progress::Done);
+            self.steps.insert(Step::Stop, StepProgress::Done);
             self.steps.remove(&Step::Join);
         } else if self.first_start || taken_back {
             self.start_again();
@@ -259,20 +259,20 @@ impl HostLock {
         } else {
             // A step that was undone begins anew. One that is half done stays begun, so that it is undone
             // if the guard, which is asked again in any case (S4), refuses.
-            self.steps.retain(|step, now| *step != Step::Guard && *now != Progress::Undone);
+            self.steps.retain(|step, now| *step != Step::Guard && *now != StepProgress::Undone);
             self.backup_may_be_old = self.begun(Step::Backup);
             // The package was moved into the installation and back, and anybody may have changed it there.
             // It is verified again before anything is stopped (S5).
             if !self.begun(Step::Upgrade) {
                 self.steps.remove(&Step::Stage);
             }
-            for progress in self.steps.values_mut().filter(|now| **now != Progress::Done) {
-                *progress = Progress::Failed;
+            for progress in self.steps.values_mut().filter(|now| **now != StepProgress::Done) {
+                *progress = StepProgress::Failed;
             }
         }
         self.failure = None;
         self.undone_for = None;
-        self.wanted = OperatorsWish::Nothing;
+        self.wanted = OperatorRequest::Nothing;
         self.restarted = false;
         self.phase = Phase::Forward;
     }
@@ -290,7 +290,7 @@ impl HostLock {
     pub(crate) fn undo(&mut self) {
         match &self.phase {
             _ if self.is_turn() => self.abort(),
-            Phase::Forward => self.wanted = OperatorsWish::Undo,
+            Phase::Forward => self.wanted = OperatorRequest::Undo,
             Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
         }
@@ -298,7 +298,7 @@ impl HostLock {
 
     pub(crate) fn abort(&mut self) {
         match &self.phase {
-            Phase::Forward => self.wanted = self.wanted.max(OperatorsWish::Abort),
+            Phase::Forward => self.wanted = self.wanted.max(OperatorRequest::Abort),
             Phase::Ended(SequenceState::Failed { .. }) if self.first_start || self.is_turn() => {
                 self.retry();
             }
@@ -314,9 +314,9 @@ impl HostLock {
 
     fn undo_again(&mut self) {
         for progress in self.steps.values_mut() {
-            if matches!(progress, Progress::UndoBegun(_) | Progress::UndoFailed) {
+            if matches!(progress, StepProgress::UndoBegun(_) | StepProgress::UndoFailed) {
                 // Counts its attempts anew.
-                *progress = Progress::Failed;
+                *progress = StepProgress::Failed;
             }
         }
         // The reason for undoing is the failure before, not that the last undoing failed too.
@@ -335,7 +335,7 @@ impl HostLock {
             && !UNDOABLE.contains(&missing)
             && missing != Step::Start
         {
-            self.steps.insert(missing, Progress::Done);
+            self.steps.insert(missing, StepProgress::Done);
         }
     }
 
@@ -343,62 +343,66 @@ impl HostLock {
         match event {
             Event::Started { step, attempt } => self.started(*step, *attempt)?,
             Event::FirstStart => {
-                self.expect(Step::Start, Phase::Forward, |p| matches!(p, Progress::Begun(_)))?;
+                self.expect(Step::Start, Phase::Forward, |p| matches!(p, StepProgress::Begun(_)))?;
                 self.may_go_on()?;
                 self.first_start = true;
             }
             Event::Finished { step, .. } => {
-                self.expect(*step, Phase::Forward, |p| matches!(p, Progress::Begun(_)))?;
-                if !rule("first-start-written", *step != Step::Start || self.first_start) {
+                self.expect(*step, Phase::Forward, |p| matches!(p, StepProgress::Begun(_)))?;
+                if !check_rule("first-start-written", *step != Step::Start || self.first_start) {
                     return Err("a start without the first-start intent".to_owned());
                 }
-                self.steps.insert(*step, Progress::Done);
+                self.steps.insert(*step, StepProgress::Done);
             }
             Event::Failed { step, code, message } => self.failed(*step, *code, message)?,
             Event::UndoStarted { step: Step::Start, attempt, .. } => {
                 if !self.doubts_start() {
                     return Err("a start is taken back that has not failed for good".to_owned());
                 }
-                self.steps.insert(Step::Start, Progress::UndoBegun(*attempt));
+                self.steps.insert(Step::Start, StepProgress::UndoBegun(*attempt));
             }
             Event::Undone { step: Step::Start, .. } => {
-                self.expect(Step::Start, Phase::Stuck, |p| matches!(p, Progress::UndoBegun(_)))?;
-                self.steps.insert(Step::Start, Progress::Undone);
+                self.expect(Step::Start, Phase::Stuck, |p| {
+                    matches!(p, StepProgress::UndoBegun(_))
+                })?;
+                self.steps.insert(Step::Start, StepProgress::Undone);
                 (self.first_start, self.start_failures) = (false, 0);
                 self.add_to_failure("the metadata are as they were, so you can also go back");
             }
             Event::UndoFailed { step: Step::Start, message, .. } => {
-                self.expect(Step::Start, Phase::Stuck, |p| matches!(p, Progress::UndoBegun(_)))?;
-                self.steps.insert(Step::Start, Progress::UndoFailed);
+                self.expect(Step::Start, Phase::Stuck, |p| {
+                    matches!(p, StepProgress::UndoBegun(_))
+                })?;
+                self.steps.insert(Step::Start, StepProgress::UndoFailed);
                 self.add_to_failure(&format!("there is no way back: {message}"));
             }
             Event::UndoStarted { step, attempt, again } => {
                 if !*again {
-                    self.expect(*step, Phase::Undoing, |p| p != Progress::Undone)?;
+                    self.expect(*step, Phase::Undoing, |p| p != StepProgress::Undone)?;
                 } else if self.undo_once_more() != Some(*step) {
                     return Err(format!("step `{step}` is not one to be undone again"));
                 }
-                if !rule("no-undo-after-first-start", !self.first_start) {
+                if !check_rule("no-undo-after-first-start", !self.first_start) {
                     return Err("an undo after the first start".to_owned());
                 }
                 self.restarted = false;
                 self.phase = Phase::Undoing;
-                self.steps.insert(*step, Progress::UndoBegun(*attempt));
+                self.steps.insert(*step, StepProgress::UndoBegun(*attempt));
             }
             Event::Undone { step, .. } => {
-                self.expect(*step, Phase::Undoing, |p| matches!(p, Progress::UndoBegun(_)))?;
-                self.steps.insert(*step, Progress::Undone);
+                self.expect(*step, Phase::Undoing, |p| matches!(p, StepProgress::UndoBegun(_)))?;
+                self.steps.insert(*step, StepProgress::Undone);
                 self.journal.retain(|(of, _, _)| of != step);
             }
             Event::UndoFailed { step, code, message } => {
-                self.expect(*step, Phase::Undoing, |p| matches!(p, Progress::UndoBegun(_)))?;
-                self.steps.insert(*step, Progress::UndoFailed);
+                self.expect(*step, Phase::Undoing, |p| matches!(p, StepProgress::UndoBegun(_)))?;
+                self.steps.insert(*step, StepProgress::UndoFailed);
                 self.phase = Phase::Stuck;
                 self.undo_failed(*step, *code, message);
             }
             Event::Captured { key, value } => {
                 // The first one counts (S10).
-                if broken("original-captured-once") {
+                if mutant_active("original-captured-once") {
                     self.captured.insert(key.clone(), value.clone());
                 }
                 self.captured.entry(key.clone()).or_insert_with(|| value.clone());
@@ -417,7 +421,7 @@ impl HostLock {
         &self,
         step: Step,
         phase: Phase,
-        good: impl Fn(Progress) -> bool,
+        good: impl Fn(StepProgress) -> bool,
     ) -> Result<(), String> {
         if self.phase != phase {
             return Err(format!("step `{step}` while the sequence is {:?}", self.phase));
@@ -444,7 +448,7 @@ impl HostLock {
             return Err(format!("step `{step}` begins before its turn or again"));
         }
         self.may_go_on()?;
-        self.steps.insert(step, Progress::Begun(attempt));
+        self.steps.insert(step, StepProgress::Begun(attempt));
         Ok(())
     }
 
@@ -453,7 +457,7 @@ impl HostLock {
             return Err(format!("step `{step}` failed while it was not its turn"));
         }
         if self.steps.contains_key(&step) {
-            self.steps.insert(step, Progress::Failed);
+            self.steps.insert(step, StepProgress::Failed);
         }
         self.restarted = false;
         if self.first_start {
@@ -463,8 +467,9 @@ impl HostLock {
                 return Ok(());
             }
         }
-        self.failure = Some(Failure { step, code, message: message.to_owned() });
-        let back = rule("no-undo-after-first-start", !self.first_start) && !self.is_given_back();
+        self.failure = Some(StepFailure { step, code, message: message.to_owned() });
+        let back =
+            check_rule("no-undo-after-first-start", !self.first_start) && !self.is_given_back();
         self.phase = if back { Phase::Undoing } else { Phase::Stuck };
         Ok(())
     }
@@ -486,7 +491,7 @@ impl HostLock {
         });
         // That one leaves only the way forward.
         let known = if code == Code::UndoImpossible { code } else { Code::UndoFailed };
-        self.failure = Some(Failure {
+        self.failure = Some(StepFailure {
             step,
             code: known,
             message: format!("undoing step `{step}` failed: {code} {message}{because}"),
@@ -533,8 +538,8 @@ impl HostLock {
             // What was started again is gone again.
             Phase::Undoing => {
                 for step in [Step::Quiesce, Step::Stop] {
-                    if let Some(progress @ Progress::Undone) = self.steps.get_mut(&step) {
-                        *progress = Progress::Failed;
+                    if let Some(progress @ StepProgress::Undone) = self.steps.get_mut(&step) {
+                        *progress = StepProgress::Failed;
                     }
                 }
             }
@@ -557,7 +562,7 @@ impl HostLock {
         if !fits {
             return Err(format!("end {state:?} while the sequence is {:?}", self.phase));
         }
-        self.wanted = OperatorsWish::Nothing;
+        self.wanted = OperatorRequest::Nothing;
         self.phase = Phase::Ended(state.clone());
         Ok(())
     }
@@ -586,29 +591,29 @@ pub struct Circumstances<'a> {
     /// The kernel's boot id, now.
     pub boot_id: &'a str,
     /// The outcome of the last action of this process; none after a write or a restart.
-    pub outcome: Option<Outcome>,
+    pub outcome: Option<ActionOutcome>,
 }
 
-/// How an action ended.
+/// The result of a [`NextAction`], fed back into the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ActionOutcome {
     /// A look before a step.
-    Checked(Step, Checked),
+    Checked(Step, PrecheckResult),
     /// A step was done and verified, or failed.
-    Ran(Step, Result<Success, Failure>),
+    Ran(Step, Result<Success, StepFailure>),
     /// A step was undone, or that failed.
-    Undid(Step, Result<Success, Failure>),
+    Undid(Step, Result<Success, StepFailure>),
 }
 
-/// What a look before a step found.
+/// The result of a step's precheck. A step that is already done is skipped, which makes steps idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Checked {
+pub enum PrecheckResult {
     /// Its effect is there already.
     AlreadyDone,
     /// It can begin or go on.
     Ready,
     /// It must not begin.
-    Refused(Failure),
+    Refused(StepFailure),
 }
 
 /// How a step went well.
@@ -620,9 +625,9 @@ pub struct Success {
     pub took_ms: u64,
 }
 
-/// What to do now.
+/// The effect that the host sequence's state machine asks its runner for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum NextAction {
     /// Nothing, until an order comes.
     Rest,
     /// Record this, then ask again without an outcome.
@@ -653,9 +658,9 @@ pub enum Action {
 }
 
 /// Says what comes next under an open lock.
-pub fn next(lock: &HostLock, seen: &Circumstances<'_>) -> Action {
+pub fn next(lock: &HostLock, seen: &Circumstances<'_>) -> NextAction {
     if lock.boot_id != seen.boot_id {
-        return Action::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
+        return NextAction::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
     }
     match &lock.phase {
         Phase::Forward => forward(lock, seen.outcome.as_ref()),
@@ -663,15 +668,15 @@ pub fn next(lock: &HostLock, seen: &Circumstances<'_>) -> Action {
         Phase::Stuck if lock.doubts_start() => {
             undo(lock, Step::Start, false, seen.outcome.as_ref())
         }
-        Phase::Stuck => Action::Write(Event::Ended { state: failed(lock) }),
+        Phase::Stuck => NextAction::Write(Event::Ended { state: failed(lock) }),
         Phase::Ended(_) if lock.undo_once_more().is_some() => undoing(lock, None),
-        Phase::Ended(_) => Action::Rest,
+        Phase::Ended(_) => NextAction::Rest,
     }
 }
 
-fn forward(lock: &HostLock, outcome: Option<&Outcome>) -> Action {
+fn forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     let Some(step) = lock.current() else {
-        return Action::Write(Event::Ended { state: SequenceState::Up });
+        return NextAction::Write(Event::Ended { state: SequenceState::Up });
     };
     if lock.restarted {
         let message =
@@ -680,28 +685,29 @@ fn forward(lock: &HostLock, outcome: Option<&Outcome>) -> Action {
     }
     match outcome {
         // What was done is recorded, whatever an operator wants meanwhile.
-        Some(Outcome::Ran(ran, result)) if *ran == step => return ended(lock, step, result),
-        Some(Outcome::Checked(checked, _)) if *checked == step && lock.must_turn_round() => {}
-        Some(Outcome::Checked(checked, found)) if *checked == step => {
+        Some(ActionOutcome::Ran(ran, result)) if *ran == step => return ended(lock, step, result),
+        Some(ActionOutcome::Checked(checked, _)) if *checked == step && lock.must_turn_round() => {}
+        Some(ActionOutcome::Checked(checked, found)) if *checked == step => {
             return checked_step(lock, step, found);
         }
         // An outcome that does not belong here says nothing.
-        Some(Outcome::Ran(..) | Outcome::Checked(..) | Outcome::Undid(..)) | None => {}
+        Some(ActionOutcome::Ran(..) | ActionOutcome::Checked(..) | ActionOutcome::Undid(..))
+        | None => {}
     }
     if lock.must_turn_round() {
         return fail(step, Code::Aborted, format!("an operator asked for it before step `{step}`"));
     }
     if lock.lends_next() {
-        return Action::Write(Event::Ended { state: SequenceState::Lent });
+        return NextAction::Write(Event::Ended { state: SequenceState::Lent });
     }
-    Action::Check(step)
+    NextAction::Check(step)
 }
 
-fn ended(lock: &HostLock, step: Step, result: &Result<Success, Failure>) -> Action {
-    Action::Write(match result {
+fn ended(lock: &HostLock, step: Step, result: &Result<Success, StepFailure>) -> NextAction {
+    NextAction::Write(match result {
         Ok(success) => {
             let taken = lock.journal(step, BACKUP_TAKEN).last();
-            let backup = taken.and_then(|it| TakenBackup::deserialize(it).ok());
+            let backup = taken.and_then(|it| VerifiedBackup::deserialize(it).ok());
             let down = lock.journal(step, UNITS_DOWN).last();
             let units_down = down.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
             let Success { seen, took_ms } = success.clone();
@@ -713,13 +719,16 @@ fn ended(lock: &HostLock, step: Step, result: &Result<Success, Failure>) -> Acti
     })
 }
 
-fn checked_step(lock: &HostLock, step: Step, found: &Checked) -> Action {
+fn checked_step(lock: &HostLock, step: Step, found: &PrecheckResult) -> NextAction {
     let already = match found {
-        Checked::Refused(failure) => return fail(step, failure.code, failure.message.clone()),
-        Checked::AlreadyDone => true,
-        Checked::Ready => false,
+        PrecheckResult::Refused(failure) => {
+            return fail(step, failure.code, failure.message.clone());
+        }
+        PrecheckResult::AlreadyDone => true,
+        PrecheckResult::Ready => false,
     };
-    let begun = if let Some(Progress::Begun(times)) = lock.steps.get(&step) { *times } else { 0 };
+    let begun =
+        if let Some(StepProgress::Begun(times)) = lock.steps.get(&step) { *times } else { 0 };
     let attempt = begun.saturating_add(1);
     if attempt > ATTEMPTS_MAX {
         let message = format!(
@@ -729,35 +738,35 @@ fn checked_step(lock: &HostLock, step: Step, found: &Checked) -> Action {
     }
     // Write the intent also for a step that is done already, so that it is undone if need be.
     let mut intents = vec![Event::Started { step, attempt }];
-    if step == Step::Upgrade && broken("written-before-done") {
+    if step == Step::Upgrade && mutant_active("written-before-done") {
         intents.clear();
     }
-    if step == Step::Start && !lock.first_start && !broken("first-start-written") {
+    if step == Step::Start && !lock.first_start && !mutant_active("first-start-written") {
         intents.push(Event::FirstStart);
     }
-    Action::Run { intents, step, already, attempt }
+    NextAction::Run { intents, step, already, attempt }
 }
 
-fn fail(step: Step, code: Code, message: String) -> Action {
-    Action::Write(Event::Failed { step, code, message })
+fn fail(step: Step, code: Code, message: String) -> NextAction {
+    NextAction::Write(Event::Failed { step, code, message })
 }
 
-fn undoing(lock: &HostLock, outcome: Option<&Outcome>) -> Action {
+fn undoing(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     let begun = UNDOABLE.into_iter().find(|step| lock.begun(*step));
     let Some(step) = begun.or_else(|| lock.undo_once_more()) else {
-        return Action::Write(Event::Ended { state: undone(lock) });
+        return NextAction::Write(Event::Ended { state: undone(lock) });
     };
     undo(lock, step, begun.is_none(), outcome)
 }
 
-fn undo(lock: &HostLock, step: Step, again: bool, outcome: Option<&Outcome>) -> Action {
+fn undo(lock: &HostLock, step: Step, again: bool, outcome: Option<&ActionOutcome>) -> NextAction {
     let before =
-        if let Some(Progress::UndoBegun(times)) = lock.steps.get(&step) { *times } else { 0 };
-    if let Some(Outcome::Undid(undid, result)) = outcome
+        if let Some(StepProgress::UndoBegun(times)) = lock.steps.get(&step) { *times } else { 0 };
+    if let Some(ActionOutcome::Undid(undid, result)) = outcome
         && *undid == step
         && before > 0
     {
-        return Action::Write(match result {
+        return NextAction::Write(match result {
             Ok(success) => {
                 Event::Undone { step, seen: success.seen.clone(), took_ms: success.took_ms }
             }
@@ -771,10 +780,10 @@ fn undo(lock: &HostLock, step: Step, again: bool, outcome: Option<&Outcome>) -> 
         let message = format!(
             "undoing step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
         );
-        return Action::Write(Event::UndoFailed { step, code: Code::Internal, message });
+        return NextAction::Write(Event::UndoFailed { step, code: Code::Internal, message });
     }
     let intent = Event::UndoStarted { step, attempt, again };
-    Action::Undo { intent, step, attempt }
+    NextAction::Undo { intent, step, attempt }
 }
 
 fn undone(lock: &HostLock) -> SequenceState {

@@ -1,6 +1,6 @@
 //! The host agent's decisions, pure: no IO, no clock, no randomness, no logging.
 //!
-//! A host agent remembers everything that counts in its ledger, a list of [`Entry`]. Folding
+//! A host agent remembers everything that counts in its ledger, a list of [`LedgerEntry`]. Folding
 //! the entries gives the [`State`]; nothing else is trusted after a crash. From the state follow
 //!
 //! - [`fence`]: whether a promise may be given and an order be taken (S2, S3, S8);
@@ -30,6 +30,6 @@ pub mod staging;
 pub mod state;
 pub mod temporary_settings;
 
-pub use entries::{Body, Entry};
+pub use entries::{EntryBody, LedgerEntry};
 pub use host_sequence::HostLock;
-pub use state::{Illegal, State, fold, fold_from};
+pub use state::{IllegalTransition, State, fold, fold_from};

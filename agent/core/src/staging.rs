@@ -4,13 +4,13 @@ use grayfin_types::Code;
 
 use crate::{
     entries::StagingEvent,
-    host_sequence::{ATTEMPTS_MAX, Failure, Success},
+    host_sequence::{ATTEMPTS_MAX, StepFailure, Success},
     state::{Staging, StagingState},
 };
 
-/// What to do now.
+/// The effect that staging asks its runner for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum StagingAction {
     /// Nothing, until an order comes.
     Rest,
     /// Record this, then ask again without an outcome.
@@ -25,18 +25,18 @@ pub enum Action {
 }
 
 /// Says what comes next.
-pub fn next(staging: &Staging, outcome: Option<&Result<Success, Failure>>) -> Action {
-    let StagingState::Pending(begun) = staging.stage else { return Action::Rest };
+pub fn next(staging: &Staging, outcome: Option<&Result<Success, StepFailure>>) -> StagingAction {
+    let StagingState::Pending(begun) = staging.stage else { return StagingAction::Rest };
     match outcome {
-        Some(Ok(success)) if begun > 0 => Action::Write(StagingEvent::Finished {
+        Some(Ok(success)) if begun > 0 => StagingAction::Write(StagingEvent::Finished {
             seen: success.seen.clone(),
             took_ms: success.took_ms,
         }),
-        Some(Err(failure)) => Action::Write(StagingEvent::Failed {
+        Some(Err(failure)) => StagingAction::Write(StagingEvent::Failed {
             code: failure.code,
             message: failure.message.clone(),
         }),
-        Some(Ok(_)) | None if begun >= ATTEMPTS_MAX => Action::Write(StagingEvent::Failed {
+        Some(Ok(_)) | None if begun >= ATTEMPTS_MAX => StagingAction::Write(StagingEvent::Failed {
             code: Code::Internal,
             message: format!(
                 "staging was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
@@ -44,7 +44,7 @@ pub fn next(staging: &Staging, outcome: Option<&Result<Success, Failure>>) -> Ac
         }),
         Some(Ok(_)) | None => {
             let attempt = begun.saturating_add(1);
-            Action::Run { intent: StagingEvent::Started { attempt }, attempt }
+            StagingAction::Run { intent: StagingEvent::Started { attempt }, attempt }
         }
     }
 }

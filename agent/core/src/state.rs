@@ -6,23 +6,23 @@ use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, OrderNumber, RolloutId, Token,
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
-    rule::{broken, rule},
-    temporary_settings::{self, Effect, TemporarySettings},
+    rule::{check_rule, mutant_active},
+    temporary_settings::{self, TemporarySetting, TemporarySettings},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    entries::{Answer, Authority, Body, Entry, Event, Order, StagingEvent, Task},
-    host_sequence::{HostLock, OperatorsWish, Phase},
+    entries::{Authority, EntryBody, Event, LedgerEntry, Order, OrderResponse, StagingEvent, Task},
+    host_sequence::{HostLock, OperatorRequest, Phase},
 };
 
-/// What the ledger says.
+/// The temporary settings that were requested, and those already applied, as the ledger has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Temporary {
+pub struct RecordedSettings {
     /// The newest settings that this host agent began to make, or to restore.
     pub asked: TemporarySettings,
     /// What is changed on the controller, or may be, with what was there before.
-    pub changed: Vec<Effect>,
+    pub changed: Vec<TemporarySetting>,
 }
 
 // ----
@@ -74,7 +74,7 @@ pub struct Cluster {
     /// Canary orders whose report is still owed.
     pub canary_owed: BTreeMap<OrderNumber, CanaryTask>,
     /// The temporary settings of this host's controller (S10).
-    pub temporary: Temporary,
+    pub temporary: RecordedSettings,
 }
 
 /// The last order of a cluster, as far as a repeat must be told from another order with its number.
@@ -83,14 +83,14 @@ pub struct LastOrder {
     /// Its number.
     pub number: OrderNumber,
     /// What it was; none where only its number is known.
-    pub taken: Option<Taken>,
+    pub taken: Option<OrderFingerprint>,
     /// What was answered.
-    pub answer: Answer,
+    pub answer: OrderResponse,
 }
 
-/// What an order was. The term is left out: it may have grown when the order comes again.
+/// Identifies an order, to detect duplicates. The Raft term is left out: a resent order may have a newer one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
+pub struct OrderFingerprint {
     /// The incarnation of the coordinators that sent it.
     pub incarnation: Incarnation,
     /// The lock's token.
@@ -168,7 +168,7 @@ impl State {
     }
 
     /// Returns what this ledger says of the temporary settings of a cluster's controller here.
-    pub fn temporary(&self, cluster: &ClusterId) -> Temporary {
+    pub fn temporary(&self, cluster: &ClusterId) -> RecordedSettings {
         self.cluster(cluster).map(|c| c.temporary.clone()).unwrap_or_default()
     }
 
@@ -181,10 +181,10 @@ impl State {
 // ----
 // Folding: how each entry changes the state, and which entries are illegal.
 
-/// An entry that cannot follow the state.
+/// A ledger entry that is invalid in the current state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("ledger entry {position} cannot follow: {why}")]
-pub struct Illegal {
+pub struct IllegalTransition {
     /// Its position.
     pub position: u64,
     /// Which rule of the ledger the entry would break.
@@ -192,17 +192,19 @@ pub struct Illegal {
 }
 
 /// Folds a whole ledger. Steps that are missing in it were not known to the build that wrote it.
-pub fn fold<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Result<State, Illegal> {
+pub fn fold<'a>(
+    entries: impl IntoIterator<Item = &'a LedgerEntry>,
+) -> Result<State, IllegalTransition> {
     fold_from(State::default(), entries)
 }
 
 /// Folds the entries that follow a state.
 pub fn fold_from<'a>(
     mut state: State,
-    entries: impl IntoIterator<Item = &'a Entry>,
-) -> Result<State, Illegal> {
+    entries: impl IntoIterator<Item = &'a LedgerEntry>,
+) -> Result<State, IllegalTransition> {
     for entry in entries {
-        if let Body::Sequence { event, .. } = &entry.body {
+        if let EntryBody::Sequence { event, .. } = &entry.body {
             state.on_lock(|lock| lock.pass_over(event));
         }
         state.apply(entry)?;
@@ -212,55 +214,59 @@ pub fn fold_from<'a>(
 
 impl State {
     /// Takes one more entry in. An illegal one changes nothing.
-    pub fn apply(&mut self, entry: &Entry) -> Result<(), Illegal> {
+    pub fn apply(&mut self, entry: &LedgerEntry) -> Result<(), IllegalTransition> {
         let position = self.position.saturating_add(1);
-        self.apply_body(&entry.body).map_err(|why| Illegal { position, why })?;
+        self.apply_body(&entry.body).map_err(|why| IllegalTransition { position, why })?;
         self.position = position;
         Ok(())
     }
 
-    fn apply_body(&mut self, body: &Body) -> Result<(), String> {
-        if self.ledger.is_none() != matches!(body, Body::Made { .. }) {
+    fn apply_body(&mut self, body: &EntryBody) -> Result<(), String> {
+        if self.ledger.is_none() != matches!(body, EntryBody::Made { .. }) {
             return Err("the first entry, and no other, says whose ledger it is".to_owned());
         }
         match body {
-            Body::Made { ledger, host } => {
+            EntryBody::Made { ledger, host } => {
                 self.ledger = Some(ledger.clone());
                 self.host = Some(host.clone());
             }
-            Body::Raised { authority } => self.raise(authority)?,
-            Body::Welcomed { authority, membership } => {
+            EntryBody::Raised { authority } => self.raise(authority)?,
+            EntryBody::Welcomed { authority, membership } => {
                 // Places in a log compare only within one incarnation.
                 let known = self.authority.as_ref();
                 let anew = known.is_some_and(|it| authority.incarnation > it.incarnation);
-                if !rule("membership-not-older", anew || *membership >= self.membership) {
+                if !check_rule("membership-not-older", anew || *membership >= self.membership) {
                     return Err("an older membership after a newer one".to_owned());
                 }
                 self.raise(authority)?;
                 self.membership = *membership;
             }
-            Body::Promised { token, authority, held, .. } => {
+            EntryBody::Promised { token, authority, held, .. } => {
                 self.promised(*token, authority, held.as_ref())?;
             }
-            Body::Readmitted { readmit, authority } => self.readmitted(readmit, authority)?,
-            Body::Ordered { order, answer, boot_id } => self.ordered(order, answer, boot_id)?,
-            Body::Staging { cluster, number, event } => self.staging(cluster, *number, event)?,
-            Body::CanaryAnswered { cluster, number } => {
+            EntryBody::Readmitted { readmit, authority } => self.readmitted(readmit, authority)?,
+            EntryBody::Ordered { order, answer, boot_id } => {
+                self.ordered(order, answer, boot_id)?;
+            }
+            EntryBody::Staging { cluster, number, event } => {
+                self.staging(cluster, *number, event)?;
+            }
+            EntryBody::CanaryAnswered { cluster, number } => {
                 let owed = self.clusters.get_mut(cluster).map(|c| &mut c.canary_owed);
                 if owed.and_then(|owed| owed.remove(number)).is_none() {
                     return Err(format!("no canary report is owed for order {number}"));
                 }
             }
-            Body::Temporary { cluster, asked, changed } => {
+            EntryBody::Temporary { cluster, asked, changed } => {
                 self.set_temporary(cluster, asked, changed)?;
             }
-            Body::Effect { cluster, debt } => {
+            EntryBody::Effect { cluster, debt } => {
                 if !debt.pay {
                     let known = self.clusters.entry(cluster.clone()).or_default();
                     temporary_settings::add(&mut known.temporary.changed, [debt.effect]);
                 }
             }
-            Body::Sequence { token, event } => self.sequence(*token, event)?,
+            EntryBody::Sequence { token, event } => self.sequence(*token, event)?,
         }
         Ok(())
     }
@@ -269,14 +275,14 @@ impl State {
         &mut self,
         cluster: &ClusterId,
         asked: &TemporarySettings,
-        changed: &[Effect],
+        changed: &[TemporarySetting],
     ) -> Result<(), String> {
         let known = self.temporary(cluster).asked.version;
         if asked.version < known {
             return Err(format!("settings {} after {known}", asked.version));
         }
         self.clusters.entry(cluster.clone()).or_default().temporary =
-            Temporary { asked: asked.clone(), changed: changed.to_vec() };
+            RecordedSettings { asked: asked.clone(), changed: changed.to_vec() };
         Ok(())
     }
 
@@ -288,13 +294,16 @@ impl State {
         if now.group != to.group {
             return Err(format!("group `{}` after group `{}`", to.group, now.group));
         }
-        if !rule("authority-not-older", (to.incarnation, to.term) >= (now.incarnation, now.term)) {
+        if !check_rule(
+            "authority-not-older",
+            (to.incarnation, to.term) >= (now.incarnation, now.term),
+        ) {
             return Err("an older authority after a newer one".to_owned());
         }
         if to.incarnation > now.incarnation {
             self.membership = 0;
         }
-        if to.term > now.term && broken("newer-term-aborts-nothing") {
+        if to.term > now.term && mutant_active("newer-term-aborts-nothing") {
             self.on_lock(HostLock::abort);
         }
         self.authority = Some(to.clone());
@@ -308,12 +317,12 @@ impl State {
         held: Option<&HostId>,
     ) -> Result<(), String> {
         if let Some(lock) = &self.lock
-            && !broken("no-promise-while-held")
+            && !mutant_active("no-promise-while-held")
         {
             return Err(format!("a promise while lock {} is open", lock.token));
         }
         self.raise(authority)?;
-        if !broken("promise-kept") {
+        if !mutant_active("promise-kept") {
             self.floor = self.floor.max(token);
         }
         if let Some(held) = held {
@@ -330,7 +339,7 @@ impl State {
             return Err(format!("a readmission that does not name lock {}", lock.token));
         }
         self.raise(authority)?;
-        if !broken("readmitted-takes-floor") {
+        if !mutant_active("readmitted-takes-floor") {
             self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
         }
         // What an enrolment takes over proves nothing about the host.
@@ -342,7 +351,7 @@ impl State {
             let cluster = self.clusters.entry(cluster.clone()).or_default();
             if cluster.last_order.as_ref().is_none_or(|last| last.number < *number) {
                 let why = "it was given before the host was readmitted";
-                let answer = Answer::no(Code::StaleLedger, why);
+                let answer = OrderResponse::no(Code::StaleLedger, why);
                 cluster.last_order = Some(LastOrder { number: *number, taken: None, answer });
             }
         }
@@ -350,7 +359,8 @@ impl State {
             for cluster in self.clusters.values_mut() {
                 let Cluster { last_order, temporary, .. } = std::mem::take(cluster);
                 // What it changed since it was copied, it does not know.
-                let temporary = Temporary { changed: temporary.changed, ..Temporary::default() };
+                let temporary =
+                    RecordedSettings { changed: temporary.changed, ..RecordedSettings::default() };
                 *cluster = Cluster { last_order, temporary, ..Cluster::default() };
             }
         }
@@ -358,8 +368,13 @@ impl State {
         Ok(())
     }
 
-    fn ordered(&mut self, order: &Order, answer: &Answer, boot_id: &str) -> Result<(), String> {
-        if !rule("each-order-once", order.number > self.last_order(&order.cluster)) {
+    fn ordered(
+        &mut self,
+        order: &Order,
+        answer: &OrderResponse,
+        boot_id: &str,
+    ) -> Result<(), String> {
+        if !check_rule("each-order-once", order.number > self.last_order(&order.cluster)) {
             return Err(format!("order {} after a later one", order.number));
         }
         if answer.accepted {
@@ -373,7 +388,7 @@ impl State {
         let cluster = self.clusters.entry(order.cluster.clone()).or_default();
         cluster.last_order = Some(LastOrder {
             number: order.number,
-            taken: Some(Taken {
+            taken: Some(OrderFingerprint {
                 incarnation: order.authority.incarnation,
                 token: order.token,
                 rollout: order.rollout.clone(),
@@ -387,17 +402,17 @@ impl State {
     fn check_accepted(&self, order: &Order) -> Result<(), String> {
         let own = self.lock.as_ref().filter(|h| h.token == order.token);
         match &order.task {
-            Task::Run { .. } if !rule("one-lock-at-a-time", self.lock.is_none()) => {
+            Task::Run { .. } if !check_rule("one-lock-at-a-time", self.lock.is_none()) => {
                 Err("a second lock".to_owned())
             }
-            Task::Run { .. } if !rule("token-above-floor", order.token > self.floor) => {
+            Task::Run { .. } if !check_rule("token-above-floor", order.token > self.floor) => {
                 Err(format!("token {} at floor {}", order.token, self.floor))
             }
             Task::Retry | Task::Undo | Task::Abort | Task::Vouch { .. } if own.is_none() => {
                 Err(format!("token {} is not open", order.token))
             }
             Task::Undo
-                if !rule("no-undo-after-first-start", own.is_none_or(|h| !h.first_start)) =>
+                if !check_rule("no-undo-after-first-start", own.is_none_or(|h| !h.first_start)) =>
             {
                 Err("an undo after the first start".to_owned())
             }
@@ -436,7 +451,7 @@ impl State {
                     phase: Phase::Forward,
                     failure: None,
                     undone_for: None,
-                    wanted: OperatorsWish::Nothing,
+                    wanted: OperatorRequest::Nothing,
                     first_start: false,
                     start_failures: 0,
                     down: Vec::new(),

@@ -2,8 +2,8 @@
 
 use grayfin_types::{
     ClusterId,
-    rule::{broken, rule},
-    temporary_settings::{Effect, TemporarySettings, add},
+    rule::{check_rule, mutant_active},
+    temporary_settings::{TemporarySetting, TemporarySettings, add},
 };
 
 use crate::state::State;
@@ -15,24 +15,29 @@ pub fn changes(
     cluster: &ClusterId,
     asked: &TemporarySettings,
     interval_s: Option<u64>,
-) -> Vec<Effect> {
+) -> Vec<TemporarySetting> {
     let known = state.temporary(cluster);
     // A ledger that took the place of another one does not know what that one had changed; nor does one of an
     // older host agent, for then any of them could change every controller.
     let earlier = asked.version > 1 || state.readmitted.is_some();
-    let forgot = known.asked.version == 0 && earlier && !broken("original-is-the-sites-own");
+    let forgot = known.asked.version == 0 && earlier && !mutant_active("original-is-the-sites-own");
     // Nor does it know later on whether an interval of 0 is the site's own: the coordinators say what the others have.
-    let unsure = forgot || state.readmitted.is_some() && !broken("original-is-the-sites-own");
+    let unsure =
+        forgot || state.readmitted.is_some() && !mutant_active("original-is-the-sites-own");
     let mut changes = known.changed;
-    if broken("original-captured-once") {
+    if mutant_active("original-captured-once") {
         changes.clear();
     }
     if asked.lock.is_some() || forgot {
-        let here = |effect: &Effect| match (effect, interval_s) {
-            (Effect::RestartInterval { .. }, Some(original_s)) if original_s > 0 || !unsure => {
-                Effect::RestartInterval { original_s }
+        let here = |effect: &TemporarySetting| match (effect, interval_s) {
+            (TemporarySetting::RestartInterval { .. }, Some(original_s))
+                if original_s > 0 || !unsure =>
+            {
+                TemporarySetting::RestartInterval { original_s }
             }
-            (Effect::RestartInterval { .. } | Effect::SuspendedRecovery, _) => *effect,
+            (TemporarySetting::RestartInterval { .. } | TemporarySetting::SuspendedRecovery, _) => {
+                *effect
+            }
         };
         add(&mut changes, asked.changes.iter().map(here));
     }
@@ -49,5 +54,5 @@ pub fn calls_left(state: &State, cluster: &ClusterId, asked: &TemporarySettings)
     let known = state.temporary(cluster);
     let once_more = known.asked.lock.is_some() && asked.lock.is_some();
     let unknown = known.asked.version == 0 && asked.version > 1;
-    !rule("earlier-calls-awaited", once_more || known.changed.is_empty() && !unknown)
+    !check_rule("earlier-calls-awaited", once_more || known.changed.is_empty() && !unknown)
 }

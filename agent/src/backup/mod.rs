@@ -11,35 +11,36 @@
 //! manifest is complete. Owner, mode and extended attributes are in the manifest as well as on the
 //! copies.
 //!
-//! [`crate::host::state_folders`] says what belongs into a backup, and `taking` copies and proves it. This file lists,
-//! verifies, restores and thins out; `restoring` says what is not believed in a restore by hand.
+//! [`crate::host::state_folders`] says what belongs into a backup, and `create` copies and proves it. This file lists,
+//! verifies, restores and thins out; `restore` says what is not believed in a restore by hand.
 
-mod restoring;
-pub mod taking;
+pub mod create;
+mod restore;
 
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::calling;
-use grayfin_types::{ClusterId, Code, HostId, RolloutId, Token, rule::broken};
+use grayfin_proto::client;
+use grayfin_types::{ClusterId, Code, HostId, RolloutId, Token, rule::mutant_active};
 
-use self::taking::{Line, TREE, entries_of};
+use self::create::{ManifestLine, TREE, entries_of};
 use crate::{
     files::{
-        self, Compared, Comparison, Control, Copier, Difference, Disk, Entry, Error as FilesError,
-        Kind, LookAt, ManifestError, New, Owners, below, create_dirs_durably, decode_path,
-        hash_file, read_manifest, remove_tree, rename_durably, volumes::is_mounted,
+        self, CompareOptions, ComparisonResult, Copier, Difference, Disk, Error as FilesError,
+        FileKind, IoControl, ManifestError, NewEntry, OwnerPolicy, PathExt, TreeEntry, below,
+        create_dirs_durably, decode_path, hash_file, read_manifest, remove_tree, rename_durably,
+        volumes::is_mounted,
     },
-    host::state_folders::Part,
+    host::state_folders::BackupSource,
 };
 
-pub use restoring::Writes;
-pub use taking::{
-    BeforeStop, CopiedEarly, Header, MANIFEST, PARTIAL_PREFIX, PartCopied, Taken, Taking,
-    copy_before_stop, partial_name, remove_early, room, take,
+pub use create::{
+    BackupHeader, BackupRequest, CompletedBackup, MANIFEST, PARTIAL_PREFIX, PartCopied,
+    PrecopyRequest, PrecopySummary, copy_before_stop, partial_name, remove_early, room, take,
 };
+pub use restore::RestoreWrites;
 
 /// Why something with a backup did not work.
 #[derive(Debug, thiserror::Error)]
@@ -125,15 +126,15 @@ impl From<files::Error> for Error {
 
 /// Names the backup whose manifest cannot be used.
 fn bad_manifest(name: &str) -> impl FnOnce(ManifestError) -> Error + '_ {
-    move |error| Error::Bad { name: name.to_owned(), why: calling::chain(&error) }
+    move |error| Error::Bad { name: name.to_owned(), why: client::error_chain(&error) }
 }
 
 // ----
 // Backups that exist: listed, verified, restored, thinned out.
 
-/// A folder of backups.
+/// The folder that holds an installation's backups.
 #[derive(Debug)]
-pub struct Store<'a> {
+pub struct BackupStore<'a> {
     /// The disk.
     pub disk: &'a dyn Disk,
     /// Where backups go.
@@ -146,36 +147,36 @@ pub struct Backup {
     /// Its folder.
     pub path: PathBuf,
     /// Who, when, what.
-    pub header: Header,
+    pub header: BackupHeader,
     /// Every name.
-    pub lines: Vec<Line>,
+    pub lines: Vec<ManifestLine>,
     /// SHA-256 of the manifest.
     pub digest: String,
 }
 
 /// A line of `backup list`.
 #[derive(Debug)]
-pub struct Listed {
+pub struct BackupListing {
     /// Its folder's name.
     pub name: String,
     /// Its header, or why it is not good.
-    pub state: Result<Header, Error>,
+    pub state: Result<BackupHeader, Error>,
 }
 
-/// What must be true before something is restored in place.
+/// The conditions of a restore in place: no open lock, no running process.
 #[derive(Debug, Clone, Copy)]
-pub struct InPlace<'a> {
+pub struct RestorePreconditions<'a> {
     /// The lock that is open on this host.
     pub lock: Option<Token>,
     /// Processes of the installation that run now.
     pub running: &'a [String],
 }
 
-impl InPlace<'_> {
+impl RestorePreconditions<'_> {
     /// Returns the lock's token. Refused without an open lock, and while a process of the installation runs.
     pub fn token(&self, name: &str) -> Result<Token, Error> {
         let refused = |why: String| Error::Refused { name: name.to_owned(), why };
-        let anywhere = broken("restored-under-lock");
+        let anywhere = mutant_active("restored-under-lock");
         let Some(token) = self.lock.or_else(|| anywhere.then_some(Token(0))) else {
             return Err(refused("no lock is open on this host".to_owned()));
         };
@@ -186,9 +187,9 @@ impl InPlace<'_> {
     }
 }
 
-/// A part that was restored beside its place.
+/// A backup part that was restored next to its destination, ready to be renamed into place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Beside {
+pub struct RestoredCopy {
     /// Its id.
     pub id: String,
     /// Where it belongs.
@@ -199,8 +200,8 @@ pub struct Beside {
     aside: PathBuf,
 }
 
-impl Beside {
-    fn of(part: &Part, token: Token) -> Self {
+impl RestoredCopy {
+    fn of(part: &BackupSource, token: Token) -> Self {
         let path = part.path();
         let beside = |word: &str| {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -220,7 +221,7 @@ impl Beside {
 pub const CATCH_UP: &str = "a controller whose metadata was restored is behind the others: it must \
     catch up from the leader before it counts, and what was written since the backup is not in it";
 
-impl<'a> Store<'a> {
+impl<'a> BackupStore<'a> {
     /// Opens a backup by name.
     pub fn open(&self, name: &str) -> Result<Backup, Error> {
         let plain = !name.is_empty() && !name.contains('/') && !name.starts_with('.');
@@ -229,10 +230,10 @@ impl<'a> Store<'a> {
             return Err(Error::Missing { name: name.to_owned(), folder: self.folder.into() });
         }
         let manifest = path.join(MANIFEST);
-        let (header, lines, digest): (Header, Vec<Line>, String) =
+        let (header, lines, digest): (BackupHeader, Vec<ManifestLine>, String) =
             read_manifest(self.disk, &manifest).map_err(bad_manifest(name))?;
         // Whatever it was called when it was taken.
-        let header = Header { name: name.to_owned(), ..header };
+        let header = BackupHeader { name: name.to_owned(), ..header };
         let bad = |why: String| Error::Bad { name: name.to_owned(), why };
         if lines.iter().any(|line| line.part >= header.parts.len()) {
             return Err(bad("its manifest names a part that it does not have".to_owned()));
@@ -251,7 +252,7 @@ impl<'a> Store<'a> {
         &self,
         name: &str,
         digest: &str,
-        control: &Control,
+        control: &IoControl,
     ) -> Result<bool, FilesError> {
         match hash_file(self.disk, &self.folder.join(name).join(MANIFEST), control) {
             Ok((found, _)) => Ok(found == digest),
@@ -261,7 +262,7 @@ impl<'a> Store<'a> {
     }
 
     /// Lists all backups, newest first; those that are not good come last.
-    pub fn list(&self) -> Result<Vec<Listed>, Error> {
+    pub fn list(&self) -> Result<Vec<BackupListing>, Error> {
         let at = |e| FilesError::at("list", self.folder)(e);
         let mut all = Vec::new();
         let entries = match self.folder.names() {
@@ -283,7 +284,7 @@ impl<'a> Store<'a> {
             } else {
                 self.open(&name).map(|backup| backup.header)
             };
-            all.push(Listed { name, state });
+            all.push(BackupListing { name, state });
         }
         all.sort_by_key(|l| {
             (std::cmp::Reverse(l.state.as_ref().map_or(0, |h| h.created_ms)), l.name.clone())
@@ -292,7 +293,7 @@ impl<'a> Store<'a> {
     }
 
     /// Hashes everything in a backup; the error names the first thing that is wrong.
-    pub fn verify(&self, name: &str, control: &Control) -> Result<Compared, Error> {
+    pub fn verify(&self, name: &str, control: &IoControl) -> Result<ComparisonResult, Error> {
         let backup = self.open(name)?;
         let compared = self.differences(&backup, control)?;
         match compared.differences.first() {
@@ -305,11 +306,11 @@ impl<'a> Store<'a> {
         }
     }
 
-    fn differences(&self, backup: &Backup, control: &Control) -> Result<Compared, Error> {
-        let mut all = Compared::default();
+    fn differences(&self, backup: &Backup, control: &IoControl) -> Result<ComparisonResult, Error> {
+        let mut all = ComparisonResult::default();
         for (number, copied) in backup.present() {
             let nothing = |_: &Path| false;
-            let mut comparison = Comparison::new(self.disk, control);
+            let mut comparison = CompareOptions::new(self.disk, control);
             comparison.attributes = false;
             comparison.from_disk = true;
             comparison.extra = Some(&nothing);
@@ -328,7 +329,7 @@ impl<'a> Store<'a> {
         backup: &Backup,
         parts: &[String],
         target: &Path,
-        control: &Control,
+        control: &IoControl,
     ) -> Result<Vec<PathBuf>, Error> {
         let refused = |why: String| Error::Refused { name: backup.header.name.clone(), why };
         if target.names().is_ok_and(|mut all| all.next().is_some()) {
@@ -338,7 +339,7 @@ impl<'a> Store<'a> {
         let mut restored = Vec::new();
         for (number, copied) in backup.chosen(parts)? {
             let place = target.join(&copied.part.id);
-            self.write_part(backup, number, copied, &place, Owners::WhereAllowed, control)?;
+            self.write_part(backup, number, copied, &place, OwnerPolicy::WhereAllowed, control)?;
             restored.push(place);
         }
         Ok(restored)
@@ -350,17 +351,17 @@ impl<'a> Store<'a> {
         &self,
         backup: &Backup,
         parts: &[String],
-        allowed: InPlace<'_>,
-        control: &Control,
-    ) -> Result<Vec<Beside>, Error> {
+        allowed: RestorePreconditions<'_>,
+        control: &IoControl,
+    ) -> Result<Vec<RestoredCopy>, Error> {
         let token = allowed.token(&backup.header.name)?;
         let chosen = backup.swappable(parts)?;
-        let all: Vec<Beside> =
-            chosen.iter().map(|(_, copied)| Beside::of(&copied.part, token)).collect();
+        let all: Vec<RestoredCopy> =
+            chosen.iter().map(|(_, copied)| RestoredCopy::of(&copied.part, token)).collect();
         let written: Result<(), Error> =
             all.iter().zip(chosen).try_for_each(|(one, (number, copied))| {
                 remove_tree(self.disk, &one.fresh)?;
-                self.write_part(backup, number, copied, &one.fresh, Owners::Exact, control)
+                self.write_part(backup, number, copied, &one.fresh, OwnerPolicy::Exact, control)
             });
         written.inspect_err(|_| {
             // The nodes need that room to start.
@@ -370,7 +371,7 @@ impl<'a> Store<'a> {
     }
 
     /// Puts restored parts where they belong. What is there now is moved aside.
-    pub fn swap(&self, all: &[Beside]) -> Result<(), Error> {
+    pub fn swap(&self, all: &[RestoredCopy]) -> Result<(), Error> {
         for one in all {
             if one.path.is_there() {
                 rename_durably(self.disk, &one.path, &free_name(&one.aside))?;
@@ -387,8 +388,8 @@ impl<'a> Store<'a> {
         number: usize,
         copied: &PartCopied,
         target: &Path,
-        owners: Owners,
-        control: &Control,
+        owners: OwnerPolicy,
+        control: &IoControl,
     ) -> Result<(), Error> {
         let entries = entries_of(&backup.lines, number);
         if let Some(stray) = outside_folders(&entries) {
@@ -396,8 +397,8 @@ impl<'a> Store<'a> {
             return Err(Error::Bad { name: backup.header.name.clone(), why });
         }
         write_entries(self.disk, &backup.copy_of(copied), &entries, target, owners, control)?;
-        let mut comparison = Comparison::new(self.disk, control);
-        comparison.attributes = owners == Owners::Exact;
+        let mut comparison = CompareOptions::new(self.disk, control);
+        comparison.attributes = owners == OwnerPolicy::Exact;
         let compared = comparison.run(target, &entries)?;
         match compared.differences.first() {
             None => Ok(()),
@@ -417,7 +418,7 @@ impl<'a> Store<'a> {
         owner: (&HostId, &ClusterId),
         ended: (&RolloutId, Token),
         keep: u32,
-        control: &Control,
+        control: &IoControl,
     ) -> Result<Vec<String>, Error> {
         let (host, cluster) = owner;
         remove_early(self.disk, self.folder, owner, None)?;
@@ -427,13 +428,13 @@ impl<'a> Store<'a> {
             remove_tree(self.disk, &self.folder.join(&listed.name))?;
             removed.push(listed.name.clone());
         }
-        let mut good: Vec<(&str, &Header)> = all
+        let mut good: Vec<(&str, &BackupHeader)> = all
             .iter()
             .filter_map(|l| Some((l.name.as_str(), l.state.as_ref().ok()?)))
             .filter(|(_, header)| header.host == *host && header.cluster == *cluster)
             .collect();
         // Tokens only grow; a clock that once ran ahead would make an old one the newest for years.
-        let just_taken = |header: &Header| (&header.rollout, header.token) == ended;
+        let just_taken = |header: &BackupHeader| (&header.rollout, header.token) == ended;
         good.sort_by_key(|(_, header)| {
             std::cmp::Reverse((just_taken(header), header.token, header.created_ms))
         });
@@ -489,7 +490,7 @@ impl Backup {
     }
 
     /// The entries of a part.
-    pub fn entries(&self, number: usize) -> Vec<Entry> {
+    pub fn entries(&self, number: usize) -> Vec<TreeEntry> {
         entries_of(&self.lines, number)
     }
 
@@ -513,7 +514,7 @@ impl Backup {
         let refused = |why: String| Error::Refused { name: self.header.name.clone(), why };
         // Undoing an upgrade puts the software back, file by file; a part of it alone would be a
         // mixture. And only whole folders can be swapped.
-        let is_apart = |part: &Part| {
+        let is_apart = |part: &BackupSource| {
             part.scope == crate::host::state_folders::Scope::Whole && part.id != "executable"
         };
         let other = all.iter().find(|(_, it)| !is_apart(&it.part));
@@ -539,8 +540,8 @@ impl Backup {
     pub fn compare_sources(
         &self,
         disk: &dyn Disk,
-        control: &Control,
-        wanted: &dyn Fn(&Part) -> bool,
+        control: &IoControl,
+        wanted: &dyn Fn(&BackupSource) -> bool,
         moved: &[(String, PathBuf)],
     ) -> Result<Vec<Difference>, Error> {
         let mut all = Vec::new();
@@ -558,7 +559,7 @@ impl Backup {
                 continue;
             }
             let left_out = part.left_out();
-            let mut comparison = Comparison::new(disk, control);
+            let mut comparison = CompareOptions::new(disk, control);
             comparison.extra = Some(&*left_out);
             all.extend(comparison.run(&path, &self.entries(number))?.differences);
         }
@@ -587,7 +588,7 @@ pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Error> {
 // What a restore writes: the entries of a copy, in another place.
 
 /// Names the first entry that does not lie in a folder of the same manifest. Through a link it would go anywhere.
-fn outside_folders(entries: &[Entry]) -> Option<&str> {
+fn outside_folders(entries: &[TreeEntry]) -> Option<&str> {
     let (mut folders, mut seen) = (BTreeSet::<PathBuf>::new(), BTreeSet::new());
     for entry in entries {
         let Some(path) = entry.relative() else { return Some(&entry.path) };
@@ -595,7 +596,7 @@ fn outside_folders(entries: &[Entry]) -> Option<&str> {
         if !is_inside || !seen.insert(path.clone()) {
             return Some(&entry.path);
         }
-        if entry.kind == Kind::Folder {
+        if entry.kind == FileKind::Folder {
             folders.insert(path);
         }
     }
@@ -606,33 +607,33 @@ fn outside_folders(entries: &[Entry]) -> Option<&str> {
 fn write_entries(
     disk: &dyn Disk,
     from: &Path,
-    entries: &[Entry],
+    entries: &[TreeEntry],
     to: &Path,
-    owners: Owners,
-    control: &Control,
+    owners: OwnerPolicy,
+    control: &IoControl,
 ) -> Result<(), FilesError> {
     let copier = Copier { owners, ..Copier::new(disk, control) };
     let place =
-        |entry: &Entry, root: &Path| entry.relative().map(|relative| below(root, &relative));
+        |entry: &TreeEntry, root: &Path| entry.relative().map(|relative| below(root, &relative));
     for entry in entries {
         control.check()?;
         let (Some(source), Some(target)) = (place(entry, from), place(entry, to)) else { continue };
         match &entry.kind {
-            Kind::Folder => {
+            FileKind::Folder => {
                 disk.create_dir(&target, 0o700).map_err(FilesError::at("create", &target))?;
             }
-            Kind::File { .. } => {
+            FileKind::File { .. } => {
                 copier.copy_one(&source, &target, &entry.attributes)?;
             }
-            Kind::Link { target: points_to } => {
+            FileKind::Link { target: points_to } => {
                 let points_to = decode_path(points_to).unwrap_or_default();
-                disk.make(New::Link(&points_to), &target, &entry.attributes, owners)
+                disk.make(NewEntry::Link(&points_to), &target, &entry.attributes, owners)
                     .map_err(FilesError::at("create", &target))?;
             }
-            Kind::Special => {}
+            FileKind::Special => {}
         }
     }
-    for entry in entries.iter().rev().filter(|entry| entry.kind == Kind::Folder) {
+    for entry in entries.iter().rev().filter(|entry| entry.kind == FileKind::Folder) {
         if let Some(target) = place(entry, to) {
             disk.set_attributes(&target, &entry.attributes, owners)
                 .map_err(FilesError::at("set owner and mode of", &target))?;

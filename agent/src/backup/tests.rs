@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, io};
 use grayfin_types::{
     host::{BackupClass, NodeSpec},
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 
 use super::*;
@@ -67,7 +67,7 @@ impl Host {
         self.dir.path().join(name)
     }
 
-    fn parts(&self) -> Vec<Part> {
+    fn parts(&self) -> Vec<BackupSource> {
         let data = self.path("server/clusterDemo/data");
         let volumes = format!(
             "{},{}",
@@ -90,8 +90,8 @@ impl Host {
         )
     }
 
-    fn header(&self, name: &str, created_ms: u64) -> Header {
-        Header {
+    fn header(&self, name: &str, created_ms: u64) -> BackupHeader {
+        BackupHeader {
             name: name.into(),
             cluster: "trade".parse().unwrap(),
             host: "host43".parse().unwrap(),
@@ -107,15 +107,20 @@ impl Host {
     fn take_with(
         &self,
         disk: &dyn Disk,
-        control: &Control,
+        control: &IoControl,
         name: &str,
         at: u64,
-    ) -> Result<Taken, Error> {
+    ) -> Result<CompletedBackup, Error> {
         self.take_as(disk, control, self.header(name, at))
     }
 
-    fn take_as(&self, disk: &dyn Disk, control: &Control, header: Header) -> Result<Taken, Error> {
-        take(&Taking {
+    fn take_as(
+        &self,
+        disk: &dyn Disk,
+        control: &IoControl,
+        header: BackupHeader,
+    ) -> Result<CompletedBackup, Error> {
+        take(&BackupRequest {
             disk,
             control,
             backup_dir: &self.path("backups"),
@@ -126,19 +131,19 @@ impl Host {
         })
     }
 
-    fn take(&self, name: &str, at: u64) -> Taken {
-        self.take_with(&RealDisk, &Control::default(), name, at).unwrap()
+    fn take(&self, name: &str, at: u64) -> CompletedBackup {
+        self.take_with(&RealDisk, &IoControl::default(), name, at).unwrap()
     }
 
-    fn store(&self) -> (PathBuf, Control) {
-        (self.path("backups"), Control::default())
+    fn store(&self) -> (PathBuf, IoControl) {
+        (self.path("backups"), IoControl::default())
     }
 }
 
 macro_rules! store {
     ($host:expr, $store:ident, $control:ident) => {
         let (folder, $control) = $host.store();
-        let $store = Store { disk: &RealDisk, folder: &folder };
+        let $store = BackupStore { disk: &RealDisk, folder: &folder };
     };
 }
 
@@ -151,7 +156,7 @@ fn everything_that_counts_is_chosen_and_data_is_not() {
     let saved: BTreeSet<String> = opened
         .lines
         .iter()
-        .filter(|l| matches!(l.entry.kind, Kind::File { .. }))
+        .filter(|l| matches!(l.entry.kind, FileKind::File { .. }))
         .map(|l| format!("{}:{}", opened.header.parts[l.part].part.id, l.entry.path))
         .collect();
     let expected: BTreeSet<String> = [
@@ -180,12 +185,13 @@ fn everything_that_counts_is_chosen_and_data_is_not() {
     let differences = opened.compare_sources(&RealDisk, &control, &|_| true, &[]).unwrap();
     assert_eq!(differences, []);
     fs::write(host.path("server/clusterDemo/data/HActl43/raft/raftWAL"), b"WAL").unwrap();
-    let differences = opened.compare_sources(&RealDisk, &control, &Part::is_metadata, &[]).unwrap();
+    let differences =
+        opened.compare_sources(&RealDisk, &control, &BackupSource::is_metadata, &[]).unwrap();
     assert!(differences[0].to_string().contains("raftWAL"), "{differences:?}");
 
     let weights = weigh(&host.parts());
     let raft = weights.iter().find(|w| w.what.contains("Raft")).unwrap();
-    assert_eq!(raft.bytes, Probe::Known(Some(8)));
+    assert_eq!(raft.bytes, Observed::Known(Some(8)));
     assert!(room(&weights, BackupClass::Should) > backup.bytes);
 }
 
@@ -242,7 +248,7 @@ fn folders_follow_each_nodes_own_configuration() {
 fn a_required_part_that_is_missing_is_an_error() {
     let host = Host::new();
     fs::remove_dir_all(host.path("server/clusterDemo/data/HActl43/raft")).unwrap();
-    let error = host.take_with(&RealDisk, &Control::default(), "one", 1).unwrap_err();
+    let error = host.take_with(&RealDisk, &IoControl::default(), "one", 1).unwrap_err();
     assert_eq!(error.code(), Code::BackupIncomplete);
     assert!(error.to_string().contains("raft"), "{error}");
     assert!(fs::read_dir(host.path("backups")).unwrap().next().is_none());
@@ -283,7 +289,7 @@ fn one_flipped_bit_in_any_file_is_found_and_named() {
 fn an_interrupted_backup_is_never_taken_for_whole() {
     let host = Host::new();
     let disk = FaultyDisk::new(&host.path("trash"), Fault::None);
-    host.take_with(&disk, &Control::default(), "one", 1).unwrap();
+    host.take_with(&disk, &IoControl::default(), "one", 1).unwrap();
     let count = disk.operations();
     fs::remove_dir_all(host.path("backups/one")).unwrap();
     store!(host, store, control);
@@ -313,12 +319,12 @@ fn an_interrupted_backup_is_never_taken_for_whole() {
 fn a_full_disk_fails_cleanly_at_every_write() {
     let host = Host::new();
     let disk = FaultyDisk::new(&host.path("trash"), Fault::None);
-    host.take_with(&disk, &Control::default(), "one", 1).unwrap();
+    host.take_with(&disk, &IoControl::default(), "one", 1).unwrap();
     fs::remove_dir_all(host.path("backups/one")).unwrap();
     let last = disk.operations() - 1;
     for at in 0..last {
         let disk = FaultyDisk::new(&host.path("trash"), Fault::At(at, io::ErrorKind::StorageFull));
-        let error = host.take_with(&disk, &Control::default(), "one", 1).unwrap_err();
+        let error = host.take_with(&disk, &IoControl::default(), "one", 1).unwrap_err();
         assert_eq!(error.code(), Code::DiskTooSmall, "operation {at}: {error}");
         let left = fs::read_dir(host.path("backups")).unwrap().count();
         assert_eq!(left, 0, "operation {at}: the room is given back");
@@ -329,7 +335,7 @@ fn a_full_disk_fails_cleanly_at_every_write() {
 fn a_source_that_changes_is_reported() {
     let host = Host::new();
     let wal = host.path("server/clusterDemo/data/HActl43/raft/raftWAL");
-    let control = Control::default().watched(move |_| fs::write(&wal, b"more").unwrap());
+    let control = IoControl::default().watched(move |_| fs::write(&wal, b"more").unwrap());
     let error = host.take_with(&RealDisk, &control, "one", 1).unwrap_err();
     assert_eq!(error.code(), Code::BackupSourceChanged, "{error}");
     assert!(error.to_string().contains("raftWAL"), "{error}");
@@ -383,14 +389,15 @@ fn in_place_only_under_a_lock_with_nothing_running() {
     fs::write(raft.join("raftWAL"), b"newer").unwrap();
     let (one, part) = (store.open("one").unwrap(), ["HActl43-raft".to_owned()]);
     let running = ["process 7".to_owned()];
-    for allowed in
-        [InPlace { lock: None, running: &[] }, InPlace { lock: Some(Token(7)), running: &running }]
-    {
+    for allowed in [
+        RestorePreconditions { lock: None, running: &[] },
+        RestorePreconditions { lock: Some(Token(7)), running: &running },
+    ] {
         let error = store.restore_beside(&one, &part, allowed, &control).unwrap_err();
         assert_eq!(error.code(), Code::RestoreRefused);
     }
     assert_eq!(fs::read(raft.join("raftWAL")).unwrap(), b"newer");
-    let allowed = InPlace { lock: Some(Token(7)), running: &[] };
+    let allowed = RestorePreconditions { lock: Some(Token(7)), running: &[] };
     let restored = store.restore_beside(&one, &part, allowed, &control).unwrap();
     assert_eq!(fs::read(raft.join("raftWAL")).unwrap(), b"newer", "beside it at first");
     store.swap(&restored).unwrap();
@@ -412,9 +419,9 @@ fn a_restore_in_place_that_fails_gives_its_room_back() {
     let host = Host::new();
     host.take("one", 1);
     let (folder, control) = host.store();
-    let allowed = InPlace { lock: Some(Token(7)), running: &[] };
+    let allowed = RestorePreconditions { lock: Some(Token(7)), running: &[] };
     let restore = |disk: &dyn Disk| {
-        let store = Store { disk, folder: &folder };
+        let store = BackupStore { disk, folder: &folder };
         store.restore_beside(&store.open("one").unwrap(), &[], allowed, &control)
     };
     let counting = FaultyDisk::new(&host.path("trash"), Fault::None);
@@ -438,7 +445,7 @@ fn a_manifest_cannot_lead_out_of_its_folder() {
     let taken = host.take("one", 1);
     store!(host, store, control);
     let mut opened = store.open("one").unwrap();
-    let evil = Entry { path: "../../evil".into(), ..opened.lines[1].entry.clone() };
+    let evil = TreeEntry { path: "../../evil".into(), ..opened.lines[1].entry.clone() };
     opened.lines[1].entry = evil;
     let manifest = taken.path.join(MANIFEST);
     files::write_manifest(&RealDisk, &manifest, &opened.header, &opened.lines).unwrap();
@@ -456,7 +463,7 @@ fn a_part_cannot_lead_out_of_the_folder_that_it_is_restored_to() {
     let host = Host::new();
     let taken = host.take("one", 1);
     let folder = host.path("backups");
-    let store = Store { disk: &RealDisk, folder: &folder };
+    let store = BackupStore { disk: &RealDisk, folder: &folder };
     let good = store.open("one").unwrap();
     let evil = host.path("evil").display().to_string();
     for id in ["../evil", evil.as_str(), "a/../../evil", "a/b", "./a", "a/", "..", ".", ""] {

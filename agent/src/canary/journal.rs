@@ -20,12 +20,12 @@ use std::{
 use grayfin_types::plan::CanaryOrder;
 use serde::{Deserialize, Serialize};
 
-use crate::canary::{Figures, Tally};
+use crate::canary::{Tally, WriterStats};
 
-/// One line.
+/// A line of the canary's journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Entry {
+pub enum JournalEntry {
     /// The first line.
     Begun {
         /// What is written.
@@ -45,7 +45,7 @@ pub enum Entry {
         acked: Vec<(u64, u64)>,
         /// Now and then, and at the end.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        figures: Option<Figures>,
+        figures: Option<WriterStats>,
         /// The writer was stopped; nothing is on its way.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         ended: bool,
@@ -84,9 +84,9 @@ impl Error {
     }
 }
 
-/// What a journal says.
+/// The result of replaying a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told {
+pub struct JournalContents {
     /// What was written.
     pub order: CanaryOrder,
     /// The storage engine of the table; empty if it is not known.
@@ -112,7 +112,11 @@ pub struct Journal {
 
 impl Journal {
     /// Opens the journal of an order, or begins it. Returns what it said so far.
-    pub fn open(path: &Path, order: &CanaryOrder, engine: &str) -> Result<(Self, Told), Error> {
+    pub fn open(
+        path: &Path,
+        order: &CanaryOrder,
+        engine: &str,
+    ) -> Result<(Self, JournalContents), Error> {
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder).map_err(Error::at("make the folder of", path))?;
         }
@@ -135,24 +139,24 @@ impl Journal {
         }
         file.set_len(0).map_err(Error::at("shorten", path))?;
         let (order, engine) = (order.clone(), engine.to_owned());
-        let entry = Entry::Begun { order: order.clone(), engine: engine.clone() };
+        let entry = JournalEntry::Begun { order: order.clone(), engine: engine.clone() };
         file.write_all(&line(&entry)).map_err(Error::at("write", path))?;
         file.sync_all().map_err(Error::at("sync", path))?;
         if let Some(folder) = path.parent().and_then(|folder| File::open(folder).ok()) {
             folder.sync_all().map_err(Error::at("sync the folder of", path))?;
         }
-        let told = Told::of(order, engine);
+        let told = JournalContents::of(order, engine);
         Ok((Self { file, path: path.to_owned() }, told))
     }
 
     /// Writes an entry durably.
-    pub fn append(&mut self, entry: &Entry) -> Result<(), Error> {
+    pub fn append(&mut self, entry: &JournalEntry) -> Result<(), Error> {
         self.file.write_all(&line(entry)).map_err(Error::at("write", &self.path))?;
         self.file.sync_data().map_err(Error::at("sync", &self.path))
     }
 }
 
-impl Told {
+impl JournalContents {
     fn of(order: CanaryOrder, engine: String) -> Self {
         Self {
             order,
@@ -165,10 +169,10 @@ impl Told {
         }
     }
 
-    fn take(&mut self, entry: Entry) {
+    fn take(&mut self, entry: JournalEntry) {
         match entry {
-            Entry::Begun { .. } => {}
-            Entry::Group { at_ms, planned, acked, figures, ended } => {
+            JournalEntry::Begun { .. } => {}
+            JournalEntry::Group { at_ms, planned, acked, figures, ended } => {
                 self.last_ms = at_ms;
                 self.ended = ended;
                 self.tally.planned = self.tally.planned.max(planned);
@@ -190,7 +194,7 @@ impl Told {
 }
 
 /// Reads a journal; none if there is none, or if not even its first line was finished.
-pub fn read(path: &Path) -> Result<Option<Told>, Error> {
+pub fn read(path: &Path) -> Result<Option<JournalContents>, Error> {
     match std::fs::read(path) {
         Ok(bytes) => understand(path, &bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -199,13 +203,15 @@ pub fn read(path: &Path) -> Result<Option<Told>, Error> {
 }
 
 /// Understands what is in a journal; `path` is for errors.
-pub fn understand(path: &Path, bytes: &[u8]) -> Result<Option<Told>, Error> {
-    let mut told: Option<Told> = None;
+pub fn understand(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, Error> {
+    let mut told: Option<JournalContents> = None;
     let mut good_bytes = 0_u64;
     let mut lines = bytes.split_inclusive(|byte| *byte == b'\n').zip(1_u64..).peekable();
     while let Some((text, number)) = lines.next() {
         match (&mut told, parse(text)) {
-            (None, Some(Entry::Begun { order, engine })) => told = Some(Told::of(order, engine)),
+            (None, Some(JournalEntry::Begun { order, engine })) => {
+                told = Some(JournalContents::of(order, engine))
+            }
             (Some(told), Some(entry)) => told.take(entry),
             (_, None) if lines.peek().is_none() && is_unfinished(text) => break,
             // Without its order nobody knows which table the rows are in.
@@ -236,7 +242,7 @@ fn damaged(path: &Path, number: u64) -> String {
     )
 }
 
-fn line(entry: &Entry) -> Vec<u8> {
+fn line(entry: &JournalEntry) -> Vec<u8> {
     // Plain data without maps of other keys than numbers: it always has a JSON form.
     let json = serde_json::to_vec(entry).unwrap_or_default();
     let mut line = format!("{:08x} ", crc32fast::hash(&json)).into_bytes();
@@ -245,7 +251,7 @@ fn line(entry: &Entry) -> Vec<u8> {
     line
 }
 
-fn parse(line: &[u8]) -> Option<Entry> {
+fn parse(line: &[u8]) -> Option<JournalEntry> {
     let text = std::str::from_utf8(line.strip_suffix(b"\n")?).ok()?;
     let (crc, json) = text.split_once(' ')?;
     let crc = u32::from_str_radix(crc, 16).ok()?;
@@ -265,9 +271,9 @@ mod tests {
         CanaryOrder::new(rollout, epoch, CanarySpec::New { rows_per_second: 50 })
     }
 
-    fn group(planned: u64, acked: &[(u64, u64)]) -> Entry {
+    fn group(planned: u64, acked: &[(u64, u64)]) -> JournalEntry {
         let (acked, figures) = (acked.to_vec(), None);
-        Entry::Group { at_ms: 1000 + planned, planned, acked, figures, ended: false }
+        JournalEntry::Group { at_ms: 1000 + planned, planned, acked, figures, ended: false }
     }
 
     #[test]
@@ -278,8 +284,8 @@ mod tests {
         assert_eq!(told.tally, Tally::default());
         journal.append(&group(25, &[])).unwrap();
         journal.append(&group(50, &[(0, 20)])).unwrap();
-        let figures = Figures { retries: 3, ..Figures::default() };
-        let last = Entry::Group {
+        let figures = WriterStats { retries: 3, ..WriterStats::default() };
+        let last = JournalEntry::Group {
             at_ms: 2000,
             planned: 50,
             acked: vec![(20, 30)],

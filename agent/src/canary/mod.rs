@@ -10,7 +10,7 @@
 //! - This file keeps the figures; gaps of the cluster and outages of the writer are told apart.
 
 pub mod journal;
-mod pace;
+mod scheduler;
 mod table;
 mod writer;
 
@@ -22,14 +22,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{calling::chain, documents, v1};
+use grayfin_proto::{client::error_chain, documents, v1};
 use grayfin_types::{
     ClusterId, HostId, RolloutId,
     host::NodeSpec,
     ids::NodeRole,
     plan::{CanaryOrder, CanarySpec},
     rollout::{CanaryStatus, EngineRows},
-    rule::broken,
+    rule::mutant_active,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -38,12 +38,12 @@ use tokio::{
 };
 
 use self::{
-    journal::{Journal, Told},
-    table::{Target, column_epoch},
-    writer::{Command, Writer, Writers, name_of, pulse},
+    journal::{Journal, JournalContents},
+    table::{CanaryTable, column_epoch},
+    writer::{Writer, WriterCommand, Writers, name_of, pulse},
 };
 use crate::{
-    coordinators,
+    coordinator_client,
     files::{RealDisk, remove_tree},
     probe::{OLAP, Prober},
     threads::may_block,
@@ -57,9 +57,8 @@ const REPORT_EVERY: Duration = Duration::from_millis(500);
 /// `3.journal`, `3.tsdb.journal`. So older host agents find what they know.
 const SUFFIX: &str = ".journal";
 
-/// How long things may take.
 #[derive(Debug, Clone)]
-pub struct Limits {
+pub struct CanaryTimeouts {
     /// To connect and log in.
     pub connect: Duration,
     /// For one batch to be acknowledged. A transaction waits for a replica that has just died until
@@ -75,7 +74,7 @@ pub struct Limits {
     pub idle: Duration,
 }
 
-impl Default for Limits {
+impl Default for CanaryTimeouts {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(2),
@@ -89,25 +88,25 @@ impl Default for Limits {
     }
 }
 
-/// One cluster that can be written to.
-pub struct Site {
+/// A cluster that this host's canary can write to.
+pub struct CanaryCluster {
     prober: Prober,
-    limits: Limits,
+    limits: CanaryTimeouts,
     /// Tells whether this host is held now: its own nodes are not used then.
     held: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
-impl fmt::Debug for Site {
+impl fmt::Debug for CanaryCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Site").field("prober", &self.prober).finish_non_exhaustive()
     }
 }
 
-impl Site {
+impl CanaryCluster {
     /// Names a cluster. `held` tells whether this host is held at the moment.
     pub fn new(
         prober: Prober,
-        limits: Limits,
+        limits: CanaryTimeouts,
         held: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         Self { prober, limits, held: Box::new(held) }
@@ -124,22 +123,22 @@ impl Site {
     }
 }
 
-/// The writers of an order that run.
+/// The running writers of one canary order.
 #[derive(Debug)]
-struct Running {
+struct ActiveWriters {
     order: CanaryOrder,
     writers: Arc<Writers>,
     /// What they write is in these.
     journals: Vec<PathBuf>,
-    command: watch::Sender<Command>,
+    command: watch::Sender<WriterCommand>,
     tasks: Vec<JoinHandle<()>>,
     /// The tasks for pulse and reports, which end together with this value.
     helpers: Vec<JoinHandle<()>>,
 }
 
-impl Drop for Running {
+impl Drop for ActiveWriters {
     fn drop(&mut self) {
-        self.command.send_replace(Command::Stop);
+        self.command.send_replace(WriterCommand::Stop);
         for helper in &self.helpers {
             helper.abort();
         }
@@ -151,8 +150,8 @@ impl Drop for Running {
 pub struct Canaries {
     host: HostId,
     folder: PathBuf,
-    sites: BTreeMap<ClusterId, Arc<Site>>,
-    running: Mutex<BTreeMap<ClusterId, Running>>,
+    sites: BTreeMap<ClusterId, Arc<CanaryCluster>>,
+    running: Mutex<BTreeMap<ClusterId, ActiveWriters>>,
     reports: mpsc::Sender<v1::CanaryReport>,
 }
 
@@ -162,7 +161,7 @@ impl Canaries {
     pub fn new(
         host: HostId,
         state_dir: &std::path::Path,
-        sites: BTreeMap<ClusterId, Site>,
+        sites: BTreeMap<ClusterId, CanaryCluster>,
         reports: mpsc::Sender<v1::CanaryReport>,
     ) -> Self {
         let sites = sites.into_iter().map(|(cluster, site)| (cluster, Arc::new(site))).collect();
@@ -171,14 +170,14 @@ impl Canaries {
     }
 }
 
-impl coordinators::Canary for Canaries {
+impl coordinator_client::Canary for Canaries {
     fn prune(&self, cluster: &ClusterId, keep: &RolloutId) {
         may_block(|| {
             let rollouts = std::fs::read_dir(self.folder.join(cluster.as_str()));
             let all = rollouts.into_iter().flatten().flatten();
             for old in all.filter(|it| it.file_name() != keep.as_str()) {
                 if let Err(error) = remove_tree(&RealDisk, &old.path()) {
-                    tracing::warn!(%cluster, reason = chain(&error), "old journals of the canary stay");
+                    tracing::warn!(%cluster, reason = error_chain(&error), "old journals of the canary stay");
                 }
             }
         });
@@ -190,7 +189,7 @@ impl coordinators::Canary for Canaries {
         let mut running = self.running.lock().await;
         if let Some(run) = running.get_mut(cluster).filter(|run| run.order.is_same_writer(order)) {
             run.order.idle = order.idle;
-            run.command.send_replace(Command::of(order));
+            run.command.send_replace(WriterCommand::of(order));
             return;
         }
         if let Some(other) = running.remove(cluster) {
@@ -265,7 +264,7 @@ impl coordinators::Canary for Canaries {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    sum.problem.get_or_insert_with(|| chain(&error));
+                    sum.problem.get_or_insert_with(|| error_chain(&error));
                 }
             }
         }
@@ -308,7 +307,7 @@ impl Canaries {
         };
         let mut explained = 0;
         for rows in checked.engines.iter().filter(|rows| rows.lost > 0 && rows.verified == 0) {
-            if let Ok(Some(target)) = Target::of(&last.order.spec, &rows.engine)
+            if let Ok(Some(target)) = CanaryTable::of(&last.order.spec, &rows.engine)
                 && target.is_reused(site, column_epoch(rollout, 0), last.last_ms).await
             {
                 explained += rows.lost;
@@ -321,9 +320,9 @@ impl Canaries {
         &self,
         cluster: &ClusterId,
         order: &CanaryOrder,
-    ) -> Result<Option<Running>, String> {
+    ) -> Result<Option<ActiveWriters>, String> {
         // Names that cannot be are refused before anybody is asked.
-        Target::of(&order.spec, "")?;
+        CanaryTable::of(&order.spec, "")?;
         let site = self.sites.get(cluster);
         let site = site.ok_or_else(|| format!("this host has no installation of `{cluster}`"))?;
         let mut wanted = writer::wanted(site, &order.spec).await;
@@ -331,14 +330,15 @@ impl Canaries {
             // Whoever began with an engine goes on with it after a restart, also if nobody can be asked now.
             let begun = may_block(|| self.journals(cluster, &order.rollout)).unwrap_or_default();
             for (_, path) in begun.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
-                let told = may_block(|| journal::read(&path)).map_err(|error| chain(&error))?;
+                let told =
+                    may_block(|| journal::read(&path)).map_err(|error| error_chain(&error))?;
                 let engine = told.map(|told| name_of(order, &told.engine).to_owned());
                 wanted.extend(engine.filter(|engine| !wanted.contains(engine)));
             }
         }
         let (mut targets, mut others) = (Vec::new(), Vec::new());
         for engine in wanted {
-            match Target::of(&order.spec, &engine)? {
+            match CanaryTable::of(&order.spec, &engine)? {
                 Some(target) => targets.push(target),
                 None => {
                     let why = format!(
@@ -354,7 +354,7 @@ impl Canaries {
         if targets.is_empty() {
             return Ok(None);
         }
-        let (command, commands) = watch::channel(Command::of(order));
+        let (command, commands) = watch::channel(WriterCommand::of(order));
         let news = Arc::new(Notify::new());
         let (mut all, mut journals, mut writers) = (Vec::new(), Vec::new(), Vec::new());
         let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
@@ -365,7 +365,7 @@ impl Canaries {
             let opened =
                 tokio::task::spawn_blocking(move || Journal::open(&path, &wanted, &engine)).await;
             let opened = opened.map_err(|error| format!("open the canary's journal: {error}"))?;
-            let (journal, told) = opened.map_err(|error| chain(&error))?;
+            let (journal, told) = opened.map_err(|error| error_chain(&error))?;
             let (site, engine) = (Arc::clone(site), target.engine.clone());
             let from = (journal, &told);
             let mut writer =
@@ -383,7 +383,7 @@ impl Canaries {
         let reports =
             report_all(cluster.clone(), order.clone(), Arc::clone(&shown), self.reports.clone());
         helpers.push(tokio::spawn(reports));
-        Ok(Some(Running {
+        Ok(Some(ActiveWriters {
             order: order.clone(),
             writers: shown,
             journals,
@@ -394,8 +394,8 @@ impl Canaries {
     }
 
     /// Stops a writer and waits until nothing is on its way.
-    async fn end(&self, cluster: &ClusterId, mut run: Running) {
-        run.command.send_replace(Command::Stop);
+    async fn end(&self, cluster: &ClusterId, mut run: ActiveWriters) {
+        run.command.send_replace(WriterCommand::Stop);
         // A batch under way has its own deadline, so has everything else that the writer does.
         for task in &mut run.tasks {
             if task.await.is_err() {
@@ -413,7 +413,8 @@ impl Canaries {
             .journals(cluster, &order.rollout)
             .map_err(|error| format!("the canary's journals cannot be listed: {error}"));
         let of_order = |(epoch, _): &(u64, PathBuf)| *epoch == order.epoch;
-        let read = |(_, path): (u64, PathBuf)| journal::read(&path).map_err(|error| chain(&error));
+        let read =
+            |(_, path): (u64, PathBuf)| journal::read(&path).map_err(|error| error_chain(&error));
         let told: Result<Vec<_>, _> =
             journals.and_then(|journals| journals.into_iter().filter(of_order).map(read).collect());
         match told {
@@ -432,7 +433,7 @@ impl Canaries {
     }
 
     /// Where the rows in a table are written down.
-    fn journal(&self, cluster: &ClusterId, order: &CanaryOrder, target: &Target) -> PathBuf {
+    fn journal(&self, cluster: &ClusterId, order: &CanaryOrder, target: &CanaryTable) -> PathBuf {
         let engine = match name_of(order, &target.engine) {
             engine if target.own && engine != OLAP => format!(".{}", engine.to_lowercase()),
             _ => String::new(),
@@ -467,19 +468,19 @@ impl Canaries {
 }
 
 /// What the journal of a writer that has ended says.
-fn said(told: &Told) -> CanaryStatus {
+fn said(told: &JournalContents) -> CanaryStatus {
     CanaryStatus { problem: told.damage.clone(), ..told.tally.status("ended") }
 }
 
 /// Reads back what the tally of one epoch calls acknowledged in one engine.
 async fn read_one(
-    site: &Site,
+    site: &CanaryCluster,
     (order, engine): (&CanaryOrder, &str),
     tally: &Tally,
     mut status: CanaryStatus,
     until: Instant,
 ) -> CanaryStatus {
-    if let Ok(Some(target)) = Target::of(&order.spec, engine) {
+    if let Ok(Some(target)) = CanaryTable::of(&order.spec, engine) {
         let column = column_epoch(&order.rollout, order.epoch);
         let found = table::read_back(site, &target, order.epoch, column, tally, until).await;
         found.into_status(&mut status);
@@ -528,9 +529,9 @@ fn report(cluster: &ClusterId, order: &CanaryOrder, status: &CanaryStatus) -> v1
 /// doubling, so a class is never off by more than an eighth.
 const EXACT_MS: u64 = 16;
 
-/// Numbers that are written to the journal now and then, so that a restart keeps them.
+/// A writer's counters. They are journaled periodically, so that they survive a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Figures {
+pub struct WriterStats {
     /// Rows that were handed to a node at least once.
     pub sent: u64,
     /// Rows that were sent, surely not taken, and given up when the writer stopped.
@@ -552,9 +553,9 @@ pub struct Tally {
     /// Rows below this number may have been sent.
     pub planned: u64,
     /// Rows that were acknowledged.
-    pub acked: Ranges,
+    pub acked: RangeSet,
     /// The rest.
-    pub figures: Figures,
+    pub figures: WriterStats,
 }
 
 impl Tally {
@@ -564,7 +565,7 @@ impl Tally {
         if first {
             self.figures.sent += rows;
         }
-        if unknown && !broken("retries-counted") {
+        if unknown && !mutant_active("retries-counted") {
             self.figures.retries += rows;
         }
     }
@@ -579,13 +580,13 @@ impl Tally {
 
     /// A time without acknowledgements.
     pub fn gap(&mut self, gap_ms: u64) {
-        let gap_ms = if broken("gaps-counted") { 0 } else { gap_ms };
+        let gap_ms = if mutant_active("gaps-counted") { 0 } else { gap_ms };
         self.figures.longest_gap_ms = self.figures.longest_gap_ms.max(gap_ms);
     }
 
     /// A time in which the writer itself did not run.
     pub fn outage(&mut self, ms: u64) {
-        let ms = if broken("outages-counted") { 0 } else { ms };
+        let ms = if mutant_active("outages-counted") { 0 } else { ms };
         self.figures.writer_outage_ms = self.figures.writer_outage_ms.max(ms);
     }
 
@@ -698,14 +699,14 @@ fn upper_ms(class: u32) -> u64 {
 // ----
 // Sets of numbers, kept as ranges: millions of acknowledged rows are a handful of ranges.
 
-/// A set of numbers. Ranges are `from..to`, sorted, apart from each other.
+/// A set of integers, as sorted, disjoint, half-open ranges.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Ranges {
+pub struct RangeSet {
     ranges: Vec<(u64, u64)>,
     count: u64,
 }
 
-impl Ranges {
+impl RangeSet {
     /// Adds `from..to`. Adding what is there changes nothing.
     pub fn add(&mut self, from: u64, to: u64) {
         if from >= to {

@@ -13,21 +13,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{
     RolloutId,
     host::NodeSpec,
     plan::CanarySpec,
     rollout::CanaryStatus,
-    rule::{broken, rule},
+    rule::{check_rule, mutant_active},
 };
 
 use crate::{
-    canary::{Site, Tally},
+    canary::{CanaryCluster, Tally},
     ddb::{
-        Call, Error, Table, Value, Vector,
-        catalogue::{self, Account, EXISTS_TABLE, OWN_DATABASE, OWN_TABLE, Partial, Script},
-        pool::Lease,
+        CallOptions, Error, Table, Value, Vector,
+        catalogue::{
+            self, Account, EXISTS_TABLE, OWN_DATABASE, OWN_TABLE, PartialApplication, Script,
+        },
+        pool::PooledConnection,
     },
     files::Hasher,
     probe::OLAP,
@@ -48,9 +50,9 @@ pub(crate) fn own_databases() -> impl Iterator<Item = String> {
     ENGINES.into_iter().filter_map(own_database)
 }
 
-/// What is written.
+/// The table that the canary writes to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct CanaryTable {
     database: String,
     table: String,
     /// Its storage engine; empty if that is not known.
@@ -61,9 +63,9 @@ pub(super) struct Target {
     pub(super) rows_per_second: u32,
 }
 
-/// Why a table cannot be written to.
+/// Why the canary's table cannot be written to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Unusable {
+pub(super) enum CanaryTableError {
     /// It is not there, and DolphinDB refuses to make it.
     NotMade(String),
     /// It could not be asked for just now.
@@ -80,7 +82,7 @@ fn own_database(engine: &str) -> Option<String> {
     }
 }
 
-impl Target {
+impl CanaryTable {
     /// Reads what an order wants in a storage engine; none for no canary, and for an engine that the canary cannot
     /// write to. Names of the site are checked, because they become part of scripts.
     pub(super) fn of(spec: &CanarySpec, engine: &str) -> Result<Option<Self>, String> {
@@ -118,13 +120,13 @@ impl Target {
     /// Makes the database and the table if they are ours and not there.
     pub(super) async fn ensure(
         &self,
-        lease: &mut Lease<'_>,
+        lease: &mut PooledConnection<'_>,
         deadline: Duration,
-    ) -> Result<(), Unusable> {
+    ) -> Result<(), CanaryTableError> {
         if !self.own {
             return Ok(());
         }
-        let call = Call::plain(deadline);
+        let call = CallOptions::plain(deadline);
         let names = [Value::text(self.database.as_str()), Value::text(self.table.as_str())];
         let there = lease.function(&EXISTS_TABLE, &names, &call).await;
         match there.map(|value| value.boolean()) {
@@ -132,9 +134,9 @@ impl Target {
             Ok(Some(false)) => {}
             Ok(None) => {
                 let why = "`existsTable` answered neither true nor false";
-                return Err(Unusable::Unknown(why.to_owned()));
+                return Err(CanaryTableError::Unknown(why.to_owned()));
             }
-            Err(error) => return Err(Unusable::Unknown(chain(&error))),
+            Err(error) => return Err(CanaryTableError::Unknown(error_chain(&error))),
         }
         let script = catalogue::make_canary_table(&self.database, &self.table, &self.engine, PARTS);
         let made = lease.script(&script, &call).await;
@@ -142,10 +144,13 @@ impl Target {
         // Another writer may have made it at the same time.
         match lease.function(&EXISTS_TABLE, &names, &call).await.map(|value| value.boolean()) {
             Ok(Some(true)) => Ok(()),
-            Ok(Some(false)) if error.is_server() => Err(Unusable::NotMade(self.not_made(&error))),
-            Ok(_) | Err(_) => {
-                Err(Unusable::Unknown(format!("make the canary's table: {}", chain(&error))))
+            Ok(Some(false)) if error.is_server() => {
+                Err(CanaryTableError::NotMade(self.not_made(&error)))
             }
+            Ok(_) | Err(_) => Err(CanaryTableError::Unknown(format!(
+                "make the canary's table: {}",
+                error_chain(&error)
+            ))),
         }
     }
 
@@ -156,32 +161,32 @@ impl Target {
     /// The outcome is unknown. No row may be written then: the table may still go.
     pub(super) async fn reset(
         &self,
-        lease: &mut Lease<'_>,
+        lease: &mut PooledConnection<'_>,
         epoch: i64,
         deadline: Duration,
     ) -> Result<(), String> {
         if !self.own {
             return Ok(());
         }
-        match self.drop_if_ours(lease, epoch, &Call::plain(deadline)).await {
+        match self.drop_if_ours(lease, epoch, &CallOptions::plain(deadline)).await {
             Ok(()) => Ok(()),
             Err(error) if error.is_server() => {
                 tracing::warn!(
                     database = self.database,
-                    reason = chain(&error),
+                    reason = error_chain(&error),
                     "the canary's rows of earlier rollouts stay"
                 );
                 Ok(())
             }
-            Err(error) => Err(chain(&error)),
+            Err(error) => Err(error_chain(&error)),
         }
     }
 
     async fn drop_if_ours(
         &self,
-        lease: &mut Lease<'_>,
+        lease: &mut PooledConnection<'_>,
         epoch: i64,
-        call: &Call,
+        call: &CallOptions,
     ) -> Result<(), Error> {
         let (database, table) = (self.database.as_str(), self.table.as_str());
         let names = [Value::text(database), Value::text(table)];
@@ -198,7 +203,7 @@ impl Target {
     }
 
     /// Tells whether another rollout has written to our table after this time; false if no data node says so.
-    pub(super) async fn is_reused(&self, site: &Site, epoch: i64, after_ms: u64) -> bool {
+    pub(super) async fn is_reused(&self, site: &CanaryCluster, epoch: i64, after_ms: u64) -> bool {
         let query =
             catalogue::newest_other_row(&self.database, &self.table, epochs_of_rollout(epoch));
         for node in site.data_nodes().await.iter().filter(|_| self.own) {
@@ -222,12 +227,12 @@ impl Target {
         };
         format!(
             "`{database}` with the table `{table}` cannot be made in the engine {engine}: {}; {remedy}",
-            chain(error)
+            error_chain(error)
         )
     }
 
     /// What inserts rows into it.
-    pub(super) fn insert(&self) -> Partial {
+    pub(super) fn insert(&self) -> PartialApplication {
         catalogue::insert_into(&self.database, &self.table)
     }
 
@@ -297,9 +302,9 @@ const EXAMPLES_MAX: usize = 10;
 /// Between two rounds over all nodes.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What reading one epoch back has shown.
+/// The result of verifying the acknowledged rows of one epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Found {
+pub(super) struct ReadBackResult {
     verified: u64,
     lost: u64,
     duplicates: u64,
@@ -308,7 +313,7 @@ pub(super) struct Found {
     pub(super) problem: Option<String>,
 }
 
-impl Found {
+impl ReadBackResult {
     /// Puts the result into a status.
     pub(super) fn into_status(self, status: &mut CanaryStatus) {
         status.verified = self.verified;
@@ -324,14 +329,14 @@ impl Found {
 /// Compares all acknowledged rows of one epoch with what is in the table. Tries every data node
 /// until `until`, and reports what it could not read.
 pub(super) async fn read_back(
-    site: &Site,
-    target: &Target,
+    site: &CanaryCluster,
+    target: &CanaryTable,
     epoch: u64,
     column: i64,
     tally: &Tally,
     until: Instant,
-) -> Found {
-    let mut found = Found::default();
+) -> ReadBackResult {
+    let mut found = ReadBackResult::default();
     let end = tally.acked.iter().last().map_or(0, |(_, to)| to).max(tally.planned);
     let mut from = 0;
     let mut turn = 0;
@@ -355,7 +360,7 @@ pub(super) async fn read_back(
 
 /// Asks one data node after the other until one answers.
 async fn counts(
-    site: &Site,
+    site: &CanaryCluster,
     query: &Script,
     turn: &mut usize,
     until: Instant,
@@ -382,12 +387,12 @@ async fn counts(
     }
 }
 
-async fn ask(site: &Site, node: &NodeSpec, query: &Script) -> Result<Value, String> {
+async fn ask(site: &CanaryCluster, node: &NodeSpec, query: &Script) -> Result<Value, String> {
     let pool = site.prober.pool();
     let lease = pool.take(node, Account::Operate, site.limits.connect).await;
-    let mut lease = lease.map_err(|error| error.words())?;
-    let call = Call::plain(site.limits.read);
-    lease.script(query, &call).await.map_err(|error| chain(&error))
+    let mut lease = lease.map_err(|error| error.describe())?;
+    let call = CallOptions::plain(site.limits.read);
+    lease.script(query, &call).await.map_err(|error| error_chain(&error))
 }
 
 /// Reads how often each row is there.
@@ -403,20 +408,20 @@ fn rows(answer: &Value) -> Result<HashMap<u64, u64>, String> {
 }
 
 fn compare(
-    found: &mut Found,
+    found: &mut ReadBackResult,
     epoch: u64,
     tally: &Tally,
     from: u64,
     to: u64,
     counts: &HashMap<u64, u64>,
 ) {
-    if !broken("repeats-counted") {
+    if !mutant_active("repeats-counted") {
         found.duplicates += counts.values().map(|count| count.saturating_sub(1)).sum::<u64>();
     }
     let mut missing: Option<(u64, u64)> = None;
     for seq in tally.acked.within(from, to).flat_map(|(from, to)| from..to) {
         let there = counts.get(&seq).is_some_and(|count| *count > 0);
-        if rule("missing-row-is-lost", there) {
+        if check_rule("missing-row-is-lost", there) {
             found.verified += 1;
             continue;
         }
@@ -455,7 +460,7 @@ mod tests {
             table: table.to_owned(),
             rows_per_second: 5,
         };
-        assert!(Target::of(&spec("dfs://a/b-c.d", "rows_1"), "").unwrap().is_some());
+        assert!(CanaryTable::of(&spec("dfs://a/b-c.d", "rows_1"), "").unwrap().is_some());
         for (database, table) in [
             ("dfs://a\"); x(", "t"),
             ("dfs://a", "t`"),
@@ -463,15 +468,15 @@ mod tests {
             ("dfs://a", ""),
             ("dfs://", "t"),
         ] {
-            assert!(Target::of(&spec(database, table), "").is_err(), "{database} {table}");
+            assert!(CanaryTable::of(&spec(database, table), "").is_err(), "{database} {table}");
         }
-        assert_eq!(Target::of(&CanarySpec::Off, ""), Ok(None));
+        assert_eq!(CanaryTable::of(&CanarySpec::Off, ""), Ok(None));
     }
 
     #[test]
     fn each_engine_has_a_database_of_its_own() {
         let spec = CanarySpec::New { rows_per_second: 5 };
-        let of = |engine| Target::of(&spec, engine).unwrap().map(|target| target.database);
+        let of = |engine| CanaryTable::of(&spec, engine).unwrap().map(|target| target.database);
         for old in ["", "OLAP"] {
             assert_eq!(of(old).as_deref(), Some("dfs://grayfin_canary"));
         }
@@ -508,7 +513,7 @@ mod tests {
         }
         counts.insert(5, 3);
         counts.insert(20, 2);
-        let mut found = Found::default();
+        let mut found = ReadBackResult::default();
         compare(&mut found, 2, &tally, 0, 30, &counts);
         assert_eq!((found.verified, found.lost, found.duplicates), (16, 4, 3));
         assert_eq!(found.examples, ["epoch 2 row 3", "epoch 2 rows 7 to 9"]);

@@ -11,10 +11,10 @@ mod footprint;
 
 use super::*;
 use crate::{
-    coordinators::Canary as _,
+    coordinator_client::Canary as _,
     probe::{
         Options,
-        fake::{Act, Fake, Inserts, PASSWORD, Store},
+        fake::{FakeBehaviour, FakeNode, FakeStore, Inserts, PASSWORD},
         tests::write_credentials,
     },
     testing::installation,
@@ -24,7 +24,7 @@ const PATH: &str = "dfs://grayfin_canary/rows";
 const TSDB: &str = "dfs://grayfin_canary_tsdb/rows";
 
 /// On a busy machine everything that answers does so within these.
-const PATIENT: Limits = Limits {
+const PATIENT: CanaryTimeouts = CanaryTimeouts {
     connect: Duration::from_secs(20),
     insert: Duration::from_secs(20),
     read: Duration::from_secs(20),
@@ -38,10 +38,10 @@ const SHORT: Duration = Duration::from_millis(500);
 
 struct Bench {
     dir: tempfile::TempDir,
-    nodes: Vec<Arc<Fake>>,
-    store: Arc<Store>,
+    nodes: Vec<Arc<FakeNode>>,
+    store: Arc<FakeStore>,
     held: Arc<AtomicBool>,
-    limits: Limits,
+    limits: CanaryTimeouts,
     canaries: Canaries,
     reports: mpsc::Receiver<v1::CanaryReport>,
 }
@@ -51,19 +51,19 @@ impl Bench {
         Self::with(PATIENT).await
     }
 
-    async fn with(limits: Limits) -> Self {
-        let store = Arc::new(Store::default());
+    async fn with(limits: CanaryTimeouts) -> Self {
+        let store = Arc::new(FakeStore::default());
         let mut nodes = Vec::new();
         for alias in ["n1", "n2"] {
-            nodes.push(Fake::start(alias, NodeRole::DataNode, &store).await);
+            nodes.push(FakeNode::start(alias, NodeRole::DataNode, &store).await);
         }
         nodes.iter().for_each(|node| node.answer_as("A site", true));
-        let controller = Fake::start("c1", NodeRole::Controller, &store).await;
+        let controller = FakeNode::start("c1", NodeRole::Controller, &store).await;
         controller.answer_as("A site", true);
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("server/clusterDemo/config");
         std::fs::create_dir_all(&config).unwrap();
-        let line = |fake: &Arc<Fake>| {
+        let line = |fake: &Arc<FakeNode>| {
             let spec = &fake.spec;
             format!("{}:{}:{},datanode\n", spec.address, spec.port, spec.alias)
         };
@@ -113,14 +113,14 @@ impl Bench {
 fn canaries(
     dir: &std::path::Path,
     held: &Arc<AtomicBool>,
-    limits: Limits,
+    limits: CanaryTimeouts,
 ) -> (Canaries, mpsc::Receiver<v1::CanaryReport>) {
     let installation = installation(dir);
     let options = Options { probe: limits.connect, ..Options::default() };
     let host = HostId::new("host1").unwrap();
     let prober = Prober::new(host.clone(), Arc::new(installation), dir.join("state"), options);
     let held = Arc::clone(held);
-    let site = Site::new(prober, limits, move || held.load(Ordering::SeqCst));
+    let site = CanaryCluster::new(prober, limits, move || held.load(Ordering::SeqCst));
     let (reports, received) = mpsc::channel(64);
     let sites = BTreeMap::from([(cluster(), site)]);
     (Canaries::new(host, &dir.join("state"), sites, reports), received)
@@ -204,7 +204,7 @@ async fn a_lost_acknowledged_row_is_found_and_named() {
 
 #[tokio::test]
 async fn a_hung_node_costs_a_gap_and_no_row() {
-    let bench = Bench::with(Limits { insert: SHORT, ..PATIENT }).await;
+    let bench = Bench::with(CanaryTimeouts { insert: SHORT, ..PATIENT }).await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(10).await;
     // Whichever is written to.
@@ -277,8 +277,8 @@ async fn a_restarted_host_agent_goes_on_with_new_numbers() {
         }
     }
     // Nobody writes for a moment.
-    let ended = grayfin_proto::running::wall_ms();
-    while grayfin_proto::running::wall_ms() < ended + 20 {
+    let ended = grayfin_proto::clock::wall_ms();
+    while grayfin_proto::clock::wall_ms() < ended + 20 {
         tokio::task::yield_now().await;
     }
     bench.restart();
@@ -325,12 +325,12 @@ async fn epochs_are_checked_together_and_a_held_host_is_not_written_to() {
 
 #[tokio::test]
 async fn a_check_that_cannot_read_says_so() {
-    let bench = Bench::with(Limits { check: SHORT, ..PATIENT }).await;
+    let bench = Bench::with(CanaryTimeouts { check: SHORT, ..PATIENT }).await;
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(10).await;
     bench.canaries.stop(&cluster(), &order(1)).await;
     for node in &bench.nodes {
-        node.act("loadTable", Act::Error("<DataNodeNotAvail>gone".to_owned()));
+        node.act("loadTable", FakeBehaviour::Error("<DataNodeNotAvail>gone".to_owned()));
     }
     let checked = bench.canaries.check(&cluster(), &order(1)).await;
     assert_eq!((checked.verified, checked.lost), (0, 0));
@@ -347,7 +347,8 @@ async fn the_rows_of_a_day_are_read_back_with_few_questions() {
     let day = 24 * 60 * 60 * 100;
     let mut tally = Tally { planned: day, ..Tally::default() };
     (0..day).step_by(10_000).for_each(|row| tally.acked.add(row, row + 1));
-    let (site, target) = (&bench.canaries.sites[&cluster()], Target::of(&order(1).spec, "OLAP"));
+    let (site, target) =
+        (&bench.canaries.sites[&cluster()], CanaryTable::of(&order(1).spec, "OLAP"));
     let asked = || bench.nodes.iter().map(|node| node.count("loadTable")).sum::<usize>();
     let before = asked();
     let until = Instant::now() + Duration::from_secs(60);
@@ -366,7 +367,7 @@ async fn a_damaged_journal_is_told_by_every_check_until_it_is_put_aside() {
         bench.acked(15).await;
     }
     let second = bench.canaries.stop(&cluster(), &order(2)).await;
-    let target = Target::of(&order(1).spec, "OLAP").unwrap().unwrap();
+    let target = CanaryTable::of(&order(1).spec, "OLAP").unwrap().unwrap();
     let path = bench.canaries.journal(&cluster(), &order(1), &target);
     let whole = std::fs::read(&path).unwrap();
     let lines = whole.iter().filter(|byte| **byte == b'\n').count();
@@ -524,7 +525,7 @@ fn it_is_the_set_that_it_should_be() {
         (state >> 33) % below
     };
     for _ in 0..200 {
-        let (mut ranges, mut set) = (Ranges::default(), BTreeSet::new());
+        let (mut ranges, mut set) = (RangeSet::default(), BTreeSet::new());
         for _ in 0..30 {
             let from = next(60);
             let to = from + next(9);

@@ -10,26 +10,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{calling::chain, running::wall_ms};
+use grayfin_proto::{client::error_chain, clock::wall_ms};
 use grayfin_types::{
     HostId, NodeAlias,
     host::NodeSpec,
     plan::{CanaryOrder, CanarySpec},
+    reason::Observed,
     rollout::{CanaryStatus, EngineRows},
     text::millis,
-    why::Probe,
 };
 use tokio::sync::{Notify, watch};
 
 use crate::{
     canary::{
-        Site, Tally, add,
-        journal::{Entry, Journal, Told},
+        CanaryCluster, Tally, add,
+        journal::{Journal, JournalContents, JournalEntry},
         of_engine,
-        pace::{Pace, Parts},
-        table::{Batch, Target, Unusable, column_epoch},
+        scheduler::{PartitionPicker, RowScheduler},
+        table::{Batch, CanaryTable, CanaryTableError, column_epoch},
     },
-    ddb::{Call, Error, Tag, Value, catalogue::Account, pool::Lease},
+    ddb::{CallOptions, Error, RedirectTag, Value, catalogue::Account, pool::PooledConnection},
     probe::OLAP,
 };
 
@@ -54,9 +54,9 @@ const LATE: Duration = Duration::from_millis(250);
 /// After this long without an acknowledgement the writer reports that it has failed.
 const FAILED_AFTER: Duration = Duration::from_secs(10);
 
-/// What a writer is told.
+/// The mode that a writer task is to be in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Command {
+pub(super) enum WriterCommand {
     /// Write at the order's rate.
     Write,
     /// Write a row now and then.
@@ -64,16 +64,16 @@ pub(super) enum Command {
     Stop,
 }
 
-impl Command {
+impl WriterCommand {
     pub(super) const fn of(order: &CanaryOrder) -> Self {
         if order.idle { Self::Idle } else { Self::Write }
     }
 }
 
-/// What the writer shows to others.
+/// A writer's state, shared with the tasks that report it.
 #[derive(Debug)]
-pub(super) struct Shown {
-    state: Mutex<State>,
+pub(super) struct SharedWriterState {
+    state: Mutex<WriterState>,
     /// How many milliseconds the writer itself was held up, in all.
     stalled_ms: AtomicU64,
     /// Fires at the first acknowledged row, and at the first after a problem or a change of rate. Somebody waits for it,
@@ -82,7 +82,7 @@ pub(super) struct Shown {
 }
 
 #[derive(Debug)]
-struct State {
+struct WriterState {
     tally: Tally,
     /// The last acknowledgement, and how much the writer had been held up by then.
     last_ack: Option<(Instant, u64)>,
@@ -101,8 +101,8 @@ struct State {
     idle: bool,
 }
 
-impl Shown {
-    fn new(told: &Told, news: Arc<Notify>) -> Self {
+impl SharedWriterState {
+    fn new(told: &JournalContents, news: Arc<Notify>) -> Self {
         let mut tally = told.tally.clone();
         if told.last_ms > 0 && !told.ended {
             // The writer's process died. From its last sign of life until now nobody wrote.
@@ -111,7 +111,7 @@ impl Shown {
         let resumed = tally.acked.count() > 0;
         let last_ack = resumed.then(|| (Instant::now(), 0));
         let started = Instant::now();
-        let state = State {
+        let state = WriterState {
             tally,
             last_ack,
             in_flight: 0,
@@ -125,12 +125,12 @@ impl Shown {
         Self { state: Mutex::new(state), stalled_ms: AtomicU64::new(0), news }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, WriterState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The time since the last acknowledgement, without the writer's own outages and rests.
-    fn gap_ms(&self, state: &State) -> Option<u64> {
+    fn gap_ms(&self, state: &WriterState) -> Option<u64> {
         let (at, stalled) = state.last_ack.filter(|_| !state.resting)?;
         let own = self.stalled_ms.load(Ordering::Relaxed).saturating_sub(stalled);
         Some(millis(at.elapsed()).saturating_sub(own))
@@ -215,7 +215,7 @@ impl Shown {
 }
 
 /// Notices when this very process was held up: stopped, starved, or its machine asleep.
-pub(super) async fn pulse(shown: Arc<Shown>) {
+pub(super) async fn pulse(shown: Arc<SharedWriterState>) {
     loop {
         let began = Instant::now();
         tokio::time::sleep(PULSE).await;
@@ -227,8 +227,8 @@ pub(super) async fn pulse(shown: Arc<Shown>) {
     }
 }
 
-/// How a connection ended.
-enum Left {
+/// Why a writer left its data node.
+enum Disconnect {
     Stopped,
     /// Another node is to be tried.
     Node(String),
@@ -240,22 +240,22 @@ enum Left {
 
 /// The writer of one epoch.
 pub(super) struct Writer {
-    site: Arc<Site>,
-    pub(super) target: Target,
-    pub(super) shown: Arc<Shown>,
+    site: Arc<CanaryCluster>,
+    pub(super) target: CanaryTable,
+    pub(super) shown: Arc<SharedWriterState>,
     /// The rows of earlier rollouts are still to be removed.
     pub(super) reset: bool,
-    command: watch::Receiver<Command>,
+    command: watch::Receiver<WriterCommand>,
     journal: Arc<Mutex<Journal>>,
     epoch: i64,
     next_seq: u64,
     planned: u64,
     /// Acknowledged, not yet in the journal.
-    acked: crate::canary::Ranges,
+    acked: crate::canary::RangeSet,
     last_group: Instant,
     groups: u32,
-    parts: Parts,
-    pace: Pace,
+    parts: PartitionPicker,
+    pace: RowScheduler,
     pending: Option<(Batch, bool)>,
     /// How long it rests between two rows while it is idle.
     rest: Duration,
@@ -267,31 +267,31 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(
-        site: Arc<Site>,
-        target: Target,
+        site: Arc<CanaryCluster>,
+        target: CanaryTable,
         writers: u32,
-        (journal, told): (Journal, &Told),
+        (journal, told): (Journal, &JournalContents),
         news: Arc<Notify>,
-        command: watch::Receiver<Command>,
+        command: watch::Receiver<WriterCommand>,
     ) -> Self {
         let epoch = column_epoch(&told.order.rollout, told.order.epoch);
         let planned = told.tally.planned;
         Self {
-            parts: Parts::new(8, target.own),
-            pace: Pace::new(target.rows_per_second, writers),
+            parts: PartitionPicker::new(8, target.own),
+            pace: RowScheduler::new(target.rows_per_second, writers),
             rest: site.limits.idle,
             rest_due: false,
             unsure: false,
             reset: false,
             site,
-            shown: Arc::new(Shown::new(told, news)),
+            shown: Arc::new(SharedWriterState::new(told, news)),
             command,
             journal: Arc::new(Mutex::new(journal)),
             epoch,
             // Numbers that may have been sent are never used again.
             next_seq: planned,
             planned,
-            acked: crate::canary::Ranges::default(),
+            acked: crate::canary::RangeSet::default(),
             last_group: Instant::now(),
             groups: 0,
             pending: None,
@@ -331,16 +331,16 @@ impl Writer {
             let Some(node) = quick.or_else(|| in_turn.clone().next()) else { continue };
             let (before, began) = (self.shown.tally().acked.count(), Instant::now());
             match self.write_to(node).await {
-                Left::Stopped => break,
-                Left::Journal(why) => {
+                Disconnect::Stopped => break,
+                Disconnect::Journal(why) => {
                     self.shown.broken(why);
                     return;
                 }
-                Left::Table(why) => {
+                Disconnect::Table(why) => {
                     self.shown.table(Some(format!("`{}`: {why}", node.alias)));
                     self.pause(TABLE_PAUSE).await;
                 }
-                Left::Node(why) => {
+                Disconnect::Node(why) => {
                     self.shown.problem(format!("`{}`: {why}", node.alias));
                     turn = nodes.iter().position(|n| n.alias == node.alias).map_or(0, |at| at + 1);
                     failures += 1;
@@ -379,16 +379,19 @@ impl Writer {
     }
 
     fn stopped(&self) -> bool {
-        *self.command.borrow() == Command::Stop
+        *self.command.borrow() == WriterCommand::Stop
     }
 
     fn is_idle(&self) -> bool {
-        *self.command.borrow() == Command::Idle
+        *self.command.borrow() == WriterCommand::Idle
     }
 
     /// Waits this long, but only while it is told to be idle.
     async fn wait_while_idle(&mut self, limit: Duration) {
-        drop(tokio::time::timeout(limit, self.command.wait_for(|it| *it != Command::Idle)).await);
+        drop(
+            tokio::time::timeout(limit, self.command.wait_for(|it| *it != WriterCommand::Idle))
+                .await,
+        );
     }
 
     /// Waits until the next rows are due.
@@ -413,7 +416,7 @@ impl Writer {
     }
 
     /// Removes the rows of earlier rollouts, if that is still to be done.
-    async fn reset_table(&mut self, lease: &mut Lease<'_>) -> Result<(), String> {
+    async fn reset_table(&mut self, lease: &mut PooledConnection<'_>) -> Result<(), String> {
         if !self.reset || self.stopped() {
             return Ok(());
         }
@@ -429,40 +432,43 @@ impl Writer {
     /// Waits for a moment, or until it is stopped.
     async fn pause(&mut self, limit: Duration) {
         // The sender lives as long as the writer's owner; without it the writer stops as well.
-        drop(tokio::time::timeout(limit, self.command.wait_for(|it| *it == Command::Stop)).await);
+        drop(
+            tokio::time::timeout(limit, self.command.wait_for(|it| *it == WriterCommand::Stop))
+                .await,
+        );
     }
 
     /// Writes over one connection until something is wrong with it.
-    async fn write_to(&mut self, node: &NodeSpec) -> Left {
+    async fn write_to(&mut self, node: &NodeSpec) -> Disconnect {
         let site = Arc::clone(&self.site);
         let opened = site.prober.pool().open(node, Account::Operate, site.limits.connect).await;
         let mut lease = match opened {
             Ok(lease) => lease,
-            Err(error) => return Left::Node(error.words()),
+            Err(error) => return Disconnect::Node(error.describe()),
         };
         if let Err(why) = self.reset_table(&mut lease).await {
-            return Left::Node(why);
+            return Disconnect::Node(why);
         }
         match self.target.ensure(&mut lease, site.limits.insert).await {
             Ok(()) => self.shown.table(None),
-            Err(Unusable::NotMade(why)) => return Left::Table(why),
-            Err(Unusable::Unknown(why)) => return Left::Node(why),
+            Err(CanaryTableError::NotMade(why)) => return Disconnect::Table(why),
+            Err(CanaryTableError::Unknown(why)) => return Disconnect::Node(why),
         }
         let mut refusals = 0;
         loop {
             if self.pending.is_none()
                 && let Err(why) = self.wait_for_next().await
             {
-                return Left::Journal(why);
+                return Disconnect::Journal(why);
             }
             if self.stopped() {
-                return Left::Stopped;
+                return Disconnect::Stopped;
             }
             let (batch, unknown) = match self.pending.take() {
                 Some(pending) => pending,
                 None => match self.next_batch().await {
                     Ok(batch) => (batch, false),
-                    Err(why) => return Left::Journal(why),
+                    Err(why) => return Disconnect::Journal(why),
                 },
             };
             match self.insert(&mut lease, &batch, unknown).await {
@@ -473,9 +479,9 @@ impl Writer {
                         Some((Batch { part, attempt: batch.attempt + 1, ..batch }, unknown));
                     refusals += 1;
                     if refusals >= REFUSALS_MAX || turns_away(&error) {
-                        return Left::Node(chain(&error));
+                        return Disconnect::Node(error_chain(&error));
                     }
-                    self.shown.problem(chain(&error));
+                    self.shown.problem(error_chain(&error));
                     self.pause(PAUSE).await;
                 }
                 Err(error) => {
@@ -485,7 +491,7 @@ impl Writer {
                         self.shown.state().in_flight = 0;
                     }
                     self.pending = Some((Batch { attempt: batch.attempt + 1, ..batch }, maybe));
-                    return Left::Node(chain(&error));
+                    return Disconnect::Node(error_chain(&error));
                 }
             }
         }
@@ -511,7 +517,7 @@ impl Writer {
     /// Sends a batch and waits for its outcome.
     async fn insert(
         &mut self,
-        lease: &mut Lease<'_>,
+        lease: &mut PooledConnection<'_>,
         batch: &Batch,
         unknown: bool,
     ) -> Result<(), Error> {
@@ -520,7 +526,7 @@ impl Writer {
             state.tally.sending(batch.rows(), batch.attempt == 1, unknown);
             state.in_flight = if unknown { 0 } else { batch.rows() };
         }
-        let call = Call::plain(self.site.limits.insert);
+        let call = CallOptions::plain(self.site.limits.insert);
         let rows = Value::Table(batch.table(self.epoch, wall_ms()));
         let began = Instant::now();
         let answer = lease.partial(&self.target.insert(), &[rows], &call).await?;
@@ -551,7 +557,7 @@ impl Writer {
         let figures = full.then(|| self.shown.tally().figures);
         let acked = std::mem::take(&mut self.acked).iter().collect();
         let (at_ms, planned) = (wall_ms(), self.planned);
-        let entry = Entry::Group { at_ms, planned, acked, figures, ended };
+        let entry = JournalEntry::Group { at_ms, planned, acked, figures, ended };
         let journal = Arc::clone(&self.journal);
         let written = tokio::task::spawn_blocking(move || {
             journal.lock().unwrap_or_else(PoisonError::into_inner).append(&entry)
@@ -562,7 +568,7 @@ impl Writer {
                 self.shown.state().tally.planned = planned;
                 Ok(())
             }
-            Ok(Err(error)) => Err(chain(&error)),
+            Ok(Err(error)) => Err(error_chain(&error)),
             Err(error) => Err(format!("write the canary's journal: {error}")),
         }
     }
@@ -570,7 +576,8 @@ impl Writer {
 
 /// The node itself cannot take rows now; another one may.
 fn turns_away(error: &Error) -> bool {
-    error.is_shutting_down() || matches!(error.tag(), Some(Tag::NotLeader | Tag::NotReady))
+    error.is_shutting_down()
+        || matches!(error.tag(), Some(RedirectTag::NotLeader | RedirectTag::NotReady))
 }
 
 // ----
@@ -582,7 +589,7 @@ pub(super) fn name_of<'a>(order: &CanaryOrder, engine: &'a str) -> &'a str {
 }
 
 /// In which engines an order is to write. For a table of the site there is one, empty if it is not known.
-pub(super) async fn wanted(site: &Site, spec: &CanarySpec) -> Vec<String> {
+pub(super) async fn wanted(site: &CanaryCluster, spec: &CanarySpec) -> Vec<String> {
     if *spec == CanarySpec::Off {
         return Vec::new();
     }
@@ -591,10 +598,10 @@ pub(super) async fn wanted(site: &Site, spec: &CanarySpec) -> Vec<String> {
         return vec![site.prober.engine_of(database).unwrap_or_default()];
     }
     match engines {
-        Probe::Known(engines) if !engines.is_empty() => engines.into_iter().collect(),
+        Observed::Known(engines) if !engines.is_empty() => engines.into_iter().collect(),
         // A cluster without data yet.
-        Probe::Known(_) => vec![OLAP.to_owned()],
-        Probe::Unknown(reason) => {
+        Observed::Known(_) => vec![OLAP.to_owned()],
+        Observed::Unknown(reason) => {
             tracing::warn!(%reason, "the canary writes to the engine {OLAP} alone: which engines the cluster uses is unknown");
             vec![OLAP.to_owned()]
         }
@@ -606,7 +613,7 @@ pub(super) async fn wanted(site: &Site, spec: &CanarySpec) -> Vec<String> {
 pub(super) struct Writers {
     pub(super) host: HostId,
     /// With the engines that they write to.
-    pub(super) all: Vec<(String, Arc<Shown>)>,
+    pub(super) all: Vec<(String, Arc<SharedWriterState>)>,
     /// Engines in use that the canary cannot write to.
     pub(super) others: Vec<EngineRows>,
     /// Fires when one of them has news.
@@ -616,7 +623,7 @@ pub(super) struct Writers {
 impl Writers {
     /// How they stand together.
     pub(super) fn status(&self) -> CanaryStatus {
-        let one = |(engine, shown): &(String, Arc<Shown>)| {
+        let one = |(engine, shown): &(String, Arc<SharedWriterState>)| {
             (of_engine(shown.status(), engine), shown.is_without_table())
         };
         let mut sum = together(self.all.iter().map(one).collect());
@@ -662,7 +669,7 @@ mod tests {
         let spec = CanarySpec::New { rows_per_second: 50 };
         let order = CanaryOrder::new(grayfin_types::RolloutId::new("r1").unwrap(), 1, spec);
         let (_, told) = Journal::open(&dir.path().join("j"), &order, "").unwrap();
-        let shown = Shown::new(&told, Arc::default());
+        let shown = SharedWriterState::new(&told, Arc::default());
         let news = async || tokio::time::timeout(Duration::ZERO, shown.news.notified()).await;
         let row = |from| {
             shown.acknowledged(&Batch { from, to: from + 1, part: 0, attempt: 1 }, PULSE, false);

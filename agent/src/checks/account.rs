@@ -2,16 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, host::Problem, ids::NodeRole, plan::UpgradeMode};
 
 use crate::{
-    checks::Asked,
-    config::{Installation, StopBy},
-    files::{self, Error as FilesError, LookAt, changeable, shown},
-    host::Running,
-    process::{self, Owner, how::user_name},
-    shell::{self, Command, Part, Word},
+    checks::StartChecks,
+    config::{Installation, StopMethod},
+    files::{self, Error as FilesError, PathExt, changeable, shown},
+    host::RunningNode,
+    process::{self, Owner, launch_spec::user_name},
+    shell::{self, ShellCommand, Word, WordPart},
     step_context::StepError,
 };
 
@@ -32,7 +32,7 @@ pub(crate) fn only_root_writes(
     for path in files.chain([folder.clone()]) {
         let found = changeable(&path).map_err(|e| {
             let error = FilesError::at("look at", &path)(e);
-            StepError::new(Code::RootScript, chain(&error))
+            StepError::new(Code::RootScript, error_chain(&error))
         })?;
         if let Some(part) = found {
             let text = format!(
@@ -76,18 +76,18 @@ fn needs_root(script: &str) -> bool {
         return false;
     }
     let commands = shell::read(script).commands;
-    let name_is = |command: &Command, names: &[&str]| {
+    let name_is = |command: &ShellCommand, names: &[&str]| {
         command.name().is_some_and(|name| names.contains(&&*name))
     };
     // One that first looks who runs it may do without.
-    let names_user = |part: &Part| matches!(part, Part::Variable(name) if name.contains("USER") || name.contains("UID"));
-    let asks = |command: &Command| {
+    let names_user = |part: &WordPart| matches!(part, WordPart::Variable(name) if name.contains("USER") || name.contains("UID"));
+    let asks = |command: &ShellCommand| {
         name_is(command, &["whoami", "id"])
             || name_is(command, &["[", "[[", "test"])
                 && command.words.iter().flat_map(|word| &word.0).any(names_user)
     };
     let changes =
-        |command: &Command| name_is(command, &["su", "runuser"]) && !command.is_condition();
+        |command: &ShellCommand| name_is(command, &["su", "runuser"]) && !command.is_condition();
     !commands.iter().any(asks) && commands.iter().any(changes)
 }
 
@@ -97,9 +97,9 @@ fn needs_root(script: &str) -> bool {
 /// A start script is smaller.
 const SCRIPT_MAX: u64 = 1 << 20;
 
-/// How a node is started.
+/// The command, folder and account that start a node.
 #[derive(Debug)]
-pub(crate) struct Start<'a> {
+pub(crate) struct StartMethod<'a> {
     pub(super) command: &'a [String],
     /// Where it begins.
     folder: &'a Path,
@@ -109,9 +109,9 @@ pub(crate) struct Start<'a> {
     pub(super) as_root: bool,
 }
 
-impl<'a> Start<'a> {
+impl<'a> StartMethod<'a> {
     /// None for nodes that their DolphinDB agent starts.
-    pub(crate) fn of(installation: &'a Installation, node: &'a Running) -> Option<Self> {
+    pub(crate) fn of(installation: &'a Installation, node: &'a RunningNode) -> Option<Self> {
         let (folder, work_dir) = (&*installation.work_dir, &*installation.work_dir);
         let as_root = process::uid_of(node.process.pid) == Some(0);
         match (&node.unit, node.source.spec.role) {
@@ -154,13 +154,13 @@ impl<'a> Start<'a> {
 /// The key of the script that replaces the software, which only some rollouts run.
 pub(super) const UPGRADE_SCRIPT: &str = "upgrade_script";
 
-pub(super) fn as_root(installation: &Installation, nodes: &[Running]) -> Vec<Problem> {
+pub(super) fn as_root(installation: &Installation, nodes: &[RunningNode]) -> Vec<Problem> {
     let named = match installation.user.as_deref().map(Owner::named).transpose() {
         Ok(owner) => owner.map(|owner| owner.uid == 0),
         Err(unknown) => {
             let detail = format!(
                 "{}: correct `user` in agent.toml, or find out why the directory (LDAP) does not answer",
-                chain(&unknown)
+                error_chain(&unknown)
             );
             return vec![Problem { code: unknown.code(), subject: "user".to_owned(), detail }];
         }
@@ -179,12 +179,12 @@ pub(super) fn as_root(installation: &Installation, nodes: &[Running]) -> Vec<Pro
     found.collect()
 }
 
-fn runs_as_root(node: &Running) -> bool {
+fn runs_as_root(node: &RunningNode) -> bool {
     process::uid_of(node.process.pid) == Some(0)
 }
 
 /// Returns the script that starts a node again; none if systemd does, or its DolphinDB agent.
-fn start_of<'a>(installation: &'a Installation, node: &Running) -> Option<&'a Vec<String>> {
+fn start_of<'a>(installation: &'a Installation, node: &RunningNode) -> Option<&'a Vec<String>> {
     if node.unit.is_some() {
         return None;
     }
@@ -202,7 +202,7 @@ fn scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
         ("before_stop".to_owned(), hooks.before_stop.clone()),
         ("after_join".to_owned(), hooks.after_join.clone()),
     ];
-    if let StopBy::Script(script) = &installation.stop {
+    if let StopMethod::Script(script) = &installation.stop {
         all.push(("stop_script".to_owned(), script.clone()));
     }
     if installation.upgrade_mode == UpgradeMode::Script {
@@ -258,16 +258,16 @@ const WITH_VALUE: [&str; 10] = [
 /// What only runs another command.
 const RUNNERS: [&str; 5] = ["exec", "nohup", "setsid", "time", "sudo"];
 
-/// Root becomes an account.
+/// A switch from root to another account, as by `su`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Login {
+pub struct LoginSwitch {
     /// `su` or `runuser`.
     pub program: String,
     /// As whom.
     pub account: String,
 }
 
-impl Login {
+impl LoginSwitch {
     /// What tries it: it runs nothing but a shell that ends, and has nothing to read, neither a terminal nor input.
     pub fn trial(&self) -> Vec<String> {
         let trial =
@@ -277,8 +277,8 @@ impl Login {
 }
 
 /// The accounts that root becomes where this node is started.
-pub(super) fn by_root(installation: &Installation, node: &Running) -> Vec<Login> {
-    let Some(start) = Start::of(installation, node).filter(|start| start.as_root) else {
+pub(super) fn by_root(installation: &Installation, node: &RunningNode) -> Vec<LoginSwitch> {
+    let Some(start) = StartMethod::of(installation, node).filter(|start| start.as_root) else {
         return Vec::new();
     };
     let of_command = in_words(start.command.iter().map(String::as_str));
@@ -286,9 +286,13 @@ pub(super) fn by_root(installation: &Installation, node: &Running) -> Vec<Login>
     of_command.into_iter().chain(of_scripts.collect::<Vec<_>>()).collect()
 }
 
-pub(super) fn login(installation: &Installation, node: &Running, asked: &Asked) -> Vec<Problem> {
+pub(super) fn login(
+    installation: &Installation,
+    node: &RunningNode,
+    asked: &StartChecks,
+) -> Vec<Problem> {
     let alias = node.alias();
-    let Some(start) = Start::of(installation, node) else { return Vec::new() };
+    let Some(start) = StartMethod::of(installation, node) else { return Vec::new() };
     let mut words = start.command.iter().map(|word| file_name(word));
     let program = words.find(|word| !RUNNERS.contains(word)).unwrap_or_default();
     if !start.as_root && PROGRAMS.contains(&program) {
@@ -302,7 +306,7 @@ pub(super) fn login(installation: &Installation, node: &Running, asked: &Asked) 
     }
     let refused = by_root(installation, node).into_iter().filter_map(|login| {
         let why = asked.logins.get(&login)?.as_ref().err()?;
-        let Login { program, account } = &login;
+        let LoginSwitch { program, account } = &login;
         let detail = format!(
             "`{program} {account}`, which starts `{alias}`, fails: {why}. `chage -l {account}` shows what has \
              expired, and `{program} -s /bin/sh {account} -c true` whether it works again"
@@ -317,8 +321,8 @@ fn file_name(path: &str) -> &str {
 }
 
 /// Looks through a script, command by command.
-fn in_script(script: &str) -> Vec<Login> {
-    let of_command = |command: &Command| {
+fn in_script(script: &str) -> Vec<LoginSwitch> {
+    let of_command = |command: &ShellCommand| {
         let words = command.program().iter().map(Word::shown).skip_while(|word| word == "sudo");
         let words: Vec<String> = words.collect();
         let changes = words.first().is_some_and(|first| PROGRAMS.contains(&file_name(first)));
@@ -328,7 +332,7 @@ fn in_script(script: &str) -> Vec<Login> {
 }
 
 /// Finds a program that changes the account, and as whom. What only a shell knows is not judged.
-fn in_words<'a>(words: impl Iterator<Item = &'a str>) -> Vec<Login> {
+fn in_words<'a>(words: impl Iterator<Item = &'a str>) -> Vec<LoginSwitch> {
     let mut words = words.map(|word| word.trim_matches(['"', '\'']));
     let Some(program) = words.by_ref().map(file_name).find(|word| PROGRAMS.contains(word)) else {
         return Vec::new();
@@ -350,7 +354,7 @@ fn in_words<'a>(words: impl Iterator<Item = &'a str>) -> Vec<Login> {
     }
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ['_', '-', '.'].contains(&c);
     let is_name = !account.is_empty() && !account.starts_with('-') && account.chars().all(is_plain);
-    let login = Login { program: program.to_owned(), account: account.to_owned() };
+    let login = LoginSwitch { program: program.to_owned(), account: account.to_owned() };
     if is_name && account != "root" { vec![login] } else { Vec::new() }
 }
 
@@ -375,8 +379,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut site = installation(dir.path());
         fs::create_dir_all(&site.work_dir).unwrap();
-        let mut nodes = [Running::of_test(&site)];
-        let found = |site: &Installation, nodes: &[Running]| -> Vec<(Code, String)> {
+        let mut nodes = [RunningNode::of_test(&site)];
+        let found = |site: &Installation, nodes: &[RunningNode]| -> Vec<(Code, String)> {
             as_root(site, nodes).into_iter().map(|it| (it.code, it.subject)).collect()
         };
         let of = |code, subject: &str| vec![(code, subject.to_owned())];
@@ -385,17 +389,17 @@ mod tests {
         assert!(found(&site, &nodes).is_empty());
         chown(&site.work_dir, Some(4321), None).unwrap();
         assert_eq!(found(&site, &nodes), of(Code::RootScript, "c1"));
-        nodes[0].unit = Some(process::units::Definition::default());
+        nodes[0].unit = Some(process::units::UnitDefinition::default());
         assert!(found(&site, &nodes).is_empty(), "systemd starts it");
         // With all nodes down it would be refused, and the host was down for nothing.
-        site.stop = StopBy::Script(vec!["bash".to_owned(), "stopAllNode.sh".to_owned()]);
+        site.stop = StopMethod::Script(vec!["bash".to_owned(), "stopAllNode.sh".to_owned()]);
         assert_eq!(found(&site, &nodes), of(Code::RootScript, "stop_script"));
         site.user = None;
         assert_eq!(found(&site, &nodes), of(Code::RootScript, "stop_script"), "as its nodes");
         assert!(found(&site, &[]).is_empty(), "nothing runs");
     }
 
-    fn found(of: &[Login]) -> Vec<(&str, &str)> {
+    fn found(of: &[LoginSwitch]) -> Vec<(&str, &str)> {
         of.iter().map(|login| (login.program.as_str(), login.account.as_str())).collect()
     }
 
@@ -427,7 +431,7 @@ mod tests {
 
     #[test]
     fn the_trial_runs_nothing_of_the_site() {
-        let login = Login { program: "su".to_owned(), account: "ddb".to_owned() };
+        let login = LoginSwitch { program: "su".to_owned(), account: "ddb".to_owned() };
         assert_eq!(login.trial()[2], "exec su -s /bin/sh ddb -c true < /dev/null");
     }
 }

@@ -18,20 +18,20 @@ use rustix::{fs::Access, io::Errno};
 use walkdir::WalkDir;
 
 use crate::{
-    checks::{Found, START_KNOWN_MS, account::Start, problem, start_command::log_of},
+    checks::{START_KNOWN_MS, StartFindings, account::StartMethod, problem, start_command::log_of},
     config::Installation,
     files::volumes::{Mount, OWN_WAYS, above, mounted, mounted_at_boot},
-    host::{Running, started_ms, state_folders::Part},
+    host::{RunningNode, started_ms, state_folders::BackupSource},
     process::{
         self,
-        rights::{ALL, ENTER, READ, READ_ENTER, READ_WRITE, User, WRITE, barrier, name_of},
+        permissions::{ALL, ENTER, READ, READ_ENTER, READ_WRITE, User, WRITE, barrier, name_of},
     },
 };
 
 impl User {
     /// What it needs of a file or folder in a part of its backup. It writes to what it cannot be without; the
     /// rest may be the site's own, such as a start script of root's. What it made read-only itself stays so.
-    fn needs(&self, part: &Part, file: &Metadata) -> u32 {
+    fn needs(&self, part: &BackupSource, file: &Metadata) -> u32 {
         let writes = part.class == BackupClass::Must;
         match file {
             file if file.is_dir() => {
@@ -55,7 +55,11 @@ impl User {
 /// Names read in one part: metadata of ten million chunks has fewer.
 const NAMES_MAX: usize = 200_000;
 
-pub(super) fn rights(installation: &Installation, node: &Running, parts: &[Part]) -> Vec<Problem> {
+pub(super) fn rights(
+    installation: &Installation,
+    node: &RunningNode,
+    parts: &[BackupSource],
+) -> Vec<Problem> {
     // It has ended meanwhile: then others say so.
     let Some(user) = User::of(node.process.pid).filter(|user| user.uid != 0) else {
         return Vec::new();
@@ -78,7 +82,11 @@ pub(super) fn rights(installation: &Installation, node: &Running, parts: &[Part]
 
 /// Finds a file or folder in a part that this user cannot use. What has been as it is since before the node started,
 /// such as a copy that root made there, did not keep it from starting.
-pub(super) fn first_closed(user: &User, part: &Part, started_ms: Option<i64>) -> Option<PathBuf> {
+pub(super) fn first_closed(
+    user: &User,
+    part: &BackupSource,
+    started_ms: Option<i64>,
+) -> Option<PathBuf> {
     let (root, left_out) = (part.path(), part.left_out());
     let kept = |path: &Path| {
         let relative = path.strip_prefix(&root).unwrap_or(path);
@@ -99,7 +107,7 @@ pub(super) fn first_closed(user: &User, part: &Part, started_ms: Option<i64>) ->
     })
 }
 
-fn closed(node: &Running, user: &User, file: &Path) -> Problem {
+fn closed(node: &RunningNode, user: &User, file: &Path) -> Problem {
     let (owner, mode) =
         fs::symlink_metadata(file).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
     problem(
@@ -120,8 +128,8 @@ fn closed(node: &Running, user: &User, file: &Path) -> Problem {
 // Whoever renames a folder and puts another one in its place does not disturb a process that has its
 // files open. The next process finds the other folder.
 
-pub(super) fn places(node: &Running, parts: &[Part]) -> Vec<Problem> {
-    let must: Vec<&Part> =
+pub(super) fn places(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
+    let must: Vec<&BackupSource> =
         node.parts(parts).filter(|part| part.class == BackupClass::Must).collect();
     let mut found: Vec<Problem> = must
         .iter()
@@ -140,7 +148,7 @@ pub(super) fn places(node: &Running, parts: &[Part]) -> Vec<Problem> {
     let open = open_folders(node.process.pid);
     // A folder that nobody knows may be the moved one.
     let known: Vec<PathBuf> =
-        node.parts(parts).filter(|part| !part.is_stray()).map(Part::path).collect();
+        node.parts(parts).filter(|part| !part.is_stray()).map(BackupSource::path).collect();
     let is_another = |place: &PathBuf| known.iter().any(|path| path.starts_with(place));
     for part in must {
         let folder = part.path();
@@ -159,7 +167,7 @@ pub(super) fn places(node: &Running, parts: &[Part]) -> Vec<Problem> {
 }
 
 /// Finds what no backup is made without: with the nodes stopped, it would be too late to say so.
-pub(super) fn missing(parts: &[Part]) -> impl Iterator<Item = Problem> {
+pub(super) fn missing(parts: &[BackupSource]) -> impl Iterator<Item = Problem> {
     let is_gone = |path: &Path| {
         path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
     };
@@ -176,7 +184,7 @@ pub(super) fn missing(parts: &[Part]) -> impl Iterator<Item = Problem> {
 
 /// Tells whether a folder has nothing in it that a running node must have put there. A data node without
 /// chunks has no metadata of them.
-fn is_wrongly_empty(node: &Running, folder: &Path) -> bool {
+fn is_wrongly_empty(node: &RunningNode, folder: &Path) -> bool {
     let is_empty = |folder: &Path| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_none());
     let has_chunks = || folder.parent().is_some_and(|volume| has_entries(&volume.join("CHUNKS")));
     is_empty(folder) && (node.source.spec.role == NodeRole::Controller || has_chunks())
@@ -222,7 +230,7 @@ const UNITS: [&str; 4] = [
     "/lib/systemd/system",
 ];
 
-pub(super) fn mount_notes(node: &Running, parts: &[Part]) -> Vec<Problem> {
+pub(super) fn mount_notes(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
     let table = mounted_at_boot(&read(Path::new("/etc/fstab")));
     // Without any entry somebody else mounts everything, as in a container.
@@ -286,8 +294,8 @@ const FILES_MIN: u64 = 1_000;
 const BYTES_MIN: u64 = 64 << 20;
 
 /// Where a node writes.
-fn written_places(node: &Running, parts: &[Part]) -> Vec<PathBuf> {
-    let mut places: Vec<PathBuf> = node.parts(parts).map(Part::path).collect();
+fn written_places(node: &RunningNode, parts: &[BackupSource]) -> Vec<PathBuf> {
+    let mut places: Vec<PathBuf> = node.parts(parts).map(BackupSource::path).collect();
     places.push(node.source.home.clone());
     let volumes = node.source.config.get("volumes").map(String::as_str).unwrap_or_default();
     let volumes = volumes.replace("<ALIAS>", node.alias());
@@ -296,7 +304,7 @@ fn written_places(node: &Running, parts: &[Part]) -> Vec<PathBuf> {
     places
 }
 
-pub(super) fn room(node: &Running, parts: &[Part]) -> Vec<Problem> {
+pub(super) fn room(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let mut by_device: BTreeMap<u64, PathBuf> = BTreeMap::new();
     for place in written_places(node, parts) {
         if let Ok(found) = fs::metadata(&place) {
@@ -306,7 +314,7 @@ pub(super) fn room(node: &Running, parts: &[Part]) -> Vec<Problem> {
     by_device.into_values().filter_map(|place| short(node, place)).collect()
 }
 
-fn short(node: &Running, place: PathBuf) -> Option<Problem> {
+fn short(node: &RunningNode, place: PathBuf) -> Option<Problem> {
     let all = rustix::fs::statvfs(&place).ok()?;
     // File systems that make inodes as they need them count none.
     let files = (all.f_files > 0 && all.f_favail < FILES_MIN)
@@ -333,9 +341,9 @@ const NO_FILES: [&str; 5] = ["/dev/", "/memfd:", "/proc/", "/sys/", "/SYSV"];
 /// Standard output and standard error.
 const OUTPUT: [u32; 2] = [1, 2];
 
-/// What a process has open for writing, under one name.
+/// A file that a process has open for writing.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-struct Open {
+struct OpenFile {
     /// As it is open: to write, or to read as well.
     wanted: u32,
     /// Whoever started the process opened it, not the process itself.
@@ -344,21 +352,24 @@ struct Open {
 
 pub(super) fn look_at_open_files(
     installation: &Installation,
-    node: &Running,
-    parts: &[Part],
-) -> Found {
-    let mut found = Found::default();
+    node: &RunningNode,
+    parts: &[BackupSource],
+) -> StartFindings {
+    let mut found = StartFindings::default();
     let pid = node.process.pid;
     // It has ended meanwhile: then others say so.
     let Some(user) = User::of(pid) else { return found };
     let log = real(&log_of(installation, node));
     let own = LazyCell::new(|| own_places(installation, node, parts));
-    let witness =
-        Witness { root: process::path_of(pid, "root"), user, folders: RefCell::default() };
+    let witness = MountNamespaceView {
+        root: process::path_of(pid, "root"),
+        user,
+        folders: RefCell::default(),
+    };
     let mut files = open_files(pid);
     if log.exists() {
         // If it was renamed, the process has it open by its new name.
-        files.entry(log.clone()).or_insert(Open { wanted: WRITE, is_output: false });
+        files.entry(log.clone()).or_insert(OpenFile { wanted: WRITE, is_output: false });
     }
     for (file, open) in files {
         let is_needed = open.is_output || file == log;
@@ -383,7 +394,11 @@ pub(super) fn look_at_open_files(
 }
 
 /// Where files of a node's own lie. What it has open elsewhere may only have been left to it by whoever started it.
-fn own_places(installation: &Installation, node: &Running, parts: &[Part]) -> Vec<PathBuf> {
+fn own_places(
+    installation: &Installation,
+    node: &RunningNode,
+    parts: &[BackupSource],
+) -> Vec<PathBuf> {
     let mut places = written_places(node, parts);
     places.push(installation.work_dir.clone());
     places.extend(log_of(installation, node).parent().map(Path::to_path_buf));
@@ -406,8 +421,8 @@ enum Opener {
 }
 
 /// None if no script that starts the node names this file: then systemd opens it as root, or somebody's shell has.
-fn opener(installation: &Installation, node: &Running, file: &Path) -> Option<Opener> {
-    let start = Start::of(installation, node)?;
+fn opener(installation: &Installation, node: &RunningNode, file: &Path) -> Option<Opener> {
+    let start = StartMethod::of(installation, node)?;
     let name = file.file_name()?.to_str()?;
     let is_named = start.scripts().any(|(_, text)| text.contains(name));
     let by_node = process::uid_of(node.process.pid) == Some(0) || !start.as_root;
@@ -415,8 +430,8 @@ fn opener(installation: &Installation, node: &Running, file: &Path) -> Option<Op
 }
 
 /// Lists the files of a disk that a process has open for writing.
-fn open_files(pid: u32) -> BTreeMap<PathBuf, Open> {
-    let mut found: BTreeMap<PathBuf, Open> = BTreeMap::new();
+fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
+    let mut found: BTreeMap<PathBuf, OpenFile> = BTreeMap::new();
     let Ok(entries) = fs::read_dir(process::path_of(pid, "fd")) else { return found };
     for entry in entries.flatten() {
         let number = entry.file_name();
@@ -433,7 +448,7 @@ fn open_files(pid: u32) -> BTreeMap<PathBuf, Open> {
         if !fs::metadata(entry.path()).is_ok_and(|it| it.is_file()) {
             continue;
         }
-        let open = found.entry(file).or_insert(Open { wanted, is_output: true });
+        let open = found.entry(file).or_insert(OpenFile { wanted, is_output: true });
         open.wanted |= wanted;
         open.is_output &= OUTPUT.contains(&number);
         if found.len() >= FILES_MAX {
@@ -454,30 +469,30 @@ fn written(pid: u32, number: u32) -> Option<u32> {
     }
 }
 
-/// Why a file could not be opened again.
-struct Fault {
+/// Why a node could not open a file again after a restart.
+struct ReopenError {
     place: PathBuf,
     why: String,
     /// The node needs this file, and not only one like it.
     is_sure: bool,
 }
 
-/// A node that runs, and what it sees: its service may have mounts of its own.
-struct Witness {
+/// The file system as a running node sees it: its service may have a mount namespace of its own.
+struct MountNamespaceView {
     root: PathBuf,
     user: User,
     /// Whether the user may not enter them: most files lie in a few folders.
     folders: RefCell<BTreeMap<PathBuf, bool>>,
 }
 
-impl Witness {
+impl MountNamespaceView {
     /// The file as the node sees it.
     fn seen(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
     /// `is_needed` files are opened at each start; others the node may have made and removed itself.
-    fn fault(&self, file: &Path, open: &Open, is_needed: bool) -> Option<Fault> {
+    fn fault(&self, file: &Path, open: &OpenFile, is_needed: bool) -> Option<ReopenError> {
         let there = match fs::symlink_metadata(self.seen(file)) {
             Ok(there) => there,
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -519,7 +534,7 @@ impl Witness {
     }
 
     /// It was removed: whether it could be made anew.
-    fn cannot_make(&self, file: &Path, is_needed: bool) -> Option<Fault> {
+    fn cannot_make(&self, file: &Path, is_needed: bool) -> Option<ReopenError> {
         let folder = file.parent()?;
         let Ok(there) = fs::metadata(self.seen(folder)) else {
             // Nodes remove folders of their data with files that are still open.
@@ -585,7 +600,7 @@ impl Witness {
         }
     }
 
-    fn not_allowed(&self, path: &Path, what: &str, is_sure: bool) -> Fault {
+    fn not_allowed(&self, path: &Path, what: &str, is_sure: bool) -> ReopenError {
         let owner =
             fs::metadata(self.seen(path)).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
         let why = format!(
@@ -599,8 +614,8 @@ impl Witness {
     }
 }
 
-fn fault(place: &Path, why: String, is_sure: bool) -> Fault {
-    Fault { place: place.to_path_buf(), why, is_sure }
+fn fault(place: &Path, why: String, is_sure: bool) -> ReopenError {
+    ReopenError { place: place.to_path_buf(), why, is_sure }
 }
 
 #[cfg(test)]

@@ -30,15 +30,15 @@ use grayfin_types::{
 
 use crate::{
     config::Installation,
-    files::{LookAt, shown},
+    files::{PathExt, shown},
     host::{
-        Running, started_ms,
-        state_folders::{NodeSource, Part},
+        RunningNode, started_ms,
+        state_folders::{BackupSource, NodeSource},
     },
     process,
 };
 
-pub use account::Login;
+pub use account::LoginSwitch;
 
 /// To these a script is given by its name.
 const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];
@@ -70,9 +70,9 @@ pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Optio
     (!is_there).then(|| format!("is not there: {}", shown(&file)))
 }
 
-/// What would keep nodes from starting, and what only might.
+/// Certain and possible reasons why nodes would not start again.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct StartFindings {
     /// Stands against a stop.
     pub sure: Vec<Problem>,
     /// Is worth knowing.
@@ -83,10 +83,10 @@ pub struct Found {
 /// `asked` is what somebody else had to be asked for. Blocks while it reads the names in their state folders.
 pub fn obstacles(
     installation: &Installation,
-    parts: &[Part],
-    nodes: &[Running],
-    asked: &Asked,
-) -> Found {
+    parts: &[BackupSource],
+    nodes: &[RunningNode],
+    asked: &StartChecks,
+) -> StartFindings {
     let (mut found, mut perhaps) = (Vec::new(), Vec::new());
     if !nodes.is_empty() {
         found.extend(files::missing(parts));
@@ -112,7 +112,7 @@ pub fn obstacles(
         found.extend(open.sure.into_iter().filter(|one| !is_said(one)).collect::<Vec<_>>());
         perhaps.extend(open.perhaps);
     }
-    Found { sure: each_once(found), perhaps: each_once(perhaps) }
+    StartFindings { sure: each_once(found), perhaps: each_once(perhaps) }
 }
 
 /// Tells whether a step refuses the same again, with nodes down by then. So an operator cannot set it aside.
@@ -124,7 +124,11 @@ pub(crate) fn comes_again(problem: &Problem, mode: UpgradeMode) -> bool {
 }
 
 /// Says what is worth knowing before running nodes are started again.
-pub fn notes(installation: &Installation, parts: &[Part], nodes: &[Running]) -> Vec<Problem> {
+pub fn notes(
+    installation: &Installation,
+    parts: &[BackupSource],
+    nodes: &[RunningNode],
+) -> Vec<Problem> {
     let mut found = other_homes(nodes);
     for node in nodes {
         found.extend(files::mount_notes(node, parts));
@@ -172,7 +176,7 @@ fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
 
 /// Says which running nodes nobody could start again, for this host has no DolphinDB agent. `own` are all nodes of
 /// this host.
-pub fn by_hand(own: &[NodeSpec], nodes: &[Running]) -> Vec<Problem> {
+pub fn by_hand(own: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
     if own.iter().any(|spec| spec.role == NodeRole::DdbAgent) {
         return Vec::new();
     }
@@ -181,8 +185,8 @@ pub fn by_hand(own: &[NodeSpec], nodes: &[Running]) -> Vec<Problem> {
 
 /// Says which running nodes their DolphinDB agent may start with another home. By the manual, a node's is
 /// `<home of the agent>/<alias>` by default: that leaves open what else a site can do, so it stands against nothing.
-fn other_homes(nodes: &[Running]) -> Vec<Problem> {
-    let is_agent = |node: &&Running| node.source.spec.role == NodeRole::DdbAgent;
+fn other_homes(nodes: &[RunningNode]) -> Vec<Problem> {
+    let is_agent = |node: &&RunningNode| node.source.spec.role == NodeRole::DdbAgent;
     let Some(agent) = nodes.iter().find(is_agent).filter(|agent| says_its_home(agent)) else {
         return Vec::new();
     };
@@ -201,21 +205,21 @@ fn other_homes(nodes: &[Running]) -> Vec<Problem> {
     judged.collect()
 }
 
-fn started_by_agent(nodes: &[Running]) -> impl Iterator<Item = &Running> {
+fn started_by_agent(nodes: &[RunningNode]) -> impl Iterator<Item = &RunningNode> {
     nodes.iter().filter(|node| match node.source.spec.role {
         NodeRole::DataNode | NodeRole::ComputeNode => node.unit.is_none(),
         NodeRole::Controller | NodeRole::DdbAgent => false,
     })
 }
 
-fn nobody(node: &Running) -> Problem {
+fn nobody(node: &RunningNode) -> Problem {
     let detail = "it runs, and this host has no DolphinDB agent that could start it again: configure one, or name \
                   the node's systemd unit under `[installation.units]` in agent.toml";
     problem(Path::new(node.alias()), detail.to_owned())
 }
 
 /// Without the option, its home is only assumed.
-fn says_its_home(agent: &Running) -> bool {
+fn says_its_home(agent: &RunningNode) -> bool {
     process::arguments(agent.process.pid).is_ok_and(|all| all.iter().any(|word| word == "-home"))
 }
 
@@ -234,9 +238,9 @@ fn other_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
 // What somebody else is asked anew before a node is stopped: the resolver, and `su`. Both may say something else by now
 // than when the node started.
 
-/// Where a name leads.
+/// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum ResolvedName {
     /// To these addresses.
     Here(Vec<IpAddr>),
     /// Nowhere, for this reason.
@@ -245,19 +249,19 @@ pub enum Place {
     Unknown,
 }
 
-/// The questions, and then the answers.
+/// The name lookups and login checks that a restart depends on, with their results.
 #[derive(Debug, Clone, Default)]
-pub struct Asked {
+pub struct StartChecks {
     /// Where names lead by which nodes are configured.
-    pub names: BTreeMap<String, Place>,
+    pub names: BTreeMap<String, ResolvedName>,
     /// Controllers on other hosts that have such names.
     pub others: Vec<NodeSpec>,
     /// What `su` says of accounts that it starts nodes as; an error is why it refuses one.
-    pub logins: BTreeMap<Login, Result<(), String>>,
+    pub logins: BTreeMap<LoginSwitch, Result<(), String>>,
 }
 
 /// Returns the names that have to be looked up for these nodes, and the controllers of other hosts that have some.
-pub fn names(all: &[NodeSpec], nodes: &[Running]) -> (Vec<String>, Vec<NodeSpec>) {
+pub fn names(all: &[NodeSpec], nodes: &[RunningNode]) -> (Vec<String>, Vec<NodeSpec>) {
     let is_name = |spec: &&NodeSpec| spec.address.parse::<IpAddr>().is_err();
     let is_here = |spec: &NodeSpec| nodes.iter().any(|node| node.source.spec.alias == spec.alias);
     let others = all.iter().filter(is_name);
@@ -271,8 +275,8 @@ pub fn names(all: &[NodeSpec], nodes: &[Running]) -> (Vec<String>, Vec<NodeSpec>
 }
 
 /// Returns the accounts that nodes are started as by root's `su`.
-pub fn logins(installation: &Installation, nodes: &[Running]) -> Vec<Login> {
-    let mut all: Vec<Login> =
+pub fn logins(installation: &Installation, nodes: &[RunningNode]) -> Vec<LoginSwitch> {
+    let mut all: Vec<LoginSwitch> =
         nodes.iter().flat_map(|node| account::by_root(installation, node)).collect();
     all.sort();
     all.dedup();

@@ -15,8 +15,8 @@ use grayfin_types::{
 
 pub(crate) use crate::host::ports::sockets_of;
 use crate::{
-    checks::{Asked, Place},
-    host::Running,
+    checks::{ResolvedName, StartChecks},
+    host::RunningNode,
     process::{self, installation::describe},
 };
 
@@ -43,7 +43,7 @@ pub(super) struct Listener {
 }
 
 /// Everything that listens on this host, as its nodes see it: they share a network.
-pub(super) fn all_listeners(nodes: &[Running]) -> Vec<Listener> {
+pub(super) fn all_listeners(nodes: &[RunningNode]) -> Vec<Listener> {
     let Some(first) = nodes.first() else { return Vec::new() };
     let read = |name: &str| {
         let file = File::open(process::path_of(first.process.pid, name)).ok()?;
@@ -56,7 +56,7 @@ pub(super) fn all_listeners(nodes: &[Running]) -> Vec<Listener> {
     tables.filter_map(read).flatten().collect()
 }
 
-pub(super) fn ports(node: &Running, all: &[Listener]) -> Option<Problem> {
+pub(super) fn ports(node: &RunningNode, all: &[Listener]) -> Option<Problem> {
     let (pid, spec) = (node.process.pid, &node.source.spec);
     let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
     // If they cannot be seen, what listens may well be the node.
@@ -126,7 +126,7 @@ const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
 /// Where the setting outlasts a reboot.
 const FILE: &str = "/etc/sysctl.d/90-reserved-ports.conf";
 
-pub(super) fn outgoing_ports(nodes: &[Running]) -> Option<Problem> {
+pub(super) fn outgoing_ports(nodes: &[RunningNode]) -> Option<Problem> {
     let read = |file: &str| fs::read_to_string(file).ok();
     let ports = nodes.iter().map(|node| node.source.spec.port).collect();
     exposed(ports, &read(RANGE)?, read(RESERVED)?.trim())
@@ -179,7 +179,7 @@ fn written(ports: &[u16]) -> String {
 // A process listens on where its name led when it started, and old connections live on: neither shows that somebody has
 // changed `/etc/hosts` since.
 
-pub(super) fn address(node: &Running, all: &[Listener], asked: &Asked) -> Vec<Problem> {
+pub(super) fn address(node: &RunningNode, all: &[Listener], asked: &StartChecks) -> Vec<Problem> {
     let spec = &node.source.spec;
     let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
     let own = if on_port.is_empty() { None } else { sockets_of(node.process.pid) };
@@ -199,17 +199,17 @@ pub(super) fn address(node: &Running, all: &[Listener], asked: &Asked) -> Vec<Pr
 }
 
 /// A name that leads elsewhere by now.
-fn moved(node: &Running, place: &Place, own: &BTreeSet<IpAddr>) -> Option<Problem> {
+fn moved(node: &RunningNode, place: &ResolvedName, own: &BTreeSet<IpAddr>) -> Option<Problem> {
     let (name, alias) = (&node.source.spec.address, node.alias());
     let found = match place {
-        Place::Here(found) => found,
-        Place::Nowhere(why) => {
+        ResolvedName::Here(found) => found,
+        ResolvedName::Nowhere(why) => {
             return Some(problem(
                 name,
                 format!("`{alias}` has this name, which leads nowhere now: {why}"),
             ));
         }
-        Place::Unknown => return Some(unknown(name)),
+        ResolvedName::Unknown => return Some(unknown(name)),
     };
     // On all addresses it is reached by whichever the name means.
     let stays = own.is_empty()
@@ -225,16 +225,16 @@ fn moved(node: &Running, place: &Place, own: &BTreeSet<IpAddr>) -> Option<Proble
 }
 
 /// Names of other hosts' controllers, which a node looks for when it starts.
-pub(super) fn of_others(asked: &Asked) -> Vec<Problem> {
+pub(super) fn of_others(asked: &StartChecks) -> Vec<Problem> {
     let found = asked.others.iter().filter_map(|spec| {
         let (name, alias) = (&spec.address, &spec.alias);
         let why = match asked.names.get(name)? {
-            Place::Here(found) if found.iter().all(IpAddr::is_loopback) => {
+            ResolvedName::Here(found) if found.iter().all(IpAddr::is_loopback) => {
                 format!("it is {} now, this machine itself", listed(found))
             }
-            Place::Here(_) => return None,
-            Place::Nowhere(why) => format!("it leads nowhere now: {why}"),
-            Place::Unknown => return Some(unknown(name)),
+            ResolvedName::Here(_) => return None,
+            ResolvedName::Nowhere(why) => format!("it leads nowhere now: {why}"),
+            ResolvedName::Unknown => return Some(unknown(name)),
         };
         let detail = format!(
             "{why}. The nodes of this host would not find `{alias}`, on another host, after a restart"
@@ -274,7 +274,7 @@ mod tests {
     use grayfin_types::ids::NodeRole;
 
     use super::*;
-    use crate::host::{config_files::Site, state_folders::NodeSource};
+    use crate::host::{config_files::NodeAddress, state_folders::NodeSource};
 
     #[test]
     fn ports_that_the_kernel_may_give_away_are_named_with_the_setting_to_type() {
@@ -292,19 +292,20 @@ mod tests {
     }
 
     /// A node with this name, "run" by this very process.
-    fn node(name: &str, port: u16) -> Running {
-        let spec = Site::parse(&format!("{name}:{port}:c1")).unwrap().spec(NodeRole::Controller);
+    fn node(name: &str, port: u16) -> RunningNode {
+        let spec =
+            NodeAddress::parse(&format!("{name}:{port}:c1")).unwrap().spec(NodeRole::Controller);
         let source = NodeSource { spec, home: PathBuf::from("/"), config: BTreeMap::new() };
         let process = process::identify(std::process::id()).unwrap().unwrap();
-        Running { source, process, unit: None }
+        RunningNode { source, process, unit: None }
     }
 
-    fn asked(name: &str, place: Place) -> Asked {
-        Asked { names: [(name.to_owned(), place)].into(), ..Asked::default() }
+    fn asked(name: &str, place: ResolvedName) -> StartChecks {
+        StartChecks { names: [(name.to_owned(), place)].into(), ..StartChecks::default() }
     }
 
-    fn here(address: &str) -> Place {
-        Place::Here(vec![address.parse().unwrap()])
+    fn here(address: &str) -> ResolvedName {
+        ResolvedName::Here(vec![address.parse().unwrap()])
     }
 
     #[test]
@@ -312,18 +313,19 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let node = node("db1", listener.local_addr().unwrap().port());
         let all = all_listeners(std::slice::from_ref(&node));
-        let found = |place: Place| -> Vec<(Code, String)> {
+        let found = |place: ResolvedName| -> Vec<(Code, String)> {
             let found = address(&node, &all, &asked("db1", place));
             found.into_iter().map(|it| (it.code, it.detail)).collect()
         };
         assert_eq!(found(here("127.0.0.1")), []);
         let [(Code::MayNotRestart, why)] = &found(here("127.0.1.1"))[..] else { panic!() };
         assert!(why.starts_with("it is 127.0.1.1 now, and `c1` listens on 127.0.0.1"), "{why}");
-        let [(Code::MayNotRestart, why)] = &found(Place::Nowhere("gone".to_owned()))[..] else {
+        let [(Code::MayNotRestart, why)] = &found(ResolvedName::Nowhere("gone".to_owned()))[..]
+        else {
             panic!()
         };
         assert!(why.contains("leads nowhere now: gone"), "{why}");
-        assert_eq!(found(Place::Unknown)[0].0, Code::FactUnknown);
+        assert_eq!(found(ResolvedName::Unknown)[0].0, Code::FactUnknown);
     }
 
     #[test]
@@ -336,14 +338,14 @@ mod tests {
 
     #[test]
     fn a_controller_elsewhere_has_to_be_found_by_its_name() {
-        let other = Site::parse("db2:1:c2").unwrap().spec(NodeRole::Controller);
-        let found = |place: Place| {
-            let asked = Asked { others: vec![other.clone()], ..asked("db2", place) };
+        let other = NodeAddress::parse("db2:1:c2").unwrap().spec(NodeRole::Controller);
+        let found = |place: ResolvedName| {
+            let asked = StartChecks { others: vec![other.clone()], ..asked("db2", place) };
             of_others(&asked).into_iter().map(|it| it.detail).collect::<String>()
         };
         assert_eq!(found(here("10.0.0.2")), "");
         assert!(found(here("127.0.1.1")).contains("this machine itself"));
-        assert!(found(Place::Nowhere("gone".to_owned())).contains("would not find `c2`"));
+        assert!(found(ResolvedName::Nowhere("gone".to_owned())).contains("would not find `c2`"));
     }
 
     #[test]

@@ -13,13 +13,14 @@ use crate::{
     config::Installation,
     files,
     host::{
-        Running,
+        RunningNode,
         config_files::{FILE_MAX, Properties, is_secret},
     },
     process::{
-        self, Owner, how::open_files, installation::behind, launch::loader_of, units::Definition,
+        self, Owner, installation::behind, launch::loader_of, launch_spec::open_files,
+        units::UnitDefinition,
     },
-    shell::{self, Command, Part, Word},
+    shell::{self, ShellCommand, Word, WordPart},
 };
 
 // ----
@@ -34,9 +35,9 @@ const SCRIPT_MAX: u64 = 1 << 20;
 /// Where systemd looks for a program.
 const UNIT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What a process shows of its start.
+/// Program, arguments, environment and open files of a running process.
 #[derive(Debug, Default)]
-pub(super) struct RunsWith {
+pub(super) struct ProcessSnapshot {
     /// The program's name, without its folder.
     pub(super) program: String,
     /// Behind the program's name.
@@ -46,7 +47,7 @@ pub(super) struct RunsWith {
     pub(super) open_files: Option<u64>,
 }
 
-impl RunsWith {
+impl ProcessSnapshot {
     fn of(pid: u32) -> Option<Self> {
         let mut arguments = process::arguments(pid).ok()?.into_iter();
         let program = file_name(&arguments.next()?).to_owned();
@@ -68,8 +69,8 @@ impl RunsWith {
     }
 }
 
-pub(super) fn start_command(installation: &Installation, node: &Running) -> Vec<Problem> {
-    let Some(runs_with) = RunsWith::of(node.process.pid) else { return Vec::new() };
+pub(super) fn start_command(installation: &Installation, node: &RunningNode) -> Vec<Problem> {
+    let Some(runs_with) = ProcessSnapshot::of(node.process.pid) else { return Vec::new() };
     let root = Path::new("/");
     let (command, folder) = match (&node.unit, node.source.spec.role) {
         (Some(unit), _) => (&unit.command, unit.folder.as_deref().unwrap_or(root)),
@@ -139,7 +140,7 @@ fn starts_itself(command: &[String], folder: &Path, executable: &str) -> bool {
 /// Says that the command that would start a node is not there. Where somebody typed it, no script ever was.
 fn no_way(
     installation: &Installation,
-    node: &Running,
+    node: &RunningNode,
     command: &[String],
     folder: &Path,
 ) -> Option<Problem> {
@@ -171,7 +172,7 @@ fn no_way(
     Some(problem(Path::new(node.alias()), detail))
 }
 
-fn changed(node: &Running, what: &Path, why: &str) -> Problem {
+fn changed(node: &RunningNode, what: &Path, why: &str) -> Problem {
     let detail = format!(
         "it was changed after `{}` started, and {why}: the node could come up in another way. Undo the change, or \
          restart the node with it first",
@@ -188,7 +189,7 @@ fn read_script(script: &Path) -> Option<String> {
 
 /// The commands of a script, word by word. What only a shell knows has a `$`.
 fn commands(script: &str) -> Vec<Vec<String>> {
-    let words = |command: &Command| command.words.iter().map(Word::shown).collect();
+    let words = |command: &ShellCommand| command.words.iter().map(Word::shown).collect();
     shell::read(script).commands.iter().map(words).collect()
 }
 
@@ -214,11 +215,11 @@ fn moves(script: &str) -> bool {
     // What a substitution does leaves the script where it is.
     let parts = read.commands.iter().flat_map(|command| &command.words).flat_map(|word| &word.0);
     let inner: BTreeSet<usize> = parts
-        .filter_map(|part| if let Part::Output(ran) = part { Some(ran) } else { None })
+        .filter_map(|part| if let WordPart::Output(ran) = part { Some(ran) } else { None })
         .flatten()
         .copied()
         .collect();
-    let goes = |command: &Command| {
+    let goes = |command: &ShellCommand| {
         command.name().is_some_and(|name| ["cd", "pushd"].contains(&&*name))
             && !inner.contains(&command.pipeline)
     };
@@ -255,7 +256,11 @@ pub(super) fn other_home(
 }
 
 /// Compares a systemd unit that was changed since the node started.
-fn changed_unit(node: &Running, unit: &Definition, runs_with: &RunsWith) -> Option<Problem> {
+fn changed_unit(
+    node: &RunningNode,
+    unit: &UnitDefinition,
+    runs_with: &ProcessSnapshot,
+) -> Option<Problem> {
     let name = Path::new(&unit.name);
     if unit.is_outdated {
         let detail = format!(
@@ -279,8 +284,8 @@ fn changed_unit(node: &Running, unit: &Definition, runs_with: &RunsWith) -> Opti
 
 /// Says how a unit's own command and variables differ from those of a process.
 pub(super) fn other_unit(
-    unit: &Definition,
-    runs_with: &RunsWith,
+    unit: &UnitDefinition,
+    runs_with: &ProcessSnapshot,
     executable: &str,
 ) -> Option<String> {
     let variables = unit.variables();
@@ -296,7 +301,7 @@ pub(super) fn other_unit(
 }
 
 /// Says how what a script starts differs from what a process was started with.
-pub(super) fn difference(script: &str, runs_with: &RunsWith) -> Option<String> {
+pub(super) fn difference(script: &str, runs_with: &ProcessSnapshot) -> Option<String> {
     let commands = commands(script);
     let Some(words) = commands.iter().rev().find(|words| behind(words, "-mode").is_some()) else {
         return Some("it starts no node in a way that can be read".to_owned());
@@ -341,7 +346,7 @@ fn other_arguments(words: &[&str], runs_with: &[String]) -> Option<String> {
 
 /// Says what a command of a script sets otherwise: a variable that its processes inherit, or the limit of open
 /// files. What is not set there, a start hands on as it is.
-fn other_surroundings(words: &[String], runs_with: &RunsWith) -> Option<String> {
+fn other_surroundings(words: &[String], runs_with: &ProcessSnapshot) -> Option<String> {
     let mut words = words.iter().map(String::as_str).filter(|word| !is_worked_out(word));
     match words.next()? {
         "export" => {
@@ -390,7 +395,7 @@ pub(crate) fn typed_command(
 // and compute nodes are started by their DolphinDB agent, which hands its own limits on: one that was started
 // by hand later may have smaller ones.
 
-pub(super) fn limits(node: &Running, all: &[Running]) -> Option<Problem> {
+pub(super) fn limits(node: &RunningNode, all: &[RunningNode]) -> Option<Problem> {
     let (own, _) = open_files(node.process.pid)?;
     let tell = |detail: String| {
         let subject = node.alias().to_owned();
@@ -432,13 +437,13 @@ const LOADERS: [&str; 4] = ["/lib/", "/lib64/", "/usr/lib/", "/usr/lib64/"];
 
 /// On old systems some sites patch the executable to start with a newer C library of their own. A package
 /// brings an executable without that.
-pub(super) fn private_loader(node: &Running) -> Option<Problem> {
+pub(super) fn private_loader(node: &RunningNode) -> Option<Problem> {
     let mut file = File::open(process::path_of(node.process.pid, "exe")).ok()?;
     lost_loader(node, &loader_of(&mut file)?)
 }
 
 /// Says what the executable of a package lacks, where a node runs with this loader.
-pub(super) fn lost_loader(node: &Running, loader: &str) -> Option<Problem> {
+pub(super) fn lost_loader(node: &RunningNode, loader: &str) -> Option<Problem> {
     if LOADERS.iter().any(|folder| loader.starts_with(folder)) {
         return None;
     }
@@ -456,7 +461,7 @@ const PASSING: [&str; 4] = ["/tmp/", "/var/tmp/", "/dev/shm/", "/memfd:"];
 
 /// Libraries and plugins that a node still has in its memory and that nobody can load any more. Those of the
 /// system are replaced by newer ones now and then, under other names.
-pub(super) fn lost_libraries(node: &Running) -> Vec<Problem> {
+pub(super) fn lost_libraries(node: &RunningNode) -> Vec<Problem> {
     let maps = fs::read_to_string(process::path_of(node.process.pid, "maps")).unwrap_or_default();
     let lost = gone_libraries(&maps).into_iter().filter(|file| !has_successor(file));
     lost.map(|file| {
@@ -521,7 +526,7 @@ pub fn read_settings(file: &Path) -> Option<Vec<(String, String)>> {
     Some(Properties::read("", &text).0.pairs())
 }
 
-pub(super) fn changed_settings(installation: &Installation, node: &Running) -> Option<Problem> {
+pub(super) fn changed_settings(installation: &Installation, node: &RunningNode) -> Option<Problem> {
     let file = file_of(installation, node.source.spec.role, node.process.pid)?;
     if !changed_since(&file, &node.process)? {
         return None;
@@ -577,7 +582,7 @@ pub(super) fn same_value(one: &str, other: &str) -> bool {
 const QUIET: [&str; 2] = ["WARNING", "ERROR"];
 
 /// Where a node logs: as its command line says, or where the vendor's scripts put it.
-pub(super) fn log_of(installation: &Installation, node: &Running) -> PathBuf {
+pub(super) fn log_of(installation: &Installation, node: &RunningNode) -> PathBuf {
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let name = match node.source.spec.role {
         NodeRole::Controller => "controller",
@@ -591,7 +596,7 @@ pub(super) fn log_of(installation: &Installation, node: &Running) -> PathBuf {
 }
 
 /// Stands against nothing: the controller's own answers say that it has started.
-pub(super) fn log_line(installation: &Installation, node: &Running) -> Option<Problem> {
+pub(super) fn log_line(installation: &Installation, node: &RunningNode) -> Option<Problem> {
     if node.source.spec.role != NodeRole::Controller {
         return None;
     }

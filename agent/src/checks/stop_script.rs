@@ -8,19 +8,19 @@ use std::{
     path::Path,
 };
 
-use grayfin_types::{Code, host::Problem, ids::NodeRole, rule::rule};
+use grayfin_types::{Code, host::Problem, ids::NodeRole, rule::check_rule};
 
 use crate::{
-    config::{Installation, StopBy},
-    files::{self, LookAt},
-    host::Running,
-    process::{self, Owner, how::user_name, installation::with_terminals},
-    shell::{self, Command, Part, SUM, Script, Word},
+    config::{Installation, StopMethod},
+    files::{self, PathExt},
+    host::RunningNode,
+    process::{self, Owner, installation::with_terminals, launch_spec::user_name},
+    shell::{self, SUM, Script, ShellCommand, Word, WordPart},
     step_context::{StepError, process_error},
 };
 
-pub(super) fn problem(installation: &Installation, nodes: &[Running]) -> Option<Problem> {
-    let StopBy::Script(script) = &installation.stop else { return None };
+pub(super) fn problem(installation: &Installation, nodes: &[RunningNode]) -> Option<Problem> {
+    let StopMethod::Script(script) = &installation.stop else { return None };
     let uid = match &installation.user {
         Some(name) => Owner::named(name).ok()?.uid,
         // As the script will run: as a node's account, best not as root.
@@ -49,9 +49,9 @@ const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 const REMEDY: &str = "write `stop = \"signal\"` into agent.toml, which ends exactly the processes of this installation, \
                       and restart the host agent";
 
-/// A process that a script would end.
+/// A process that the stop script would kill.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Matched {
+struct MatchedProcess {
     pid: u32,
     line: String,
 }
@@ -86,7 +86,7 @@ fn matched_by_script(
     script: &[String],
     work_dir: &Path,
     uid: u32,
-) -> Result<Vec<Matched>, StepError> {
+) -> Result<Vec<MatchedProcess>, StepError> {
     let refused = |why: &str| {
         let text = format!(
             "it cannot be told which processes the stop script `{}` would end: {why}. Make that plain, or {REMEDY}",
@@ -107,7 +107,7 @@ fn matched_by_script(
         refused(&format!("line {} of {} has {}", unclear.line, file.display(), unclear.what))
     })?;
     let lines = lines().map_err(|e| refused(&e.to_string()))?;
-    let is_chosen = |matched: &Matched| {
+    let is_chosen = |matched: &MatchedProcess| {
         let by = |patterns: &Vec<Pattern>| patterns.iter().all(|it| it.matches(&matched.line));
         choices.iter().any(by)
     };
@@ -116,8 +116,8 @@ fn matched_by_script(
 
 /// The first match that is not one of ours, for people: without its arguments, which may hold
 /// passwords.
-fn outside(matched: &[Matched], ours: &[u32]) -> Option<String> {
-    let spared = |pid| rule("stop-script-spares-others", ours.contains(pid));
+fn outside(matched: &[MatchedProcess], ours: &[u32]) -> Option<String> {
+    let spared = |pid| check_rule("stop-script-spares-others", ours.contains(pid));
     matched.iter().find(|one| !spared(&one.pid)).map(|one| {
         let program = one.line.split_ascii_whitespace().nth(3).unwrap_or("?");
         format!("process {} (`{program}`)", one.pid)
@@ -126,19 +126,19 @@ fn outside(matched: &[Matched], ours: &[u32]) -> Option<String> {
 
 /// The first process that is to end and would not. Either the script does nothing, or it does something that we have not
 /// understood.
-fn missed(matched: &[Matched], meant: &[u32]) -> Option<u32> {
+fn missed(matched: &[MatchedProcess], meant: &[u32]) -> Option<u32> {
     meant.iter().copied().find(|pid| matched.iter().all(|one| one.pid != *pid))
 }
 
 /// Every process but the first, as `ps` shows it.
-fn lines() -> std::io::Result<Vec<Matched>> {
+fn lines() -> std::io::Result<Vec<MatchedProcess>> {
     let (mut all, mut names) = (Vec::new(), BTreeMap::new());
     for entry in fs::read_dir("/proc")?.flatten() {
         let name = entry.file_name();
         let Some(pid) = name.to_str().and_then(|n| n.parse::<u32>().ok()) else { continue };
         let Some(line) = line_of(&entry.path(), &mut names) else { continue };
         if pid != 1 {
-            all.push(Matched { pid, line });
+            all.push(MatchedProcess { pid, line });
         }
     }
     Ok(all)
@@ -182,43 +182,44 @@ const HARMLESS: [&str; 75] = [
 /// What only sets variables, where a script reads it.
 const PROFILES: [&str; 5] = ["profile", ".profile", ".bash_profile", ".bashrc", "functions"];
 
-/// What a script does that cannot be judged.
+/// A line of the stop script whose effect cannot be determined statically.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Unclear {
+struct UnanalyzableAction {
     line: usize,
     what: String,
 }
 
 /// Returns the patterns of each pipeline whose processes a script ends. All of them must match a process.
-fn chosen(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, Unclear> {
+fn chosen(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, UnanalyzableAction> {
     if let Some(unclear) = script.unclear {
-        return Err(Unclear { line: unclear.line, what: unclear.what.to_owned() });
+        return Err(UnanalyzableAction { line: unclear.line, what: unclear.what.to_owned() });
     }
-    let mut choice = Choice { script, pids: BTreeMap::new(), ended: BTreeSet::new() };
+    let mut choice = ProcessSelection { script, pids: BTreeMap::new(), ended: BTreeSet::new() };
     // Who would run what is quoted is refused himself.
     for command in script.commands.iter().filter(|command| !command.is_quoted) {
-        let at = |what| Unclear { line: command.line, what };
+        let at = |what| UnanalyzableAction { line: command.line, what };
         choice.take(command).map_err(at)?;
     }
     if choice.ended.is_empty() {
         let what = "nothing that ends processes found by `ps` and `grep`".to_owned();
-        return Err(Unclear { line: 1, what });
+        return Err(UnanalyzableAction { line: 1, what });
     }
     choice.ended.iter().map(|pipeline| choice.patterns(*pipeline, user)).collect()
 }
 
-/// The pipelines with `ps` that process numbers come from; none if they may come from elsewhere.
-type Source = Option<BTreeSet<usize>>;
+/// The `ps` pipelines that pids come from; `None` if they may come from elsewhere.
+type PidSource = Option<BTreeSet<usize>>;
 
-struct Choice<'a> {
+/// Works out which processes a script selects.
+struct ProcessSelection<'a> {
     script: &'a Script,
     /// Variables, and what they hold.
-    pids: BTreeMap<String, Source>,
+    pids: BTreeMap<String, PidSource>,
     ended: BTreeSet<usize>,
 }
 
-impl Choice<'_> {
-    fn take(&mut self, command: &Command) -> Result<(), String> {
+impl ProcessSelection<'_> {
+    fn take(&mut self, command: &ShellCommand) -> Result<(), String> {
         self.variables(command);
         let program = command.program();
         let Some(first) = program.first().filter(|first| !first.beginning().starts_with(SUM))
@@ -240,7 +241,7 @@ impl Choice<'_> {
             }
             "." | "source" => {
                 let file = arguments.first().and_then(|word| match word.0.last() {
-                    Some(Part::Text(text)) => text.rsplit('/').next(),
+                    Some(WordPart::Text(text)) => text.rsplit('/').next(),
                     _ => None,
                 });
                 let is_profile = file.is_some_and(|file| PROFILES.contains(&file));
@@ -258,11 +259,11 @@ impl Choice<'_> {
     }
 
     /// Remembers where the values of variables come from.
-    fn variables(&mut self, command: &Command) {
+    fn variables(&mut self, command: &ShellCommand) {
         for word in &command.words {
             let Some(name) = word.assigns() else { continue };
             let mut value = word.clone();
-            if let Some(Part::Text(text)) = value.0.first_mut() {
+            if let Some(WordPart::Text(text)) = value.0.first_mut() {
                 *text = text.split_once('=').map(|(_, rest)| rest.to_owned()).unwrap_or_default();
             }
             let source = self.source_of(&[value]);
@@ -284,31 +285,31 @@ impl Choice<'_> {
         }
     }
 
-    fn set(&mut self, name: &str, source: Source) {
+    fn set(&mut self, name: &str, source: PidSource) {
         let known = self.pids.entry(name.to_owned()).or_insert_with(|| Some(BTreeSet::new()));
         *known = known.take().zip(source).map(|(known, more)| &known | &more);
     }
 
     /// Where the numbers in these words come from.
-    fn source_of(&self, words: &[Word]) -> Source {
+    fn source_of(&self, words: &[Word]) -> PidSource {
         let mut all = BTreeSet::new();
         for part in words.iter().flat_map(|word| &word.0) {
             match part {
-                Part::Text(text) if text.trim().is_empty() => {}
-                Part::Variable(name) => all.extend(self.pids.get(name)?.as_ref()?),
-                Part::Output(pipelines) => {
+                WordPart::Text(text) if text.trim().is_empty() => {}
+                WordPart::Variable(name) => all.extend(self.pids.get(name)?.as_ref()?),
+                WordPart::Output(pipelines) => {
                     for pipeline in pipelines {
                         all.extend(self.printed(*pipeline)?);
                     }
                 }
-                Part::Text(_) | Part::Unknown => return None,
+                WordPart::Text(_) | WordPart::Unknown => return None,
             }
         }
         Some(all)
     }
 
     /// Where the numbers come from that a pipeline prints.
-    fn printed(&self, pipeline: usize) -> Source {
+    fn printed(&self, pipeline: usize) -> PidSource {
         let first = self.script.commands.iter().find(|it| it.pipeline == pipeline)?;
         match first.name()?.as_str() {
             "ps" => Some(BTreeSet::from([pipeline])),
@@ -318,7 +319,7 @@ impl Choice<'_> {
     }
 
     /// A `kill` with its arguments. One that `xargs` runs has `more` behind them.
-    fn kill(&mut self, arguments: &[Word], by_xargs: bool, more: Source) -> Result<(), String> {
+    fn kill(&mut self, arguments: &[Word], by_xargs: bool, more: PidSource) -> Result<(), String> {
         let pids = match arguments {
             [option, _, rest @ ..] if option.is("-s") || option.is("-n") => rest,
             [signal, rest @ ..] if signal.beginning().starts_with('-') => rest,
@@ -353,7 +354,7 @@ impl Choice<'_> {
     }
 
     /// What a pipeline looks for in the lines of `ps`.
-    fn patterns(&self, pipeline: usize, user: &str) -> Result<Vec<Pattern>, Unclear> {
+    fn patterns(&self, pipeline: usize, user: &str) -> Result<Vec<Pattern>, UnanalyzableAction> {
         let value = |name: &str| {
             let is_own = ["USER", "LOGNAME"].contains(&name) && !self.pids.contains_key(name);
             is_own.then(|| user.to_owned())
@@ -361,7 +362,7 @@ impl Choice<'_> {
         let (mut patterns, mut line, mut is_changed) = (Vec::new(), 1, false);
         for command in self.script.commands.iter().filter(|it| it.pipeline == pipeline) {
             line = command.line;
-            let unclear = |what| Unclear { line: command.line, what };
+            let unclear = |what| UnanalyzableAction { line: command.line, what };
             match command.name().as_deref() {
                 Some("grep" | "egrep" | "fgrep") if is_changed => {
                     return Err(unclear("a `grep` in lines that were changed".to_owned()));
@@ -374,7 +375,10 @@ impl Choice<'_> {
             }
         }
         if patterns.is_empty() {
-            return Err(Unclear { line, what: "a `ps` without a `grep` for a word".to_owned() });
+            return Err(UnanalyzableAction {
+                line,
+                what: "a `ps` without a `grep` for a word".to_owned(),
+            });
         }
         Ok(patterns)
     }
@@ -395,9 +399,9 @@ struct Pattern {
     ignores_case: bool,
 }
 
-/// How a pattern is written.
+/// The pattern syntax of `grep`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum PatternSyntax {
     Basic,
     Extended,
     Fixed,
@@ -414,9 +418,9 @@ impl Pattern {
         let mut words = words.into_iter();
         let program = words.next().unwrap_or_default();
         let mut form = match program.rsplit('/').next() {
-            Some("egrep") => Form::Extended,
-            Some("fgrep") => Form::Fixed,
-            _ => Form::Basic,
+            Some("egrep") => PatternSyntax::Extended,
+            Some("fgrep") => PatternSyntax::Fixed,
+            _ => PatternSyntax::Basic,
         };
         let (mut given, mut operands) = (Vec::new(), Vec::new());
         let (mut leaves_out, mut ignores_case, mut has_options) = (false, false, true);
@@ -437,8 +441,8 @@ impl Pattern {
                 match letter {
                     'v' => leaves_out = true,
                     'i' => ignores_case = true,
-                    'E' => form = Form::Extended,
-                    'F' => form = Form::Fixed,
+                    'E' => form = PatternSyntax::Extended,
+                    'F' => form = PatternSyntax::Fixed,
                     'e' => {
                         let rest: String = letters.by_ref().collect();
                         let next = if rest.is_empty() { words.next() } else { Some(rest) };
@@ -486,21 +490,21 @@ impl Pattern {
 }
 
 /// The texts that a pattern stands for; none if it is more than that.
-fn read(pattern: &str, form: Form) -> Option<Vec<Vec<Option<char>>>> {
+fn read(pattern: &str, form: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
     let mut texts = vec![Vec::new()];
     let mut letters = pattern.chars();
     while let Some(letter) = letters.next() {
         let (letter, is_plain) = match letter {
-            '\\' if form != Form::Fixed => (letters.next()?, false),
+            '\\' if form != PatternSyntax::Fixed => (letters.next()?, false),
             _ => (letter, true),
         };
         let is_special = match (letter, form) {
             ('\n', _) => true,
-            (_, Form::Fixed) => false,
+            (_, PatternSyntax::Fixed) => false,
             ('.' | '*' | '[' | '^' | '$', _) => is_plain,
-            ('|' | '+' | '?' | '(' | ')' | '{' | '}', Form::Extended) => is_plain,
+            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Extended) => is_plain,
             // In a basic expression these are special behind a backslash.
-            ('|' | '+' | '?' | '(' | ')' | '{' | '}', Form::Basic) => !is_plain,
+            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Basic) => !is_plain,
             ('-' | '/' | ']' | '\\' | ' ' | '_', _) => false,
             // `\b`, `\w`
             _ => !is_plain,
@@ -529,9 +533,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut site = installation(dir.path());
         fs::create_dir_all(&site.work_dir).unwrap();
-        let nodes = [Running::of_test(&site)];
+        let nodes = [RunningNode::of_test(&site)];
         assert_eq!(problem(&site, &nodes), None, "there is none");
-        site.stop = StopBy::Script(vec!["sh".to_owned(), "stop.sh".to_owned()]);
+        site.stop = StopMethod::Script(vec!["sh".to_owned(), "stop.sh".to_owned()]);
         fs::write(site.work_dir.join("stop.sh"), "sleep 1\nkill `cat pid`\n").unwrap();
         let found = problem(&site, &nodes).unwrap();
         assert_eq!(found.code, Code::StopScriptTooWide);
@@ -605,7 +609,7 @@ mod tests {
     ];
 
     /// The last digits of what a script ends.
-    fn ends(script: &str) -> Result<String, Unclear> {
+    fn ends(script: &str) -> Result<String, UnanalyzableAction> {
         let all = chosen(&read(script), "ddb")?;
         let ended = |line: &&&str| all.iter().any(|by| by.iter().all(|it| it.matches(line)));
         Ok(LINES.iter().filter(ended).map(|line| line.get(5..6).unwrap_or_default()).collect())

@@ -7,23 +7,23 @@ use crate::{
     checks::{
         files::{first_closed, moved_to},
         start_command::{
-            RunsWith, difference, elsewhere, gone_libraries, has_successor, lost_loader,
+            ProcessSnapshot, difference, elsewhere, gone_libraries, has_successor, lost_loader,
             other_unit, start_command,
         },
     },
     files::volumes::{is_mounted, mount_id, mounts_below},
     host::{
-        config_files::Site,
+        config_files::NodeAddress,
         state_folders::{InstallationSource, select},
     },
-    process::{launch::loader_of, rights::User, units::Definition},
+    process::{launch::loader_of, permissions::User, units::UnitDefinition},
 };
 
 /// A controller with its Raft folder, "run" by this very process.
 struct Place {
     folder: tempfile::TempDir,
-    node: Running,
-    parts: Vec<Part>,
+    node: RunningNode,
+    parts: Vec<BackupSource>,
 }
 
 impl Place {
@@ -33,11 +33,11 @@ impl Place {
         fs::create_dir_all(home.join("c1/raft")).unwrap();
         fs::write(home.join("c1/raft/log"), "entries").unwrap();
         let config = [("dfsHAMode".to_owned(), "Raft".to_owned())].into();
-        let spec = Site::parse("h:1:c1").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller);
         let source = NodeSource { spec, home, config };
         let parts = parts_of(folder.path(), &source);
         let process = process::identify(std::process::id()).unwrap().unwrap();
-        Self { folder, node: Running { source, process, unit: None }, parts }
+        Self { folder, node: RunningNode { source, process, unit: None }, parts }
     }
 
     /// Gives a folder to one of its settings.
@@ -55,7 +55,7 @@ impl Place {
     }
 }
 
-fn parts_of(folder: &Path, node: &NodeSource) -> Vec<Part> {
+fn parts_of(folder: &Path, node: &NodeSource) -> Vec<BackupSource> {
     let installation = InstallationSource {
         server_dir: folder.join("server"),
         executable: "x".to_owned(),
@@ -220,8 +220,8 @@ fn owned(words: &[&str]) -> Vec<String> {
 }
 
 /// A controller as a start script of the vendor's starts it.
-fn runs_with() -> RunsWith {
-    RunsWith {
+fn runs_with() -> ProcessSnapshot {
+    ProcessSnapshot {
         program: "x".to_owned(),
         arguments: owned(&["-console", "0", "-mode", "controller", "-home", "data"]),
         environment: vec![
@@ -307,10 +307,10 @@ fn a_systemd_unit_is_compared_with_the_process() {
     let own = std::env::current_exe().unwrap().display().to_string();
     let with = |command: &[&str], variables: &[(&str, &str)]| {
         let variables = variables.iter().map(|(name, value)| ((*name).into(), (*value).into()));
-        let unit = Definition {
+        let unit = UnitDefinition {
             command: owned(command),
             environment: variables.collect(),
-            ..Definition::default()
+            ..UnitDefinition::default()
         };
         other_unit(&unit, &runs_with(), &own)
     };
@@ -392,7 +392,7 @@ fn a_port_that_another_program_took_is_found() {
             ]
         );
     }
-    let spec = Site::parse("127.0.0.2:8920:c1").unwrap().spec(NodeRole::Controller);
+    let spec = NodeAddress::parse("127.0.0.2:8920:c1").unwrap().spec(NodeRole::Controller);
     let at = |address: &str| Listener { address: address.parse().unwrap(), port: 8920, inode: 1 };
     assert!(is_in_the_way(&at("0.0.0.0"), &spec) && is_in_the_way(&at("127.0.0.2"), &spec));
     assert!(!is_in_the_way(&at("127.0.0.3"), &spec), "a host may have several addresses");
@@ -402,7 +402,7 @@ fn a_port_that_another_program_took_is_found() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let spec = &mut place.node.source.spec;
     (spec.address, spec.port) = ("127.0.0.1".into(), listener.local_addr().unwrap().port());
-    let look = |node: &Running| ports(node, &all_listeners(std::slice::from_ref(node)));
+    let look = |node: &RunningNode| ports(node, &all_listeners(std::slice::from_ref(node)));
     assert_eq!(look(&place.node), None);
     // And if a child of ours "is" it, the socket is a stranger's.
     let mut child = process::waiting(&mut Command::new("cat"));
@@ -499,7 +499,7 @@ fn an_old_kernel_s_table_names_the_same_mount_as_a_new_kernel() {
 }
 
 fn source(home: &Path) -> NodeSource {
-    let spec = Site::parse("h:1:n1").unwrap().spec(NodeRole::DataNode);
+    let spec = NodeAddress::parse("h:1:n1").unwrap().spec(NodeRole::DataNode);
     NodeSource { spec, home: home.to_owned(), config: BTreeMap::new() }
 }
 
@@ -526,9 +526,9 @@ fn what_the_manual_calls_the_default_stands_against_nothing() {
     let mut sh = process::waiting(Command::new("sh").args(["-c", "read line", "-home", "data"]));
     let running = |source, pid| {
         let process = process::identify(pid).unwrap().unwrap();
-        Running { source, process, unit: None }
+        RunningNode { source, process, unit: None }
     };
-    let agent = Site::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
+    let agent = NodeAddress::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
     let agent = NodeSource { spec: agent, ..source(&folder.path().join("data")) };
     let nodes = [running(agent, sh.id()), running(source(folder.path()), std::process::id())];
     let own = nodes.each_ref().map(|node| node.source.spec.clone());
@@ -543,13 +543,13 @@ fn what_the_manual_calls_the_default_stands_against_nothing() {
 fn a_node_that_nobody_could_start_again_is_found() {
     let home = Path::new("/");
     let process = process::identify(std::process::id()).unwrap().unwrap();
-    let mut node = Running { source: source(home), process, unit: None };
-    let agent = Site::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
+    let mut node = RunningNode { source: source(home), process, unit: None };
+    let agent = NodeAddress::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
     let own = [node.source.spec.clone(), agent];
     assert_eq!(by_hand(&own, std::slice::from_ref(&node)), []);
     let found = by_hand(&own[..1], std::slice::from_ref(&node));
     assert_eq!(found.len(), 1);
     assert!(found[0].detail.contains("no DolphinDB agent"), "{found:?}");
-    node.unit = Some(Definition::default());
+    node.unit = Some(UnitDefinition::default());
     assert_eq!(by_hand(&own[..1], &[node]), []);
 }

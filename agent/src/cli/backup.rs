@@ -8,7 +8,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use grayfin_agent_core::host_sequence::Phase;
-use grayfin_proto::{calling::chain, command_line};
+use grayfin_proto::{client::error_chain, command_line};
 use grayfin_types::{
     Code,
     text::{self, some},
@@ -18,24 +18,27 @@ use serde_json::json;
 use toml::{Spanned, Value};
 
 use crate::{
-    backup::{Backup, CATCH_UP, Error, Listed, Store},
+    backup::{Backup, BackupListing, BackupStore, CATCH_UP, Error},
     cli::print_document,
-    config::{Installation, Settings},
-    files::{self, Control, LookAt, RealDisk, changeable_folder, create_dirs_durably},
-    joining::{Written, anywhere, request, roomiest, start_again},
+    config::{AgentConfig, Installation},
+    files::{self, IoControl, PathExt, RealDisk, changeable_folder, create_dirs_durably},
+    joining::{FileTransaction, anywhere, request, roomiest, start_again},
     ledger,
-    process::{Owner, how::user_name, installation::HELD},
-    steps::{Restoring, restore_in_place},
-    terminal::{CONFIG, Chosen, Failure, Person, SERVICE, Terminal, choose, insists, plain_output},
+    process::{Owner, installation::HELD, launch_spec::user_name},
+    steps::{RestoreContext, restore_in_place},
+    terminal::{
+        CONFIG, CliError, InstallationArgs, Prompter, SERVICE, Terminal, choose, insists,
+        plain_output,
+    },
 };
 
 /// What to do with backups.
 #[derive(Debug, Subcommand)]
-pub(super) enum Verb {
+pub(super) enum BackupCommand {
     /// List the backups of this host, newest first
     List {
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: InstallationArgs,
         /// Print one JSON document
         #[arg(long)]
         json: bool,
@@ -45,31 +48,31 @@ pub(super) enum Verb {
         /// The backups; all of them if none is named
         names: Vec<String>,
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: InstallationArgs,
     },
     /// Restore a backup to a scratch folder, or in place under an open lock
-    Restore(Restore),
+    Restore(RestoreArgs),
     /// Let backups go to another folder from now on
-    Move(Move),
+    Move(MoveArgs),
 }
 
 /// Runs a verb.
-pub(super) fn run(verb: &Verb) -> Result<(), Failure> {
+pub(super) fn run(verb: &BackupCommand) -> Result<(), CliError> {
     match verb {
-        Verb::List { chosen, json } => list(chosen, *json),
-        Verb::Verify { names, chosen } => verify(names, chosen),
-        Verb::Restore(what) => restore(what),
-        Verb::Move(asked) => move_backups(asked),
+        BackupCommand::List { chosen, json } => list(chosen, *json),
+        BackupCommand::Verify { names, chosen } => verify(names, chosen),
+        BackupCommand::Restore(what) => restore(what),
+        BackupCommand::Move(asked) => move_backups(asked),
     }
 }
 
-fn failed(error: &Error) -> Failure {
-    Failure::refused(error.code(), error)
+fn failed(error: &Error) -> CliError {
+    CliError::refused(error.code(), error)
 }
 
-fn list(chosen: &Chosen, as_json: bool) -> Result<(), Failure> {
+fn list(chosen: &InstallationArgs, as_json: bool) -> Result<(), CliError> {
     let (_, installation) = choose(chosen)?;
-    let store = Store { disk: &RealDisk, folder: &installation.backup_dir };
+    let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
     let all = store.list().map_err(|e| failed(&e))?;
     if as_json {
         let lines: Vec<_> = all.iter().map(as_document).collect();
@@ -90,22 +93,22 @@ fn list(chosen: &Chosen, as_json: bool) -> Result<(), Failure> {
                     text::bytes(bytes)
                 )?;
             }
-            Err(e) => writeln!(out, "{}  NOT GOOD: {}", one.name, chain(e))?,
+            Err(e) => writeln!(out, "{}  NOT GOOD: {}", one.name, error_chain(e))?,
         }
     }
     Ok(())
 }
 
-fn as_document(one: &Listed) -> serde_json::Value {
+fn as_document(one: &BackupListing) -> serde_json::Value {
     match &one.state {
         Ok(header) => json!({ "name": one.name, "good": true, "backup": header }),
-        Err(e) => json!({ "name": one.name, "good": false, "why": chain(e) }),
+        Err(e) => json!({ "name": one.name, "good": false, "why": error_chain(e) }),
     }
 }
 
-fn verify(names: &[String], chosen: &Chosen) -> Result<(), Failure> {
+fn verify(names: &[String], chosen: &InstallationArgs) -> Result<(), CliError> {
     let (_, installation) = choose(chosen)?;
-    let store = Store { disk: &RealDisk, folder: &installation.backup_dir };
+    let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
     let names = if names.is_empty() {
         let all = store.list().map_err(|e| failed(&e))?;
         all.into_iter().map(|one| one.name).collect()
@@ -115,13 +118,13 @@ fn verify(names: &[String], chosen: &Chosen) -> Result<(), Failure> {
     let mut out = plain_output();
     let mut first_bad = None;
     for name in &names {
-        match store.verify(name, &Control::default()) {
+        match store.verify(name, &IoControl::default()) {
             Ok(seen) => {
                 let size = text::bytes(seen.bytes);
                 writeln!(out, "{name}  good: {} files, {size}", seen.files)?;
             }
             Err(e) => {
-                writeln!(out, "{name}  NOT GOOD: {}", chain(&e))?;
+                writeln!(out, "{name}  NOT GOOD: {}", error_chain(&e))?;
                 first_bad.get_or_insert_with(|| failed(&e));
             }
         }
@@ -130,7 +133,7 @@ fn verify(names: &[String], chosen: &Chosen) -> Result<(), Failure> {
         Some(bad) => Err(bad),
         None if names.is_empty() => {
             let words = format!("there is no backup in `{}`", installation.backup_dir.display());
-            Err(Failure { exit: 1, code: Some(Code::BackupIncomplete), words })
+            Err(CliError { exit: 1, code: Some(Code::BackupIncomplete), words })
         }
         None => Ok(()),
     }
@@ -141,11 +144,11 @@ fn verify(names: &[String], chosen: &Chosen) -> Result<(), Failure> {
 
 /// What is restored, and where to.
 #[derive(Debug, Args)]
-pub(super) struct Restore {
+pub(super) struct RestoreArgs {
     /// The backup
     name: String,
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: InstallationArgs,
     /// Only these parts, as `backup list --json` names them
     #[arg(long = "part", value_name = "PART")]
     parts: Vec<String>,
@@ -161,11 +164,11 @@ pub(super) struct Restore {
 }
 
 /// Restores, and prints where to.
-fn restore(what: &Restore) -> Result<(), Failure> {
+fn restore(what: &RestoreArgs) -> Result<(), CliError> {
     let (settings, installation) = choose(&what.chosen)?;
-    let store = Store { disk: &RealDisk, folder: &installation.backup_dir };
-    let control = Control::default();
-    let open = |store: &Store<'_>, name: &str| {
+    let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
+    let control = IoControl::default();
+    let open = |store: &BackupStore<'_>, name: &str| {
         let mut person = Terminal { asks: !what.yes && command_line::is_somebody_there() };
         what.settle(store.open(name)?, &settings, &installation, &mut person)
     };
@@ -175,9 +178,9 @@ fn restore(what: &Restore) -> Result<(), Failure> {
         restored.map_err(|e| failed(&e))?
     } else {
         let state =
-            ledger::peek(&settings.state_dir).map_err(|e| Failure::refused(e.code(), &e))?;
+            ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
         let lock = state.lock.filter(|lock| lock.cluster == installation.cluster);
-        let how = Restoring {
+        let how = RestoreContext {
             disk: &RealDisk,
             control: &control,
             installation: &installation,
@@ -185,7 +188,7 @@ fn restore(what: &Restore) -> Result<(), Failure> {
             at_work: lock.is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_))),
             open: &open,
         };
-        restore_in_place(&how, &what.name, &what.parts).map_err(|e| Failure {
+        restore_in_place(&how, &what.name, &what.parts).map_err(|e| CliError {
             exit: 1,
             code: Some(e.code),
             words: e.message,
@@ -201,14 +204,14 @@ fn restore(what: &Restore) -> Result<(), Failure> {
     Ok(())
 }
 
-impl Restore {
+impl RestoreArgs {
     /// Returns a backup as it may be restored. One that only we can have written needs no question.
     fn settle(
         &self,
         backup: Backup,
-        settings: &Settings,
+        settings: &AgentConfig,
         installation: &Installation,
-        person: &mut impl Person,
+        person: &mut impl Prompter,
     ) -> Result<Backup, Error> {
         // A ledger that cannot be read knows nothing.
         let is_ours = ledger::has_taken(&settings.state_dir, &backup.digest).unwrap_or(false);
@@ -255,11 +258,11 @@ impl Restore {
 /// DolphinDB's account: the configured one, or the owner of the executable, wherever it is now.
 fn account(installation: &Installation) -> Result<Owner, String> {
     if let Some(name) = &installation.user {
-        return Owner::named(name).map_err(|e| chain(&e));
+        return Owner::named(name).map_err(|e| error_chain(&e));
     }
     let held = installation.server_dir.join(HELD).join(&installation.executable);
     let owner = Owner::of_file(&installation.executable_path()).or_else(|_| Owner::of_file(&held));
-    owner.map_err(|e| chain(&e))
+    owner.map_err(|e| error_chain(&e))
 }
 
 // ----
@@ -267,21 +270,21 @@ fn account(installation: &Installation) -> Result<Owner, String> {
 
 /// Where backups are to go.
 #[derive(Debug, Args)]
-pub(super) struct Move {
+pub(super) struct MoveArgs {
     /// The new folder; without one, it is made on the disk with the most room
     #[arg(value_name = "FOLDER")]
     to: Option<PathBuf>,
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: InstallationArgs,
 }
 
 /// Changes `backup_dir`, and starts the host agent again if it runs as a service.
-fn move_backups(asked: &Move) -> Result<(), Failure> {
+fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
     let (settings, installation) = choose(&asked.chosen)?;
     request::ensure_nothing_open(&settings)?;
     let new = anywhere(asked.to.as_deref())?.unwrap_or_else(|| usual(&settings, &installation));
     let old = &installation.backup_dir;
-    let refused = |words: String| Failure { exit: 1, code: Some(Code::BackupsExposed), words };
+    let refused = |words: String| CliError { exit: 1, code: Some(Code::BackupsExposed), words };
     if new == *old {
         return Err(refused(format!(
             "backups go to `{}` already: name another folder",
@@ -289,7 +292,7 @@ fn move_backups(asked: &Move) -> Result<(), Failure> {
         )));
     }
     let part = changeable_folder(&new)
-        .map_err(|e| Failure::usage(None, format!("look at `{}`: {e}", new.display())))?;
+        .map_err(|e| CliError::usage(None, format!("look at `{}`: {e}", new.display())))?;
     if let Some(part) = part {
         let words = format!(
             "accounts other than root can change `{}`: name a folder that only root can change",
@@ -301,27 +304,28 @@ fn move_backups(asked: &Move) -> Result<(), Failure> {
     let text = text.and_then(|text| with_backup_dir(&text, &installation, &new));
     let text = text.ok_or_else(|| {
         let words = format!("`{}` cannot be changed here", settings.file.display());
-        Failure::usage(Some(Code::ConfigUnreadable), words)
+        CliError::usage(Some(Code::ConfigUnreadable), words)
     })?;
-    Settings::parse(&settings.file, &text)
-        .map_err(|e| Failure::usage(Some(e.code()), chain(&e)))?;
-    create_dirs_durably(&RealDisk, &new, 0o700).map_err(|e| Failure::usage(None, chain(&e)))?;
+    AgentConfig::parse(&settings.file, &text)
+        .map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
+    create_dirs_durably(&RealDisk, &new, 0o700)
+        .map_err(|e| CliError::usage(None, error_chain(&e)))?;
 
     let running = Some(SERVICE).filter(|it| settings.file == Path::new(CONFIG) && it.is_active());
     let stopped = running.map_or(Ok(()), |service| service.stop());
     stopped
-        .map_err(|e| Failure::internal(chain(&e)))
+        .map_err(|e| CliError::internal(error_chain(&e)))
         // A rollout may have begun meanwhile: its backup is in the old folder.
         .and_then(|()| request::ensure_nothing_open(&settings))
         .and_then(|()| {
-            let mut written = Written::default();
+            let mut written = FileTransaction::default();
             written.secret(&settings.file, &text)?;
             written.keep();
             Ok(())
         })
         .map_err(|failure| start_again(running, failure))?;
     if let Some(service) = running {
-        service.start().map_err(|e| Failure::internal(chain(&e)))?;
+        service.start().map_err(|e| CliError::internal(error_chain(&e)))?;
     }
 
     let mut out = plain_output();
@@ -340,25 +344,25 @@ fn move_backups(asked: &Move) -> Result<(), Failure> {
 }
 
 /// Where `join` would let them go.
-fn usual(settings: &Settings, installation: &Installation) -> PathBuf {
+fn usual(settings: &AgentConfig, installation: &Installation) -> PathBuf {
     let data = settings.state_dir.parent().unwrap_or(&settings.state_dir);
     roomiest(data, &installation.server_dir).join(installation.cluster.as_str())
 }
 
 #[derive(Debug, Deserialize)]
-struct Named {
-    installation: Vec<One>,
+struct InstallationArg {
+    installation: Vec<BackupLocation>,
 }
 
 #[derive(Debug, Deserialize)]
-struct One {
+struct BackupLocation {
     cluster: String,
     backup_dir: Spanned<String>,
 }
 
 /// Names another folder in a configuration, and leaves the rest as somebody wrote it.
 fn with_backup_dir(text: &str, installation: &Installation, new: &Path) -> Option<String> {
-    let named: Named = toml::from_str(text).ok()?;
+    let named: InstallationArg = toml::from_str(text).ok()?;
     let ours = named.installation.iter().find(|it| it.cluster == installation.cluster.as_str())?;
     let Range { start, end } = ours.backup_dir.span();
     let (before, after) = (text.get(..start)?, text.get(end..)?);
@@ -371,10 +375,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        backup::{Header, Taking, take},
+        backup::{BackupHeader, BackupRequest, take},
         cli::tests::configuration,
         host::state_folders::{InstallationSource, select},
-        terminal::{Config, played::Played},
+        terminal::{ConfigArg, scripted::ScriptedPrompter},
     };
 
     /// Takes a backup of an installation without nodes.
@@ -389,7 +393,7 @@ mod tests {
             apart: Vec::new(),
             unit_files: Vec::new(),
         };
-        let header = Header {
+        let header = BackupHeader {
             name: "b1".to_owned(),
             cluster: installation.cluster.clone(),
             host: "db1".parse().unwrap(),
@@ -401,9 +405,9 @@ mod tests {
             parts: Vec::new(),
         };
         let parts = select(&source, &[]);
-        take(&Taking {
+        take(&BackupRequest {
             disk: &RealDisk,
-            control: &Control::default(),
+            control: &IoControl::default(),
             backup_dir: &installation.backup_dir,
             header,
             parts: &parts,
@@ -419,20 +423,23 @@ mod tests {
         let installation = crate::testing::installation(dir.path());
         take_one(&installation);
         let text = configuration(dir.path());
-        let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
-        let store = Store { disk: &RealDisk, folder: &installation.backup_dir };
-        let what = Restore {
+        let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
+        let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
+        let what = RestoreArgs {
             name: "b1".to_owned(),
-            chosen: Chosen { config: Config { config: "agent.toml".into() }, cluster: None },
+            chosen: InstallationArgs {
+                config: ConfigArg { config: "agent.toml".into() },
+                cluster: None,
+            },
             parts: vec!["executable".to_owned()],
             to: Some("/scratch".into()),
             in_place: false,
             yes: false,
         };
-        let settle = |person: &mut Played| {
+        let settle = |person: &mut ScriptedPrompter| {
             what.settle(store.open("b1").unwrap(), &settings, &installation, person)
         };
-        let mut person = Played::with(&[]);
+        let mut person = ScriptedPrompter::with(&[]);
         settle(&mut person).unwrap();
         assert!(person.heard.is_empty(), "only root can have made it: {:?}", person.heard);
 
@@ -441,7 +448,7 @@ mod tests {
         for (answers, restored) in
             [(&[][..], false), (&[""], false), (&["no"], false), (&["yes"], true)]
         {
-            let mut person = Played::with(answers);
+            let mut person = ScriptedPrompter::with(answers);
             assert_eq!(settle(&mut person).is_ok(), restored, "{answers:?}");
             let heard = person.heard.join("\n");
             assert!(heard.contains("/scratch/executable  1 file, 3 B"), "{heard}");

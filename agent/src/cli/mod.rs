@@ -1,7 +1,7 @@
 //! The command line. Data go to stdout, everything else to stderr.
 
 mod backup;
-mod look;
+mod inspect;
 
 use std::{
     collections::BTreeMap,
@@ -15,27 +15,27 @@ use std::{
 
 use clap::{CommandFactory, Parser, Subcommand};
 use grayfin_proto::{
-    calling::{self, chain},
+    client::{self, error_chain},
     command_line::{self, for_stderr},
-    running::{self, system_ms},
+    {clock::system_ms, logging},
 };
 use grayfin_types::{ClusterId, Code};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    canary::{Canaries, Limits, Site},
-    config::{Appearance, Error, Installation, Settings},
+    canary::{Canaries, CanaryCluster, CanaryTimeouts},
+    config::{AgentConfig, Error, Installation, PsIdentity},
     ddb::accounts::Credentials,
     joining::{
         self, leave,
-        request::{self, Caller, new_certificate},
+        request::{self, AgentClient, new_certificate},
     },
     ledger::{self, Ledger},
-    probe::{Looks, ProbedNodes, Prober, exposed_backups, for_steps::Nodes},
+    probe::{ProbedNodes, Prober, Probers, exposed_backups, node_control::NodeControl},
     process::Owner,
-    serve::{self, Hands},
+    serve::{self, Backends},
     steps::HostSteps,
-    terminal::{Config, Failure, SERVICE, load, misfit, plain_output, probers, runtime},
+    terminal::{CliError, ConfigArg, SERVICE, load, misfit, plain_output, probers, runtime},
     threads,
 };
 
@@ -44,7 +44,7 @@ use crate::{
 #[command(name = "grayfin-agent", version, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    wish: command_line::Wish,
+    wish: command_line::LanguageOption,
     #[command(subcommand)]
     command: Command,
 }
@@ -55,21 +55,21 @@ const EXIT_CODES: &str = "Exit codes: 0 done; 1 refused or failed; 2 bad command
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the host agent.
-    Run(Config),
+    Run(ConfigArg),
     /// Join the coordinators: finds DolphinDB on this machine, and restarts nothing.
-    Join(Box<joining::Join>),
+    Join(Box<joining::JoinArgs>),
     /// Undo `join`: DolphinDB stays as it is.
-    Leave(leave::Leave),
+    Leave(leave::LeaveArgs),
     /// Check that the configuration, the certificate and the connection to the coordinators work.
-    CheckConfig(Config),
+    CheckConfig(ConfigArg),
     /// Check whether DolphinDB answers as a rollout needs it; changes nothing.
-    Doctor(look::Ask),
+    Doctor(inspect::DoctorArgs),
     /// List, verify and restore backups of this host.
     #[command(subcommand)]
-    Backup(backup::Verb),
+    Backup(backup::BackupCommand),
     /// Check that no row of the canary was lost.
     #[command(subcommand)]
-    Canary(look::CanaryVerb),
+    Canary(inspect::CanaryCommand),
     /// List the fail points of this build.
     #[command(hide = true)]
     FailPoints,
@@ -81,7 +81,7 @@ enum Command {
     },
     /// Fail while a rollout works on this host; asked before Grayfin is removed.
     #[command(hide = true)]
-    Idle(Config),
+    Idle(ConfigArg),
 }
 
 /// Runs the program with its arguments, the program's name first.
@@ -131,16 +131,16 @@ fn in_our_words(mut refused: clap::Error) -> clap::Error {
     refused
 }
 
-fn dispatch(command: &Command) -> Result<(), Failure> {
+fn dispatch(command: &Command) -> Result<(), CliError> {
     grayfin_proto::certificate_files::install_provider();
     match command {
         Command::Run(config) => run_agent(&config.file()),
         Command::Join(join) => joining::run(join),
         Command::Leave(leave) => leave::run(leave),
         Command::CheckConfig(config) => check_config(&config.file()),
-        Command::Doctor(ask) => look::doctor(ask),
+        Command::Doctor(ask) => inspect::doctor(ask),
         Command::Backup(verb) => backup::run(verb),
-        Command::Canary(verb) => look::canary(verb),
+        Command::Canary(verb) => inspect::canary(verb),
         Command::FailPoints => {
             let mut out = io::stdout().lock();
             for name in ledger::fail_points() {
@@ -151,7 +151,7 @@ fn dispatch(command: &Command) -> Result<(), Failure> {
         Command::Generate { share } => {
             let command = definition();
             command_line::write_manual(&command, share).map_err(|e| {
-                Failure::usage(None, format!("write below `{}`: {e}", share.display()))
+                CliError::usage(None, format!("write below `{}`: {e}", share.display()))
             })
         }
         Command::Idle(config) => request::ensure_idle(&config.config),
@@ -159,7 +159,7 @@ fn dispatch(command: &Command) -> Result<(), Failure> {
 }
 
 /// Prints a document for programs.
-fn print_document(document: &serde_json::Value) -> Result<(), Failure> {
+fn print_document(document: &serde_json::Value) -> Result<(), CliError> {
     let line = document.to_string();
     Ok(writeln!(io::stdout(), "{}", command_line::harmless_json(&line))?)
 }
@@ -172,10 +172,10 @@ fn print_document(document: &serde_json::Value) -> Result<(), Failure> {
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
 /// Runs the host agent until a signal or an error ends it.
-fn run_agent(config: &Path) -> Result<(), Failure> {
-    running::start_logging();
-    let usage = |e: Error| Failure::usage(Some(e.code()), chain(&e));
-    Appearance::own().check().map_err(usage)?;
+fn run_agent(config: &Path) -> Result<(), CliError> {
+    logging::start_logging();
+    let usage = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
+    PsIdentity::own().check().map_err(usage)?;
     let settings = load(config)?;
     settings.tls.check().map_err(|e| misfit(config, &e))?;
     let generation = settings.check_identity().map_err(usage)?;
@@ -184,12 +184,12 @@ fn run_agent(config: &Path) -> Result<(), Failure> {
     let probers = probers(&settings)?;
     let ended = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())
-            .map_err(|e| Failure::internal(format!("wait for signals: {e}")))?;
+            .map_err(|e| CliError::internal(format!("wait for signals: {e}")))?;
         let mut interrupt = signal(SignalKind::interrupt())
-            .map_err(|e| Failure::internal(format!("wait for signals: {e}")))?;
+            .map_err(|e| CliError::internal(format!("wait for signals: {e}")))?;
         tokio::select! {
             ended = serve::serve(Arc::clone(&settings), generation, hands(&settings, probers)) => {
-                ended.map_err(|e| Failure::refused(e.code(), &e))
+                ended.map_err(|e| CliError::refused(e.code(), &e))
             }
             _ = terminate.recv() => told_to_end(),
             _ = interrupt.recv() => told_to_end(),
@@ -199,7 +199,7 @@ fn run_agent(config: &Path) -> Result<(), Failure> {
     ended
 }
 
-fn told_to_end() -> Result<(), Failure> {
+fn told_to_end() -> Result<(), CliError> {
     tracing::info!(
         "the host agent stops, as a signal asked; DolphinDB's nodes and an open lock stay as they are"
     );
@@ -208,28 +208,28 @@ fn told_to_end() -> Result<(), Failure> {
 
 /// What observes and acts on this host.
 fn hands(
-    settings: &Arc<Settings>,
+    settings: &Arc<AgentConfig>,
     probers: BTreeMap<ClusterId, Prober>,
-) -> Hands<
+) -> Backends<
     HostSteps,
-    Looks,
+    Probers,
     impl FnOnce(&Arc<Ledger>, tokio::sync::mpsc::Sender<grayfin_proto::v1::CanaryReport>) -> Canaries
     + use<>,
 > {
     let nodes = probers.iter().map(|(cluster, prober)| {
-        let nodes: Arc<dyn Nodes> = Arc::new(ProbedNodes::new(prober.clone()));
+        let nodes: Arc<dyn NodeControl> = Arc::new(ProbedNodes::new(prober.clone()));
         (cluster.clone(), nodes)
     });
-    let look = Looks::new(probers.clone());
+    let look = Probers::new(probers.clone());
     let (host, state_dir) = (settings.host.clone(), settings.state_dir.clone());
-    Hands {
+    Backends {
         executor: Arc::new(HostSteps::new(nodes.collect())),
         look: Arc::new(look),
         canary: move |ledger: &Arc<Ledger>, reports| {
             let sites = probers.into_iter().map(|(cluster, prober)| {
                 let ledger = Arc::clone(ledger);
                 let held = move || ledger.state(|state| state.lock.is_some());
-                (cluster, Site::new(prober, Limits::default(), held))
+                (cluster, CanaryCluster::new(prober, CanaryTimeouts::default(), held))
             });
             Canaries::new(host, &state_dir, sites.collect(), reports)
         },
@@ -240,10 +240,10 @@ fn hands(
 // `grayfin-agent check-config`: whether the file can be read, and whether what it says works.
 
 /// Prints what holds, warns of what is not there yet, and fails for what cannot work.
-fn check_config(file: &Path) -> Result<(), Failure> {
-    let bad = |e: Error| Failure::usage(Some(e.code()), chain(&e));
+fn check_config(file: &Path) -> Result<(), CliError> {
+    let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     let settings = load(file)?;
-    Appearance::own().check().map_err(bad)?;
+    PsIdentity::own().check().map_err(bad)?;
     settings.tls.check().map_err(|e| misfit(file, &e))?;
     let generation = settings.check_identity().map_err(bad)?;
     let mut out = plain_output();
@@ -265,7 +265,7 @@ fn check_config(file: &Path) -> Result<(), Failure> {
             warn(&format!("`backup_dir` of `{}`: {}", one.cluster, exposed.detail));
         }
         if let Some(Err(unknown)) = one.user.as_deref().map(Owner::named) {
-            warn(&format!("`user` of `{}`: {}", one.cluster, chain(&unknown)));
+            warn(&format!("`user` of `{}`: {}", one.cluster, error_chain(&unknown)));
         }
         let credentials = Credentials::new(one.credentials_file.clone());
         credentials.refresh();
@@ -311,12 +311,12 @@ fn warn(words: &str) {
 }
 
 /// Calls each coordinator. One that is away is no mistake in the file; one that refuses this host is.
-fn call(settings: &Settings, out: &mut impl Write) -> Result<(), Failure> {
-    if let Some(bad) = settings.coordinators.iter().find_map(|it| calling::read_address(it).err()) {
+fn call(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
+    if let Some(bad) = settings.coordinators.iter().find_map(|it| client::read_address(it).err()) {
         let words = format!("`coordinators` of `{}`: {bad}", settings.file.display());
-        return Err(Failure::usage(Some(Code::ConfigUnreadable), words));
+        return Err(CliError::usage(Some(Code::ConfigUnreadable), words));
     }
-    let (runtime, caller) = (runtime()?, Caller::new(settings));
+    let (runtime, caller) = (runtime()?, AgentClient::new(settings));
     let (mut accepted, mut refused) = (false, Vec::new());
     for address in &settings.coordinators {
         match runtime.block_on(caller.greet(address)) {
@@ -343,7 +343,7 @@ fn call(settings: &Settings, out: &mut impl Write) -> Result<(), Failure> {
         )?;
         return Ok(());
     }
-    Err(Failure::usage(Some(Code::BadIdentity), refused.join("; ")))
+    Err(CliError::usage(Some(Code::BadIdentity), refused.join("; ")))
 }
 
 #[cfg(test)]
@@ -351,7 +351,7 @@ pub(crate) mod tests {
     use std::fs::{self, File};
 
     use grayfin_proto::{
-        certificate_files::{self, Revoked},
+        certificate_files::{self, RevocationFile},
         certificates::{self, Identity},
     };
     use grayfin_types::Generation;
@@ -380,7 +380,7 @@ pub(crate) mod tests {
 
     #[test]
     fn an_error_names_the_page_of_its_code() {
-        let mut failure = Failure::usage(Some(Code::ForbiddenName), "no".to_owned());
+        let mut failure = CliError::usage(Some(Code::ForbiddenName), "no".to_owned());
         let text = failure.text();
         assert!(text.starts_with("error: GF0104 no\nhint: `grayfin help GF0104` "), "{text}");
         failure.code = None;
@@ -405,7 +405,7 @@ pub(crate) mod tests {
         let with_tls = format!("{plain}[installation.database_tls]\nca = \"{at}/ca.pem\"\n");
         let in_part = format!("{with_tls}controllers_only = true\n");
         for (text, warns) in [(plain, true), (with_tls, false), (in_part, true)] {
-            let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
+            let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
             let log = folder.path().join("log");
             let file = File::create(&log).unwrap();
             let logger = tracing_subscriber::fmt().with_ansi(false).with_writer(file).finish();
@@ -425,14 +425,14 @@ pub(crate) mod tests {
         certificates::make_ca(folder.path()).unwrap();
         certificates::issue(folder.path(), &identity, &folder.path().join("agent")).unwrap();
         let file = |name: &str| folder.path().join(name);
-        let files = certificate_files::Files {
+        let files = certificate_files::TlsFiles {
             ca: file("ca.pem"),
             cert: file("agent.pem"),
             key: file("agent.key"),
         };
         // No name has so long a part, so that nobody else is asked for it.
         let address = format!("{}:7430", "x".repeat(64));
-        let caller = Caller { files: &files, revoked: Revoked::new(file("revoked")) };
+        let caller = AgentClient { files: &files, revoked: RevocationFile::new(file("revoked")) };
         let asked = runtime().unwrap().block_on(caller.greet(&address));
         let unheard = asked.unwrap_err();
         assert!(unheard.why.contains("does not know the name"), "{}", unheard.why);

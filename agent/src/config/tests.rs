@@ -22,8 +22,8 @@ controller = "ddbcontroller.service"
 node43 = "ddb-node43.service"
 "#;
 
-fn parse(text: &str) -> Result<Settings, Error> {
-    Settings::parse(Path::new("/etc/agent.toml"), text)
+fn parse(text: &str) -> Result<AgentConfig, Error> {
+    AgentConfig::parse(Path::new("/etc/agent.toml"), text)
 }
 
 fn spec(alias: &str, role: grayfin_types::ids::NodeRole) -> grayfin_types::host::NodeSpec {
@@ -46,7 +46,7 @@ fn a_short_file_gets_the_documented_defaults() {
     assert_eq!(one.upgrade_script, Path::new("/srv/dolphindb/server/clusterDemo/upgrade.sh"));
     assert_eq!(one.start_controller, ["bash", "startController.sh"]);
     assert_eq!(one.start_ddb_agent, ["bash", "startAgent.sh"]);
-    assert_eq!(one.stop, StopBy::Signal);
+    assert_eq!(one.stop, StopMethod::Signal);
     assert_eq!(one.upgrade_mode, UpgradeMode::Native);
     assert_eq!(one.units.systemctl, "/lab/systemctl");
     use grayfin_types::ids::NodeRole::{Controller, DataNode, DdbAgent};
@@ -142,7 +142,7 @@ fn a_file_from_an_editor_on_windows_is_read() {
     // A comment in GBK, and a byte-order mark.
     for head in [&b"# \xbf\xd8\xd6\xc6\xbd\xda\xb5\xe3\r\n"[..], b"\xef\xbb\xbf"] {
         std::fs::write(&file, [head, lines.as_bytes()].concat()).unwrap();
-        assert_eq!(Settings::load(&file).unwrap().host.as_str(), "host43");
+        assert_eq!(AgentConfig::load(&file).unwrap().host.as_str(), "host43");
     }
     let error = parse(&GOOD.replace("\"host43\"", "“host43”")).unwrap_err().to_string();
     assert!(error.contains("line 2:") && error.contains("`“` is not `\"`"), "{error}");
@@ -152,16 +152,16 @@ fn a_file_from_an_editor_on_windows_is_read() {
 fn the_word_that_the_stop_script_kills_by_is_refused_where_it_is_ours() {
     let error = parse(&GOOD.replace("/srv/grayfin/state", "/srv/DolphinDB/state")).unwrap_err();
     assert_eq!(error.code(), Code::ForbiddenName);
-    let clean = Appearance {
+    let clean = PsIdentity {
         user: "root".to_owned(),
         executable: PathBuf::from("/usr/bin/grayfin-agent"),
         arguments: vec!["grayfin-agent".to_owned(), "run".to_owned()],
     };
     assert!(clean.check().is_ok());
     let word = || "x-dolphindb".to_owned();
-    let user = Appearance { user: word(), ..clean.clone() };
-    let executable = Appearance { executable: word().into(), ..clean.clone() };
-    let arguments = Appearance { arguments: vec![word()], ..clean };
+    let user = PsIdentity { user: word(), ..clean.clone() };
+    let executable = PsIdentity { executable: word().into(), ..clean.clone() };
+    let arguments = PsIdentity { arguments: vec![word()], ..clean };
     for bad in [user, executable, arguments] {
         assert_eq!(bad.check().unwrap_err().code(), Code::ForbiddenName, "{bad:?}");
     }
@@ -185,7 +185,7 @@ fn who_has_another_hosts_certificate_reads_how_to_get_the_right_one() {
 #[test]
 fn the_shipped_file_says_what_holds_without_it() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config/agent.toml");
-    let shipped = Settings::load(&file).unwrap();
+    let shipped = AgentConfig::load(&file).unwrap();
     let one = shipped.installations.first().unwrap();
     let plain = parse(GOOD).unwrap();
     let other = plain.installations.first().unwrap();
@@ -200,10 +200,10 @@ fn the_shipped_file_says_what_holds_without_it() {
     assert_eq!(one.stop, other.stop);
     assert_eq!(one.units.systemctl, "systemctl");
     let text = std::fs::read_to_string(&file).unwrap();
-    let error = toml::from_str::<Fragment>(&text.replace("host =", "colour =")).unwrap_err();
+    let error = toml::from_str::<RawAgentConfig>(&text.replace("host =", "colour =")).unwrap_err();
     let mut keys = keys_of(error.message());
     let text_bad = text.replace("server_dir =", "colour =");
-    keys.extend(keys_of(toml::from_str::<Fragment>(&text_bad).unwrap_err().message()));
+    keys.extend(keys_of(toml::from_str::<RawAgentConfig>(&text_bad).unwrap_err().message()));
     assert!(keys.len() > 15, "{keys:?}");
     for key in keys {
         let there = [format!("\n{key} ="), format!("[{key}]"), format!(".{key}]")];
@@ -226,11 +226,11 @@ fn a_configuration_of_the_first_builds_is_read() {
         one.units.of(&spec("c1", grayfin_types::ids::NodeRole::Controller)),
         Some("ddbcontroller.service")
     );
-    assert_eq!((&one.stop, one.upgrade_mode), (&StopBy::Signal, UpgradeMode::Native));
+    assert_eq!((&one.stop, one.upgrade_mode), (&StopMethod::Signal, UpgradeMode::Native));
 }
 
 #[test]
 fn this_very_process_can_be_named() {
-    let own = Appearance::own();
+    let own = PsIdentity::own();
     assert!(!own.user.is_empty() && own.executable.is_absolute() && !own.arguments.is_empty());
 }

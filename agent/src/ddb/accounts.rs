@@ -31,9 +31,9 @@ const STRANGE_MAX: u32 = 3;
 /// How long it rests then: the server counts wrong passwords for ten minutes.
 const REST: Duration = Duration::from_secs(600);
 
-/// Why there is no login to use.
+/// Why no database login is available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
+pub enum CredentialsError {
     /// The file cannot be used.
     #[error("{0}")]
     File(String),
@@ -64,27 +64,27 @@ pub enum Unusable {
     Resting(String),
 }
 
-/// The file's form.
+/// The schema of the credentials file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
-    probe: Entry,
-    operate: Entry,
+struct AccountsFile {
+    probe: AccountEntry,
+    operate: AccountEntry,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct AccountEntry {
     user: String,
     password: String,
 }
 
-/// What tells two states of the file apart.
-type Stamp = Option<(u64, u64, i64, i64)>;
+/// File metadata that shows whether the credentials file has changed.
+type AccountsFileStamp = Option<(u64, u64, i64, i64)>;
 
-struct State {
+struct CredentialsState {
     /// None before the first read.
-    stamp: Option<Stamp>,
+    stamp: Option<AccountsFileStamp>,
     logins: Result<BTreeMap<Account, ddb::Login>, String>,
     accounts: BTreeMap<Account, AccountState>,
     /// Functions that an account may not call, with the server's words.
@@ -93,7 +93,7 @@ struct State {
     generation: u64,
 }
 
-impl Default for State {
+impl Default for CredentialsState {
     fn default() -> Self {
         Self {
             stamp: None,
@@ -116,7 +116,7 @@ struct AccountState {
 /// The accounts of one installation.
 pub struct Credentials {
     file: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<CredentialsState>,
     gate: Arc<Semaphore>,
 }
 
@@ -126,9 +126,9 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The right to try one login. Its outcome must be noted before it is dropped.
+/// A permit for one login attempt. Record its outcome before dropping it.
 #[derive(Debug)]
-pub(super) struct Attempt<'a> {
+pub(super) struct LoginAttempt<'a> {
     pub(super) login: ddb::Login,
     pub(super) generation: u64,
     _permit: SemaphorePermit<'a>,
@@ -141,7 +141,7 @@ impl Credentials {
         Self { file, state: Mutex::default(), gate }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, CredentialsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -159,7 +159,12 @@ impl Credentials {
             return;
         }
         let generation = state.generation + 1;
-        *state = State { stamp: Some(stamp), logins, generation, ..State::default() };
+        *state = CredentialsState {
+            stamp: Some(stamp),
+            logins,
+            generation,
+            ..CredentialsState::default()
+        };
     }
 
     /// Returns the user names, as far as the file could be read.
@@ -180,32 +185,37 @@ impl Credentials {
     }
 
     /// Waits for the turn to log in.
-    pub(super) async fn attempt(&self, account: Account) -> Result<Attempt<'_>, Unusable> {
+    pub(super) async fn attempt(
+        &self,
+        account: Account,
+    ) -> Result<LoginAttempt<'_>, CredentialsError> {
         // Looked at before and after the wait: what another login has shown meanwhile counts.
         self.usable(account)?;
         let alone = !self.state().accounts.get(&account).is_some_and(|s| s.proven);
         let permits = if alone { LOGINS_AT_ONCE } else { 1 };
         let permit = self.gate.acquire_many(permits).await;
-        let permit = permit.map_err(|_| Unusable::File("the host agent is ending".to_owned()))?;
+        let permit =
+            permit.map_err(|_| CredentialsError::File("the host agent is ending".to_owned()))?;
         let login = self.usable(account)?;
-        Ok(Attempt { login, generation: self.generation(), _permit: permit })
+        Ok(LoginAttempt { login, generation: self.generation(), _permit: permit })
     }
 
     /// Returns the login if it may be tried.
-    fn usable(&self, account: Account) -> Result<ddb::Login, Unusable> {
+    fn usable(&self, account: Account) -> Result<ddb::Login, CredentialsError> {
         let state = self.state();
-        let logins = state.logins.as_ref().map_err(|why| Unusable::File(why.clone()))?;
+        let logins = state.logins.as_ref().map_err(|why| CredentialsError::File(why.clone()))?;
         let login = logins.get(&account).cloned();
-        let login = login.ok_or_else(|| Unusable::File(format!("no account `{account}`")))?;
+        let login =
+            login.ok_or_else(|| CredentialsError::File(format!("no account `{account}`")))?;
         let standing = state.accounts.get(&account).cloned().unwrap_or_default();
         let rests = standing.rests_until.is_some_and(|until| Instant::now() < until);
         let user = login.user.clone();
         match standing.refused {
             Some(text) if !is_locked(&text) => {
-                Err(Unusable::Refused { user, text, file: self.file.clone() })
+                Err(CredentialsError::Refused { user, text, file: self.file.clone() })
             }
-            Some(text) if rests => Err(Unusable::Locked { user, text }),
-            None if rests => Err(Unusable::Resting(user)),
+            Some(text) if rests => Err(CredentialsError::Locked { user, text }),
+            None if rests => Err(CredentialsError::Resting(user)),
             Some(_) | None => Ok(login),
         }
     }
@@ -341,7 +351,7 @@ fn read(file: &Path) -> Result<BTreeMap<Account, ddb::Login>, String> {
     let bytes =
         std::fs::read(file).map_err(|error| format!("`{shown}` cannot be read: {error}"))?;
     let text = documents::decode(&bytes).text;
-    let parsed: File = toml::from_str(&text).map_err(|error| {
+    let parsed: AccountsFile = toml::from_str(&text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
         let line = before.matches('\n').count() + 1;
         // The error's own message may quote the line.
@@ -386,7 +396,7 @@ mod tests {
         drop(attempt);
         credentials.refresh();
         let error = credentials.attempt(Account::Probe).await.unwrap_err();
-        assert!(matches!(error, Unusable::Refused { .. }), "{error}");
+        assert!(matches!(error, CredentialsError::Refused { .. }), "{error}");
         assert!(credentials.attempt(Account::Operate).await.is_ok(), "the other one is untouched");
         let problems = credentials.problems();
         assert_eq!(problems[0].code, Code::CredentialsRefused);
@@ -423,7 +433,7 @@ mod tests {
         let locked = refusal("The user p is locked. Try again in 10 minutes.");
         credentials.note(Account::Probe, credentials.generation(), Err(&locked));
         let error = credentials.attempt(Account::Probe).await.unwrap_err();
-        assert!(matches!(error, Unusable::Locked { .. }), "{error}");
+        assert!(matches!(error, CredentialsError::Locked { .. }), "{error}");
         assert!(credentials.problems()[0].detail.contains("every ten minutes"));
         let rested = Some(Instant::now());
         credentials.state().accounts.get_mut(&Account::Probe).unwrap().rests_until = rested;
@@ -439,7 +449,7 @@ mod tests {
         assert!(futures_are_pending(&mut second).await);
         credentials.note(Account::Probe, first.generation, Err(&refusal("wrong password")));
         drop(first);
-        assert!(matches!(second.await, Err(Unusable::Refused { .. })));
+        assert!(matches!(second.await, Err(CredentialsError::Refused { .. })));
     }
 
     async fn futures_are_pending<F: Future>(future: &mut std::pin::Pin<&mut F>) -> bool {
@@ -466,7 +476,7 @@ mod tests {
             credentials.note(Account::Probe, generation, Err(&strange("no way")));
         }
         let error = credentials.attempt(Account::Probe).await.unwrap_err();
-        assert!(matches!(error, Unusable::Resting(_)), "{error}");
+        assert!(matches!(error, CredentialsError::Resting(_)), "{error}");
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::{collections::HashMap, future::Future, io, pin::Pin, sync::Arc};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
 use crate::ddb::{
-    Limits,
-    values::{Data, Dictionary, Kind, NULL, NULL_REAL, Table, Value, Vector, widened},
+    ReplyLimits,
+    values::{Data, DataType, Dictionary, NULL, NULL_REAL, Table, Value, Vector, widened},
 };
 
 // ----
@@ -26,16 +26,15 @@ const ARRAY_BIT: u8 = 64;
 /// Set in the type byte of a SYMBOL vector: the base comes along.
 const SYMBOL_BASE_BIT: u8 = 128;
 
-/// Why a reply can't be read.
 #[derive(Debug)]
-pub(super) enum Fault {
+pub(super) enum DecodeError {
     /// The stream broke.
     Io(io::Error),
     /// The bytes are not of the protocol, or beyond a limit.
     Bad(String),
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for DecodeError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
@@ -43,39 +42,39 @@ impl From<io::Error> for Fault {
 
 /// Decodes one object of a reply from bytes that are all there, as hostile ones are in tests. Says
 /// in words what is wrong with them.
-pub async fn decode(mut bytes: &[u8], little: bool, limits: &Limits) -> Result<Value, String> {
+pub async fn decode(mut bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, String> {
     Decoder::new(&mut bytes, little, limits).object(0).await.map_err(|fault| match fault {
-        Fault::Io(error) => error.to_string(),
-        Fault::Bad(what) => what,
+        DecodeError::Io(error) => error.to_string(),
+        DecodeError::Bad(what) => what,
     })
 }
 
 /// Shorthand for a fault.
-fn bad<T>(what: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault::Bad(what.into()))
+fn bad<T>(what: impl Into<String>) -> Result<T, DecodeError> {
+    Err(DecodeError::Bad(what.into()))
 }
 
 /// Reads one reply's objects.
 pub(super) struct Decoder<'a, R> {
     reader: &'a mut R,
     little: bool,
-    limits: &'a Limits,
+    limits: &'a ReplyLimits,
     /// Bytes of memory left for this reply.
     budget: usize,
     /// Symbol bases of the table that is being read.
     bases: HashMap<i32, Arc<Vec<String>>>,
 }
 
-pub(super) type Boxed<'f, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'f>>;
+pub(super) type Boxed<'f, T> = Pin<Box<dyn Future<Output = Result<T, DecodeError>> + Send + 'f>>;
 
 impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     /// Begins to read.
-    pub(super) fn new(reader: &'a mut R, little: bool, limits: &'a Limits) -> Self {
+    pub(super) fn new(reader: &'a mut R, little: bool, limits: &'a ReplyLimits) -> Self {
         Self { reader, little, limits, budget: limits.reply_bytes, bases: HashMap::new() }
     }
 
     /// Takes memory from the budget.
-    fn charge(&mut self, bytes: usize) -> Result<(), Fault> {
+    fn charge(&mut self, bytes: usize) -> Result<(), DecodeError> {
         match self.budget.checked_sub(bytes) {
             Some(left) => {
                 self.budget = left;
@@ -107,7 +106,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads `N` bytes and puts the lowest first, as little-endian nodes send them.
-    async fn ordered<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
+    async fn ordered<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let mut bytes = [0; N];
         self.reader.read_exact(&mut bytes).await?;
         if !self.little {
@@ -117,38 +116,38 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads the word in front of an object: type and form.
-    async fn word(&mut self) -> Result<(u8, u8), Fault> {
+    async fn word(&mut self) -> Result<(u8, u8), DecodeError> {
         let [code, form]: [u8; 2] = self.ordered().await?;
         Ok((code, form))
     }
 
     /// Reads a 32-bit number.
-    async fn i32(&mut self) -> Result<i32, Fault> {
+    async fn i32(&mut self) -> Result<i32, DecodeError> {
         Ok(i32::from_le_bytes(self.ordered().await?))
     }
 
     /// Reads a count that must not be negative.
-    async fn count(&mut self, what: &str) -> Result<usize, Fault> {
+    async fn count(&mut self, what: &str) -> Result<usize, DecodeError> {
         let count = self.i32().await?;
         usize::try_from(count).or_else(|_| bad(format!("{count} {what}")))
     }
 
     /// Finds a type by its byte.
-    fn kind(code: u8) -> Result<Kind, Fault> {
-        Kind::from_code(code).map_or_else(|| bad(format!("unknown type {code}")), Ok)
+    fn kind(code: u8) -> Result<DataType, DecodeError> {
+        DataType::from_code(code).map_or_else(|| bad(format!("unknown type {code}")), Ok)
     }
 
     /// Reads a scalar after its word.
-    async fn scalar(&mut self, code: u8) -> Result<Vector, Fault> {
+    async fn scalar(&mut self, code: u8) -> Result<Vector, DecodeError> {
         let kind = Self::kind(code)?;
         self.pass_scale(kind).await?;
-        let data = if kind == Kind::Function {
+        let data = if kind == DataType::Function {
             // One byte says what sort of function it is.
             self.bytes(1).await?;
             Data::Text(vec![self.text().await?])
-        } else if kind == Kind::Any {
+        } else if kind == DataType::Any {
             return bad("a scalar of type ANY");
-        } else if kind == Kind::Void {
+        } else if kind == DataType::Void {
             // Unlike an element of a VOID vector, the scalar has a byte.
             Data::Whole(self.fixed(1, |[_]| NULL).await?)
         } else {
@@ -158,15 +157,15 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Decimals carry their scale in front of their values.
-    async fn pass_scale(&mut self, kind: Kind) -> Result<(), Fault> {
-        if matches!(kind, Kind::Decimal32 | Kind::Decimal64 | Kind::Decimal128) {
+    async fn pass_scale(&mut self, kind: DataType) -> Result<(), DecodeError> {
+        if matches!(kind, DataType::Decimal32 | DataType::Decimal64 | DataType::Decimal128) {
             self.i32().await?;
         }
         Ok(())
     }
 
     /// Reads a vector with its word, as columns, labels and keys are.
-    async fn inner_vector(&mut self, depth: usize) -> Result<Vector, Fault> {
+    async fn inner_vector(&mut self, depth: usize) -> Result<Vector, DecodeError> {
         let (code, form) = self.word().await?;
         if form != 1 {
             return bad(format!("form {form} where a vector must be"));
@@ -175,7 +174,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads rows, columns and the elements of a vector.
-    async fn vector(&mut self, code: u8, depth: usize) -> Result<Vector, Fault> {
+    async fn vector(&mut self, code: u8, depth: usize) -> Result<Vector, DecodeError> {
         let rows = self.count("rows").await?;
         let columns = self.count("columns").await?;
         self.body(code, rows, columns, depth).await
@@ -189,9 +188,9 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         rows: usize,
         columns: usize,
         depth: usize,
-    ) -> Result<Vector, Fault> {
+    ) -> Result<Vector, DecodeError> {
         if code & SYMBOL_BASE_BIT != 0 {
-            return if code == SYMBOL_BASE_BIT | Kind::Symbol.code() {
+            return if code == SYMBOL_BASE_BIT | DataType::Symbol.code() {
                 self.symbols(rows).await
             } else {
                 bad(format!("unknown type {code}"))
@@ -210,48 +209,53 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads the elements of a type.
-    async fn elements(&mut self, kind: Kind, count: usize, depth: usize) -> Result<Data, Fault> {
+    async fn elements(
+        &mut self,
+        kind: DataType,
+        count: usize,
+        depth: usize,
+    ) -> Result<Data, DecodeError> {
         Ok(match kind {
-            Kind::Void => {
+            DataType::Void => {
                 // No bytes follow, so only the budget bounds what a reader makes of them.
                 self.charge(count.saturating_mul(VOID_COST))?;
                 Data::Whole(vec![NULL; count])
             }
-            Kind::Bool => {
+            DataType::Bool => {
                 let flag = |[byte]: [u8; 1]| if byte == 128 { NULL } else { (byte != 0).into() };
                 Data::Whole(self.fixed(count, flag).await?)
             }
-            Kind::Char => {
+            DataType::Char => {
                 let number = |bytes| widened(i8::from_le_bytes(bytes), i8::MIN);
                 Data::Whole(self.fixed(count, number).await?)
             }
-            Kind::Short => {
+            DataType::Short => {
                 let number = |bytes| widened(i16::from_le_bytes(bytes), i16::MIN);
                 Data::Whole(self.fixed(count, number).await?)
             }
-            Kind::Int
-            | Kind::Date
-            | Kind::Month
-            | Kind::Time
-            | Kind::Minute
-            | Kind::Second
-            | Kind::Datetime
-            | Kind::DateHour => {
+            DataType::Int
+            | DataType::Date
+            | DataType::Month
+            | DataType::Time
+            | DataType::Minute
+            | DataType::Second
+            | DataType::Datetime
+            | DataType::DateHour => {
                 let number = |bytes| widened(i32::from_le_bytes(bytes), i32::MIN);
                 Data::Whole(self.fixed(count, number).await?)
             }
-            Kind::Long | Kind::Timestamp | Kind::Nanotime | Kind::Nanotimestamp => {
+            DataType::Long | DataType::Timestamp | DataType::Nanotime | DataType::Nanotimestamp => {
                 Data::Whole(self.fixed(count, i64::from_le_bytes).await?)
             }
-            Kind::Float => Data::Real(self.fixed(count, real).await?),
-            Kind::Double => Data::Real(self.fixed(count, f64::from_le_bytes).await?),
-            Kind::Symbol | Kind::Text => Data::Text(self.texts(count).await?),
-            Kind::Uuid => {
+            DataType::Float => Data::Real(self.fixed(count, real).await?),
+            DataType::Double => Data::Real(self.fixed(count, f64::from_le_bytes).await?),
+            DataType::Symbol | DataType::Text => Data::Text(self.texts(count).await?),
+            DataType::Uuid => {
                 let ids = self.fixed(count, u128::from_le_bytes).await?;
                 self.charge(count.saturating_mul(TEXT_COST + UUID_LENGTH))?;
                 Data::Text(ids.into_iter().map(uuid_text).collect())
             }
-            Kind::Any => {
+            DataType::Any => {
                 let mut values = Vec::new();
                 for _ in 0..count {
                     self.charge(size_of::<Value>())?;
@@ -259,7 +263,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
                 }
                 Data::Any(values)
             }
-            Kind::Blob => {
+            DataType::Blob => {
                 for _ in 0..count {
                     let length = self.count("bytes").await?;
                     self.charge(size_of::<i32>())?;
@@ -267,17 +271,19 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
                 }
                 Data::Unread(count)
             }
-            Kind::Decimal32 => self.unread(count, 4).await?,
-            Kind::Decimal64 | Kind::Duration => self.unread(count, 8).await?,
-            Kind::Decimal128 | Kind::IpAddr | Kind::Int128 | Kind::Complex | Kind::Point => {
-                self.unread(count, 16).await?
-            }
-            Kind::Function => return bad("a vector of functions"),
+            DataType::Decimal32 => self.unread(count, 4).await?,
+            DataType::Decimal64 | DataType::Duration => self.unread(count, 8).await?,
+            DataType::Decimal128
+            | DataType::IpAddr
+            | DataType::Int128
+            | DataType::Complex
+            | DataType::Point => self.unread(count, 16).await?,
+            DataType::Function => return bad("a vector of functions"),
         })
     }
 
     /// Reads past elements of so many bytes each.
-    async fn unread(&mut self, count: usize, width: usize) -> Result<Data, Fault> {
+    async fn unread(&mut self, count: usize, width: usize) -> Result<Data, DecodeError> {
         self.bytes(count.saturating_mul(width)).await?;
         Ok(Data::Unread(count))
     }
@@ -287,7 +293,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         &mut self,
         count: usize,
         convert: fn([u8; N]) -> T,
-    ) -> Result<Vec<T>, Fault> {
+    ) -> Result<Vec<T>, DecodeError> {
         let mut values = Vec::new();
         let mut buffer = vec![0; STRIDE.min(count.saturating_mul(N))];
         let mut left = count;
@@ -308,18 +314,18 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads bytes as they are.
-    async fn bytes(&mut self, count: usize) -> Result<Vec<u8>, Fault> {
+    async fn bytes(&mut self, count: usize) -> Result<Vec<u8>, DecodeError> {
         self.fixed(count, |[byte]| byte).await
     }
 
     /// Reads a text up to its NUL.
-    async fn text(&mut self) -> Result<String, Fault> {
+    async fn text(&mut self) -> Result<String, DecodeError> {
         let mut bytes = Vec::new();
         self.charge(TEXT_COST)?;
         loop {
             let arrived = self.reader.fill_buf().await?;
             if arrived.is_empty() {
-                return Err(Fault::Io(io::ErrorKind::UnexpectedEof.into()));
+                return Err(DecodeError::Io(io::ErrorKind::UnexpectedEof.into()));
             }
             let end = arrived.iter().position(|&byte| byte == 0);
             let part = arrived.get(..end.unwrap_or(arrived.len())).unwrap_or_default();
@@ -340,7 +346,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads texts.
-    async fn texts(&mut self, count: usize) -> Result<Vec<String>, Fault> {
+    async fn texts(&mut self, count: usize) -> Result<Vec<String>, DecodeError> {
         let mut texts = Vec::new();
         for _ in 0..count {
             texts.push(self.text().await?);
@@ -349,7 +355,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads a SYMBOL vector with its base.
-    async fn symbols(&mut self, rows: usize) -> Result<Vector, Fault> {
+    async fn symbols(&mut self, rows: usize) -> Result<Vector, DecodeError> {
         let id = self.i32().await?;
         let size = self.count("symbols").await?;
         let known = self.bases.get(&id).filter(|_| size == 0).cloned();
@@ -371,14 +377,26 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             self.charge(TEXT_COST + text.len())?;
             texts.push(text.clone());
         }
-        Ok(Vector { kind: Kind::Symbol, data: Data::Text(texts) })
+        Ok(Vector { kind: DataType::Symbol, data: Data::Text(texts) })
     }
 
     /// Reads past an array vector: blocks of row counts and values.
-    async fn pass_arrays(&mut self, kind: Kind, rows: usize, cells: usize) -> Result<(), Fault> {
+    async fn pass_arrays(
+        &mut self,
+        kind: DataType,
+        rows: usize,
+        cells: usize,
+    ) -> Result<(), DecodeError> {
         let (mut rows, mut cells_left) = (rows, cells);
         while rows > 0 {
-            if matches!(kind, Kind::Text | Kind::Symbol | Kind::Any | Kind::Blob | Kind::Function) {
+            if matches!(
+                kind,
+                DataType::Text
+                    | DataType::Symbol
+                    | DataType::Any
+                    | DataType::Blob
+                    | DataType::Function
+            ) {
                 return bad(format!("an array vector of type {}", kind.code()));
             }
             let block = usize::from(u16::from_le_bytes(self.ordered().await?));
@@ -405,7 +423,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads a matrix after its word, and forgets what is in it.
-    async fn matrix(&mut self, depth: usize) -> Result<Value, Fault> {
+    async fn matrix(&mut self, depth: usize) -> Result<Value, DecodeError> {
         let labels = self.bytes(1).await?.first().copied().unwrap_or(0);
         for bit in [1, 2] {
             if labels & bit != 0 {
@@ -425,7 +443,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads a dictionary after its word.
-    async fn dictionary(&mut self, depth: usize) -> Result<Dictionary, Fault> {
+    async fn dictionary(&mut self, depth: usize) -> Result<Dictionary, DecodeError> {
         let keys = self.inner_vector(depth).await?;
         let values = self.inner_vector(depth).await?;
         if keys.len() == values.len() {
@@ -436,7 +454,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads a table after its word.
-    async fn table(&mut self, depth: usize) -> Result<Table, Fault> {
+    async fn table(&mut self, depth: usize) -> Result<Table, DecodeError> {
         let rows = self.count("rows").await?;
         let width = self.count("columns").await?;
         if width > self.limits.columns {
@@ -484,7 +502,7 @@ const UNSUPPORTED: &str = "this type of argument is not supported";
 pub(super) fn encode_value(out: &mut Vec<u8>, value: &Value) -> Result<(), &'static str> {
     match value {
         Value::Nothing => {
-            out.extend([Kind::Void.code(), SCALAR, 0]);
+            out.extend([DataType::Void.code(), SCALAR, 0]);
             Ok(())
         }
         Value::Scalar(vector) => {
@@ -528,7 +546,7 @@ fn whole_table(out: &mut Vec<u8>, table: &Table) -> Result<(), &'static str> {
 fn elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     match &vector.data {
         Data::Whole(numbers) => numbers.iter().try_for_each(|one| whole(out, vector.kind, *one)),
-        Data::Text(texts) if vector.kind == Kind::Text => {
+        Data::Text(texts) if vector.kind == DataType::Text => {
             texts.iter().try_for_each(|one| text(out, one))
         }
         Data::Real(_) | Data::Text(_) | Data::Any(_) | Data::Unread(_) => Err(UNSUPPORTED),
@@ -536,13 +554,13 @@ fn elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
 }
 
 /// Appends a whole number as its type has it.
-fn whole(out: &mut Vec<u8>, kind: Kind, number: i64) -> Result<(), &'static str> {
-    if matches!(kind, Kind::Long | Kind::Timestamp) {
+fn whole(out: &mut Vec<u8>, kind: DataType, number: i64) -> Result<(), &'static str> {
+    if matches!(kind, DataType::Long | DataType::Timestamp) {
         out.extend(number.to_le_bytes());
-    } else if kind == Kind::Int {
+    } else if kind == DataType::Int {
         let number = i32::try_from(number).map_err(|_| "a number that is no INT")?;
         out.extend(number.to_le_bytes());
-    } else if kind == Kind::Bool {
+    } else if kind == DataType::Bool {
         out.push(u8::from(number != 0));
     } else {
         return Err(UNSUPPORTED);

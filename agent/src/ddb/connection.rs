@@ -2,15 +2,15 @@
 
 use std::{fmt, io, time::Duration};
 
-use grayfin_proto::outgoing;
+use grayfin_proto::dial;
 use tokio::io::{
     AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadHalf, WriteHalf,
 };
 
 use crate::ddb::{
-    Endpoint, Error, Limits, Tag, Tls,
-    catalogue::{Form, Function, Partial, Script},
-    codec::{self, Decoder, Fault},
+    Endpoint, Error, RedirectTag, ReplyLimits, Tls,
+    catalogue::{Function, PartialApplication, ResponseSchema, Script},
+    codec::{self, DecodeError, Decoder},
     means_wrong_credentials,
     values::Value,
 };
@@ -54,21 +54,21 @@ impl fmt::Debug for Login {
     }
 }
 
-/// How a call is made.
+/// Timeout, priority and size limits of one call.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct CallOptions {
     /// The answer must be there in this time.
     pub deadline: Duration,
     /// Goes past busy workers: for probes.
     pub urgent: bool,
     /// What the reply may cost.
-    pub limits: Limits,
+    pub limits: ReplyLimits,
 }
 
-impl Call {
+impl CallOptions {
     /// An ordinary call.
     pub fn plain(deadline: Duration) -> Self {
-        Self { deadline, urgent: false, limits: Limits::default() }
+        Self { deadline, urgent: false, limits: ReplyLimits::default() }
     }
 
     /// A probe, which a busy node answers too.
@@ -130,7 +130,7 @@ impl Connection {
     /// Makes the byte stream.
     async fn dial(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Box<dyn Stream>, Error> {
         let io = |what, source| Error::Io { endpoint: endpoint.clone(), what, source };
-        let tcp = outgoing::connect((endpoint.host.as_str(), endpoint.port))
+        let tcp = dial::connect((endpoint.host.as_str(), endpoint.port))
             .await
             .map_err(|error| io("connect to", error))?;
         tcp.set_nodelay(true).map_err(|error| io("connect to", error))?;
@@ -166,7 +166,7 @@ impl Connection {
             }
             body = format!("connect\nlogin\n{user}\n{password}\nfalse");
         }
-        let limits = Limits::default();
+        let limits = ReplyLimits::default();
         let request = format!("API 0 {} / {FLAG_CLIENT}_1_4_2\n{body}", body.len());
         connection.send(request.as_bytes()).await?;
         match (connection.reply(&limits, true).await, login) {
@@ -200,7 +200,7 @@ impl Connection {
     }
 
     /// Runs a script and returns its last value.
-    pub async fn script(&mut self, script: &Script, call: &Call) -> Result<Value, Error> {
+    pub async fn script(&mut self, script: &Script, call: &CallOptions) -> Result<Value, Error> {
         self.run_text(script.source(), call).await
     }
 
@@ -209,7 +209,7 @@ impl Connection {
         &mut self,
         function: &Function,
         arguments: &[Value],
-        call: &Call,
+        call: &CallOptions,
     ) -> Result<Value, Error> {
         let value = self.call_name(function.name, arguments, call).await?;
         self.checked(function, value)
@@ -218,9 +218,9 @@ impl Connection {
     /// Calls a function whose first arguments are in its text.
     pub async fn partial(
         &mut self,
-        partial: &Partial,
+        partial: &PartialApplication,
         arguments: &[Value],
-        call: &Call,
+        call: &CallOptions,
     ) -> Result<Value, Error> {
         let value = self.call_name(partial.text(), arguments, call).await?;
         self.checked(partial.function, value)
@@ -231,13 +231,17 @@ impl Connection {
             Ok(()) => Ok(value),
             Err(lacks) => {
                 let (endpoint, function) = (self.endpoint.clone(), function.name);
-                let form = Box::new(Form::of(&value));
+                let form = Box::new(ResponseSchema::of(&value));
                 Err(Error::Form { endpoint, function, lacks, form, excerpt: value.excerpt() })
             }
         }
     }
 
-    pub(super) async fn run_text(&mut self, source: &str, call: &Call) -> Result<Value, Error> {
+    pub(super) async fn run_text(
+        &mut self,
+        source: &str,
+        call: &CallOptions,
+    ) -> Result<Value, Error> {
         let body = format!("script\n{source}");
         self.request(&body, &[], call).await
     }
@@ -246,7 +250,7 @@ impl Connection {
         &mut self,
         name: &str,
         arguments: &[Value],
-        call: &Call,
+        call: &CallOptions,
     ) -> Result<Value, Error> {
         let mut encoded = Vec::new();
         for argument in arguments {
@@ -258,7 +262,12 @@ impl Connection {
     }
 
     /// Sends a request and reads its reply, within the deadline.
-    async fn request(&mut self, body: &str, tail: &[u8], call: &Call) -> Result<Value, Error> {
+    async fn request(
+        &mut self,
+        body: &str,
+        tail: &[u8],
+        call: &CallOptions,
+    ) -> Result<Value, Error> {
         if !self.usable {
             return Err(Error::Closed { endpoint: self.endpoint.clone() });
         }
@@ -297,7 +306,7 @@ impl Connection {
     }
 
     /// Reads one reply.
-    async fn reply(&mut self, limits: &Limits, connecting: bool) -> Result<Value, Error> {
+    async fn reply(&mut self, limits: &ReplyLimits, connecting: bool) -> Result<Value, Error> {
         let header = self.header(limits).await?;
         let mut words = header.split(' ');
         let (session, objects, endian) = (words.next(), words.next(), words.next());
@@ -323,7 +332,7 @@ impl Connection {
         let status = self.line(limits.error_bytes, "an error line").await?;
         if status.trim_end_matches('\r') != "OK" {
             let text = status.trim_end_matches('\r').to_owned();
-            let tag = Tag::parse(&text);
+            let tag = RedirectTag::parse(&text);
             return Err(Error::Server { endpoint: self.endpoint.clone(), text, tag });
         }
         match objects {
@@ -331,8 +340,8 @@ impl Connection {
             "1" => {
                 let read = Decoder::new(&mut self.reader, little, limits).object(0).await;
                 read.map_err(|fault| match fault {
-                    Fault::Io(error) => self.io("read from", error),
-                    Fault::Bad(what) => self.protocol(what),
+                    DecodeError::Io(error) => self.io("read from", error),
+                    DecodeError::Bad(what) => self.protocol(what),
                 })
             }
             other => Err(self.protocol(format!("`{}` objects", shown(other)))),
@@ -340,7 +349,7 @@ impl Connection {
     }
 
     /// Reads the header line, past any messages.
-    async fn header(&mut self, limits: &Limits) -> Result<String, Error> {
+    async fn header(&mut self, limits: &ReplyLimits) -> Result<String, Error> {
         let mut left = limits.reply_bytes;
         for _ in 0..MESSAGES {
             let line = self.line(limits.header_bytes, "a header").await?;

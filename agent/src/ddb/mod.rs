@@ -27,15 +27,15 @@ use grayfin_types::text::{duration, millis};
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use tokio_rustls::TlsConnector;
 
-use self::catalogue::Form;
+use self::catalogue::ResponseSchema;
 
 pub use codec::decode;
-pub use connection::{Call, Connection, Login};
-pub use values::{Data, Dictionary, Kind, Table, Value, Vector};
+pub use connection::{CallOptions, Connection, Login};
+pub use values::{Data, DataType, Dictionary, Table, Value, Vector};
 
-/// What a reply may cost.
+/// Size and depth limits, so that a faulty node cannot exhaust memory.
 #[derive(Debug, Clone)]
-pub struct Limits {
+pub struct ReplyLimits {
     /// Bytes of a header line.
     pub header_bytes: usize,
     /// Bytes of an error line.
@@ -48,7 +48,7 @@ pub struct Limits {
     pub columns: usize,
 }
 
-impl Default for Limits {
+impl Default for ReplyLimits {
     /// A look at 10,000 nodes, or a page of 50,000 chunk groups, is below 16 MiB.
     fn default() -> Self {
         Self {
@@ -86,10 +86,9 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The words in angle brackets with which a node tells clients where to turn. This client only reports
-/// them, and does not follow them by itself.
+/// The tag in angle brackets by which a node redirects clients. This client reports it, and never follows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tag {
+pub enum RedirectTag {
     /// `<NotLeader>`: another controller leads.
     NotLeader,
     /// A data node or a controller is not there, or has not started up.
@@ -98,7 +97,7 @@ pub enum Tag {
     Other,
 }
 
-impl Tag {
+impl RedirectTag {
     /// Reads the tag that a text starts with, or that follows the last ` => ` of an expression.
     fn parse(text: &str) -> Option<Self> {
         let message = text.rsplit_once(" => ").map_or(text, |(_, message)| message).trim_start();
@@ -158,7 +157,7 @@ pub enum Error {
         /// Its words.
         text: String,
         /// The tag they start with.
-        tag: Option<Tag>,
+        tag: Option<RedirectTag>,
     },
     /// The reply is not of the protocol, or beyond the limits.
     #[error("reply of `{endpoint}`: {what}")]
@@ -180,7 +179,7 @@ pub enum Error {
         /// What was looked for and is not there.
         lacks: String,
         /// What came instead.
-        form: Box<Form>,
+        form: Box<ResponseSchema>,
         /// Its first values. Not part of the message: some functions answer with secrets.
         excerpt: String,
     },
@@ -235,7 +234,7 @@ impl Error {
     }
 
     /// Returns the failover tag.
-    pub const fn tag(&self) -> Option<Tag> {
+    pub const fn tag(&self) -> Option<RedirectTag> {
         if let Self::Server { tag, .. } = self { *tag } else { None }
     }
 
@@ -268,7 +267,7 @@ impl Error {
         let text = self.server_text().filter(|_| self.is_server()).unwrap_or_default();
         let text = text.to_ascii_lowercase();
         let worded = text.contains("isn't initialized") || text.contains("not initialized");
-        self.tag() == Some(Tag::NotReady) || worded || self.is_shutting_down()
+        self.tag() == Some(RedirectTag::NotReady) || worded || self.is_shutting_down()
     }
 
     /// Tells whether no connection came about.
@@ -278,7 +277,7 @@ impl Error {
 
     /// Returns the `host:port:alias` that a `<NotLeader>` names.
     pub fn redirect(&self) -> Option<&str> {
-        let text = self.server_text().filter(|_| self.tag() == Some(Tag::NotLeader))?;
+        let text = self.server_text().filter(|_| self.tag() == Some(RedirectTag::NotLeader))?;
         text.rsplit_once("<NotLeader>")?.1.split_whitespace().next()
     }
 
@@ -340,7 +339,7 @@ fn means_shutdown(text: &str) -> bool {
 /// Anything else (not ready, too many connections) may be over in a moment.
 fn means_wrong_credentials(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
-    Tag::parse(text).is_none()
+    RedirectTag::parse(text).is_none()
         && !lower.contains("leader")
         && (lower.contains("password")
             || lower.contains("locked")

@@ -10,13 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{host::NodeSpec, ids::NodeRole};
 
 use crate::ddb::{
-    Call, Connection, Endpoint, Error, Tls, Value,
-    accounts::{Credentials, Unusable},
-    catalogue::{Account, Function, Partial, Script},
+    CallOptions, Connection, Endpoint, Error, Tls, Value,
+    accounts::{Credentials, CredentialsError},
+    catalogue::{Account, Function, PartialApplication, Script},
 };
 
 /// Idle connections kept per node and account: a look, and a guard at the same time. Nodes have 512
@@ -27,18 +27,18 @@ const IDLE_MAX: usize = 2;
 /// a healthy node would seem not to answer.
 const IDLE_AGE_MAX: Duration = Duration::from_mins(2);
 
-/// Why a node could not be asked.
+/// A failed query: the call itself, or the login before it.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub enum QueryError {
     /// The call went wrong.
     #[error(transparent)]
     Call(#[from] Error),
     /// There is no login to use.
     #[error(transparent)]
-    Login(#[from] Unusable),
+    Login(#[from] CredentialsError),
 }
 
-impl AskError {
+impl QueryError {
     /// Returns the error of the call.
     pub const fn call(&self) -> Option<&Error> {
         match self {
@@ -53,23 +53,24 @@ impl AskError {
     }
 
     /// The error with its cause, in one line.
-    pub fn words(&self) -> String {
-        chain(self)
+    pub fn describe(&self) -> String {
+        error_chain(self)
     }
 }
 
-type Key = (Endpoint, Account);
+type PoolKey = (Endpoint, Account);
 
+/// The pool's idle connections for one node and account.
 #[derive(Default)]
-struct Shelf {
+struct IdleConnections {
     generation: u64,
     /// Each with the time since which it idles.
-    idle: HashMap<Key, Vec<(Instant, Connection)>>,
+    idle: HashMap<PoolKey, Vec<(Instant, Connection)>>,
 }
 
-impl Shelf {
+impl IdleConnections {
     /// Takes the connection that was used last, unless that is long ago.
-    fn take(&mut self, key: &Key) -> Option<Connection> {
+    fn take(&mut self, key: &PoolKey) -> Option<Connection> {
         let idle = self.idle.get_mut(key)?;
         idle.retain(|(since, _)| since.elapsed() < IDLE_AGE_MAX);
         idle.pop().map(|(_, connection)| connection)
@@ -80,7 +81,7 @@ impl Shelf {
 pub struct Pool {
     credentials: Arc<Credentials>,
     tls: Option<Tls>,
-    shelf: Mutex<Shelf>,
+    shelf: Mutex<IdleConnections>,
 }
 
 impl fmt::Debug for Pool {
@@ -89,18 +90,18 @@ impl fmt::Debug for Pool {
     }
 }
 
-/// Something that only reads, and can be asked twice.
+/// A query without side effects, and so safe to retry.
 #[derive(Debug, Clone, Copy)]
-enum Question<'a> {
+enum ReadOnlyQuery<'a> {
     Function(&'a Function, &'a [Value]),
     Script(&'a Script),
 }
 
-/// A connection on loan. It goes back to the shelf if it is still good.
+/// A checked-out connection. It returns to the pool on drop if it is still healthy.
 #[derive(Debug)]
-pub struct Lease<'a> {
+pub struct PooledConnection<'a> {
     pool: &'a Pool,
-    key: Key,
+    key: PoolKey,
     generation: u64,
     connection: Option<Connection>,
     /// It had been idle: its node may be gone.
@@ -109,7 +110,7 @@ pub struct Lease<'a> {
     logged_out: bool,
 }
 
-impl Lease<'_> {
+impl PooledConnection<'_> {
     fn connection(&mut self) -> Result<&mut Connection, Error> {
         let closed = || Error::Closed { endpoint: self.key.0.clone() };
         self.connection.as_mut().ok_or_else(closed)
@@ -120,7 +121,7 @@ impl Lease<'_> {
         &mut self,
         function: &Function,
         arguments: &[Value],
-        call: &Call,
+        call: &CallOptions,
     ) -> Result<Value, Error> {
         let answer = self.connection()?.function(function, arguments, call).await;
         self.note_session(&answer);
@@ -130,9 +131,9 @@ impl Lease<'_> {
     /// Calls a function whose first arguments are in its text.
     pub async fn partial(
         &mut self,
-        partial: &Partial,
+        partial: &PartialApplication,
         arguments: &[Value],
-        call: &Call,
+        call: &CallOptions,
     ) -> Result<Value, Error> {
         let answer = self.connection()?.partial(partial, arguments, call).await;
         self.note_session(&answer);
@@ -140,18 +141,22 @@ impl Lease<'_> {
     }
 
     /// Runs a script.
-    pub async fn script(&mut self, script: &Script, call: &Call) -> Result<Value, Error> {
+    pub async fn script(&mut self, script: &Script, call: &CallOptions) -> Result<Value, Error> {
         let answer = self.connection()?.script(script, call).await;
         self.note_session(&answer);
         self.note_rights(script.calls(), answer)
     }
 
-    async fn put(&mut self, question: Question<'_>, call: &Call) -> Result<Value, Error> {
+    async fn put(
+        &mut self,
+        question: ReadOnlyQuery<'_>,
+        call: &CallOptions,
+    ) -> Result<Value, Error> {
         match question {
-            Question::Function(function, arguments) => {
+            ReadOnlyQuery::Function(function, arguments) => {
                 self.function(function, arguments, call).await
             }
-            Question::Script(script) => self.script(script, call).await,
+            ReadOnlyQuery::Script(script) => self.script(script, call).await,
         }
     }
 
@@ -191,7 +196,7 @@ impl Lease<'_> {
     }
 }
 
-impl Drop for Lease<'_> {
+impl Drop for PooledConnection<'_> {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take() else { return };
         let mut shelf = self.pool.shelf();
@@ -212,7 +217,7 @@ impl Pool {
         Self { credentials, tls, shelf: Mutex::default() }
     }
 
-    fn shelf(&self) -> MutexGuard<'_, Shelf> {
+    fn shelf(&self) -> MutexGuard<'_, IdleConnections> {
         self.shelf.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -227,7 +232,7 @@ impl Pool {
         spec: &NodeSpec,
         account: Account,
         deadline: Duration,
-    ) -> Result<Lease<'_>, AskError> {
+    ) -> Result<PooledConnection<'_>, QueryError> {
         let key = (endpoint(spec), account);
         let generation = self.credentials.generation();
         let idle = {
@@ -250,7 +255,7 @@ impl Pool {
         spec: &NodeSpec,
         account: Account,
         deadline: Duration,
-    ) -> Result<Lease<'_>, AskError> {
+    ) -> Result<PooledConnection<'_>, QueryError> {
         let key = (endpoint(spec), account);
         let has_it = |tls: &&Tls| !tls.controllers_only || spec.role == NodeRole::Controller;
         let tls = self.tls.as_ref().filter(has_it);
@@ -267,9 +272,15 @@ impl Pool {
         Ok(self.lease(key, generation, connection, false))
     }
 
-    fn lease(&self, key: Key, generation: u64, connection: Connection, used: bool) -> Lease<'_> {
+    fn lease(
+        &self,
+        key: PoolKey,
+        generation: u64,
+        connection: Connection,
+        used: bool,
+    ) -> PooledConnection<'_> {
         let connection = Some(connection);
-        Lease { pool: self, key, generation, connection, used, logged_out: false }
+        PooledConnection { pool: self, key, generation, connection, used, logged_out: false }
     }
 
     /// Calls a function that only reads, with the account that it is listed with.
@@ -278,8 +289,8 @@ impl Pool {
         spec: &NodeSpec,
         function: &Function,
         arguments: &[Value],
-        call: &Call,
-    ) -> Result<Value, AskError> {
+        call: &CallOptions,
+    ) -> Result<Value, QueryError> {
         self.ask_as(spec, function.account_on(spec.role), function, arguments, call).await
     }
 
@@ -290,10 +301,10 @@ impl Pool {
         spec: &NodeSpec,
         function: &Function,
         arguments: &[Value],
-        call: &Call,
-    ) -> Result<Value, AskError> {
+        call: &CallOptions,
+    ) -> Result<Value, QueryError> {
         let account = function.account_on(spec.role);
-        let question = Question::Function(function, arguments);
+        let question = ReadOnlyQuery::Function(function, arguments);
         match self.put_after_login(spec, account, question, call).await {
             Ok(answer) => Ok(answer?),
             Err(error) if account == Account::Guest => Err(error),
@@ -309,9 +320,9 @@ impl Pool {
         account: Account,
         function: &Function,
         arguments: &[Value],
-        call: &Call,
-    ) -> Result<Value, AskError> {
-        self.put(spec, account, Question::Function(function, arguments), call).await
+        call: &CallOptions,
+    ) -> Result<Value, QueryError> {
+        self.put(spec, account, ReadOnlyQuery::Function(function, arguments), call).await
     }
 
     /// Runs a script that only reads, with the account that it is listed with.
@@ -319,18 +330,18 @@ impl Pool {
         &self,
         spec: &NodeSpec,
         script: &Script,
-        call: &Call,
-    ) -> Result<Value, AskError> {
-        self.put(spec, script.account, Question::Script(script), call).await
+        call: &CallOptions,
+    ) -> Result<Value, QueryError> {
+        self.put(spec, script.account, ReadOnlyQuery::Script(script), call).await
     }
 
     async fn put(
         &self,
         spec: &NodeSpec,
         account: Account,
-        question: Question<'_>,
-        call: &Call,
-    ) -> Result<Value, AskError> {
+        question: ReadOnlyQuery<'_>,
+        call: &CallOptions,
+    ) -> Result<Value, QueryError> {
         Ok(self.put_after_login(spec, account, question, call).await??)
     }
 
@@ -340,9 +351,9 @@ impl Pool {
         &self,
         spec: &NodeSpec,
         account: Account,
-        question: Question<'_>,
-        call: &Call,
-    ) -> Result<Result<Value, Error>, AskError> {
+        question: ReadOnlyQuery<'_>,
+        call: &CallOptions,
+    ) -> Result<Result<Value, Error>, QueryError> {
         let mut lease = self.take(spec, account, call.deadline).await?;
         match lease.put(question, call).await {
             Err(error) if lease.is_stale(&error) => {
@@ -373,7 +384,7 @@ mod tests {
     use tokio::{io::AsyncReadExt, net::TcpListener};
 
     use super::*;
-    use crate::host::config_files::Site;
+    use crate::host::config_files::NodeAddress;
 
     #[tokio::test]
     async fn tls_can_be_on_for_controllers_alone() {
@@ -387,7 +398,7 @@ mod tests {
         let site = format!("127.0.0.1:{}:n1", listener.local_addr().unwrap().port());
         // The first bytes of a TLS handshake, and of a plain request.
         for (role, first) in [(NodeRole::Controller, 22), (NodeRole::DataNode, b'A')] {
-            let spec = Site::parse(&site).unwrap().spec(role);
+            let spec = NodeAddress::parse(&site).unwrap().spec(role);
             let hears = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
             let open = pool.open(&spec, Account::Guest, Duration::from_secs(30));
             let (heard, opened) = tokio::join!(hears, open);

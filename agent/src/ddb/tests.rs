@@ -40,7 +40,7 @@ async fn answered(reply: &[u8]) -> Result<Value, Error> {
         drop(theirs.write_all(&reply).await);
         drop(theirs.shutdown().await);
     });
-    let value = connection.run_text("1+1", &Call::plain(Duration::from_secs(5))).await;
+    let value = connection.run_text("1+1", &CallOptions::plain(Duration::from_secs(5))).await;
     let good = match &value {
         Ok(_) => true,
         Err(error) => error.is_server(),
@@ -76,10 +76,10 @@ async fn requests_have_the_documented_bytes() {
         }
         seen
     });
-    let call = Call::urgent(Duration::from_secs(5));
+    let call = CallOptions::urgent(Duration::from_secs(5));
     assert_eq!(connection.run_text("1+1", &call).await.unwrap().integer(), Some(2));
     let arguments = [Value::text("admin"), Value::bool(true), Value::int(5)];
-    let call = Call::plain(Duration::from_secs(5));
+    let call = CallOptions::plain(Duration::from_secs(5));
     let nothing = connection.call_name("login", &arguments, &call).await.unwrap();
     assert_eq!(nothing, Value::Nothing);
     let seen = server.await.unwrap();
@@ -132,21 +132,43 @@ async fn scalars_are_read() {
 #[tokio::test]
 async fn every_type_is_read_or_read_past_as_scalar_and_in_a_vector() {
     for code in 0..=60_u8 {
-        let Some(kind) = Kind::from_code(code) else { continue };
-        if matches!(kind, Kind::Any | Kind::Function) {
+        let Some(kind) = DataType::from_code(code) else { continue };
+        if matches!(kind, DataType::Any | DataType::Function) {
             continue;
         }
-        let decimal = matches!(kind, Kind::Decimal32 | Kind::Decimal64 | Kind::Decimal128);
+        let decimal =
+            matches!(kind, DataType::Decimal32 | DataType::Decimal64 | DataType::Decimal128);
         let width = match kind {
-            Kind::Void | Kind::Bool | Kind::Char | Kind::Text | Kind::Symbol => 1,
-            Kind::Short => 2,
-            Kind::Long | Kind::Timestamp | Kind::Nanotime | Kind::Nanotimestamp | Kind::Double => 8,
-            Kind::Duration | Kind::Decimal64 => 8,
-            Kind::Uuid | Kind::IpAddr | Kind::Int128 | Kind::Complex | Kind::Point => 16,
-            Kind::Decimal128 => 16,
-            Kind::Int | Kind::Date | Kind::Month | Kind::Time | Kind::Minute | Kind::Second => 4,
-            Kind::Datetime | Kind::Float | Kind::DateHour | Kind::Decimal32 | Kind::Blob => 4,
-            Kind::Any | Kind::Function => unreachable!("left out above"),
+            DataType::Void
+            | DataType::Bool
+            | DataType::Char
+            | DataType::Text
+            | DataType::Symbol => 1,
+            DataType::Short => 2,
+            DataType::Long
+            | DataType::Timestamp
+            | DataType::Nanotime
+            | DataType::Nanotimestamp
+            | DataType::Double => 8,
+            DataType::Duration | DataType::Decimal64 => 8,
+            DataType::Uuid
+            | DataType::IpAddr
+            | DataType::Int128
+            | DataType::Complex
+            | DataType::Point => 16,
+            DataType::Decimal128 => 16,
+            DataType::Int
+            | DataType::Date
+            | DataType::Month
+            | DataType::Time
+            | DataType::Minute
+            | DataType::Second => 4,
+            DataType::Datetime
+            | DataType::Float
+            | DataType::DateHour
+            | DataType::Decimal32
+            | DataType::Blob => 4,
+            DataType::Any | DataType::Function => unreachable!("left out above"),
         };
         let mut scalar = vec![code, 0];
         let mut vector = vec![code, 1, 2, 0, 0, 0, 1, 0, 0, 0];
@@ -155,7 +177,7 @@ async fn every_type_is_read_or_read_past_as_scalar_and_in_a_vector() {
             vector.extend([0; 4]);
         }
         scalar.extend(vec![0; width]);
-        vector.extend(vec![0; if kind == Kind::Void { 0 } else { 2 * width }]);
+        vector.extend(vec![0; if kind == DataType::Void { 0 } else { 2 * width }]);
         for object in [scalar, vector] {
             let mut reply = b"1 1 1\nOK\n".to_vec();
             reply.extend(&object);
@@ -172,11 +194,11 @@ async fn vectors_and_tables_are_read() {
     let ints = ints.vector().unwrap();
     assert_eq!((ints.integer(0), ints.integer(1), ints.integer(2)), (Some(1), Some(2), None));
     let texts = object("12 01 02 00 00 00 01 00 00 00 61 00 00").await.unwrap();
-    assert_eq!(texts.vector().unwrap().words(), ["a", ""]);
+    assert_eq!(texts.vector().unwrap().to_strings(), ["a", ""]);
     let symbols = "91 01 03 00 00 00 01 00 00 00 00 00 00 00 03 00 00 00 00 61 00 62 00 01 00 00 \
         00 02 00 00 00 01 00 00 00";
     let symbols = object(symbols).await.unwrap();
-    assert_eq!(symbols.vector().unwrap().words(), ["a", "b", "a"]);
+    assert_eq!(symbols.vector().unwrap().to_strings(), ["a", "b", "a"]);
     let any = "19 01 02 00 00 00 01 00 00 00 04 00 00 00 00 00 12 00 00";
     let any = object(any).await.unwrap();
     assert_eq!(any.vector().unwrap().integer(0), Some(0));
@@ -269,9 +291,9 @@ async fn server_errors_keep_the_connection_and_carry_their_tag() {
             .unwrap_err();
     assert!(error.is_server() && error.is_unknown_function() && error.tag().is_none());
     let error = answered(b"1 0 1\n<NotLeader>10.10.11.2:8920:HActl44\n").await.unwrap_err();
-    assert_eq!(error.tag(), Some(Tag::NotLeader));
+    assert_eq!(error.tag(), Some(RedirectTag::NotLeader));
     let error = answered(b"1 0 1\nrpc(`a, f) => <DataNodeNotAvail>node44\n").await.unwrap_err();
-    assert_eq!(error.tag(), Some(Tag::NotReady));
+    assert_eq!(error.tag(), Some(RedirectTag::NotReady));
     let error = answered(b"1 0 1\nLogin is required for script execution with client authentication enabled. RefId: S04009\n").await.unwrap_err();
     assert!(error.is_missing_right() && !error.is_unknown_function());
 }
@@ -383,14 +405,14 @@ async fn random_bytes_never_panic() {
 async fn a_cancelled_call_poisons_the_connection() {
     let (mut connection, mut theirs) = greeted().await;
     {
-        let call = Call::plain(Duration::from_secs(60));
+        let call = CallOptions::plain(Duration::from_secs(60));
         let mut cancelled = Box::pin(connection.run_text("777", &call));
         // Polled once, so that the request is on its way, and then dropped.
         let polled = tokio::time::timeout(Duration::ZERO, &mut cancelled).await;
         assert!(polled.is_err());
     }
     theirs.write_all(b"1 1 1\nOK\n\x04\0\x09\x03\0\0").await.unwrap();
-    let after = connection.run_text("1+1", &Call::plain(Duration::from_secs(1))).await;
+    let after = connection.run_text("1+1", &CallOptions::plain(Duration::from_secs(1))).await;
     assert!(matches!(after, Err(Error::Closed { .. })), "{after:?}");
 }
 
@@ -398,7 +420,7 @@ async fn a_cancelled_call_poisons_the_connection() {
 async fn a_node_that_never_answers_costs_the_deadline() {
     let (mut connection, _theirs) = greeted().await;
     let error =
-        connection.run_text("1", &Call::plain(Duration::from_millis(50))).await.unwrap_err();
+        connection.run_text("1", &CallOptions::plain(Duration::from_millis(50))).await.unwrap_err();
     assert!(error.to_string().contains("did not answer within 50 ms"), "{error}");
     assert!(error.outcome_unknown() && !connection.is_usable());
 }

@@ -33,7 +33,7 @@ pub enum Data {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Vector {
     /// The type of the elements.
-    pub kind: Kind,
+    pub kind: DataType,
     /// The elements.
     pub data: Data,
 }
@@ -77,23 +77,23 @@ impl Vector {
     /// Makes a vector of strings.
     pub fn text<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Self {
         let texts = texts.into_iter().map(Into::into).collect();
-        Self { kind: Kind::Text, data: Data::Text(texts) }
+        Self { kind: DataType::Text, data: Data::Text(texts) }
     }
 
     /// Makes a vector of INT.
     pub fn int(values: Vec<i32>) -> Self {
         let values = values.into_iter().map(|value| widened(value, i32::MIN)).collect();
-        Self { kind: Kind::Int, data: Data::Whole(values) }
+        Self { kind: DataType::Int, data: Data::Whole(values) }
     }
 
     /// Makes a vector of LONG.
     pub const fn long(values: Vec<i64>) -> Self {
-        Self { kind: Kind::Long, data: Data::Whole(values) }
+        Self { kind: DataType::Long, data: Data::Whole(values) }
     }
 
     /// Makes a vector of TIMESTAMP: milliseconds since 1970.
     pub const fn timestamp(values: Vec<i64>) -> Self {
-        Self { kind: Kind::Timestamp, data: Data::Whole(values) }
+        Self { kind: DataType::Timestamp, data: Data::Whole(values) }
     }
 
     /// Returns the number of elements.
@@ -180,7 +180,7 @@ impl Vector {
     }
 
     /// Returns every element as text; nulls are empty.
-    pub fn words(&self) -> Vec<String> {
+    pub fn to_strings(&self) -> Vec<String> {
         (0..self.len()).map(|at| self.word(at).unwrap_or_default().into_owned()).collect()
     }
 
@@ -236,7 +236,7 @@ impl Value {
 
     /// Makes a BOOL.
     pub fn bool(yes: bool) -> Self {
-        Self::Scalar(Vector { kind: Kind::Bool, data: Data::Whole(vec![i64::from(yes)]) })
+        Self::Scalar(Vector { kind: DataType::Bool, data: Data::Whole(vec![i64::from(yes)]) })
     }
 
     /// Makes an INT.
@@ -330,7 +330,7 @@ pub(super) fn widened<T: Into<i64> + PartialEq>(number: T, null: T) -> i64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 #[expect(missing_docs, reason = "the names are DolphinDB's own type names")]
-pub enum Kind {
+pub enum DataType {
     Void = 0,
     Bool = 1,
     Char = 2,
@@ -365,7 +365,7 @@ pub enum Kind {
     Decimal128 = 39,
 }
 
-impl Kind {
+impl DataType {
     /// Every type that is read.
     const ALL: [Self; 32] = [
         Self::Void,

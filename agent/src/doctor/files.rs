@@ -9,14 +9,14 @@ use std::{
 use grayfin_types::{
     host::{NodeSpec, Problem},
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 use serde::Serialize;
 
 use crate::{
     doctor, files,
     host::config_files::{
-        BadLine, ConfigPaths, Configured, FILE_MAX, Properties, SeenSites, is_here, is_secret,
+        BadLine, ConfigPaths, DdbConfig, FILE_MAX, Properties, SeenSites, is_here, is_secret,
         one_controller, shared_host,
     },
     packages::{self, Plugin},
@@ -56,9 +56,9 @@ pub enum Error {
     Nothing(PathBuf),
 }
 
-/// A node of the cluster.
+/// A node as the configuration files name it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Node {
+pub struct ConfiguredNode {
     alias: String,
     role: NodeRole,
     address: String,
@@ -67,22 +67,22 @@ pub struct Node {
     own: bool,
 }
 
-/// Something that a person has to fix.
+/// A configuration error that an operator has to fix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Wrong {
+pub struct ConfigProblem {
     file: String,
     line: Option<usize>,
     text: String,
 }
 
-/// Everything that was found.
+/// The result of inspecting a server folder offline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Found {
-    nodes: Vec<Node>,
+pub struct FolderInspection {
+    nodes: Vec<ConfiguredNode>,
     /// Keys and values by file.
     settings: BTreeMap<String, BTreeMap<String, String>>,
     plugins: Vec<Plugin>,
-    problems: Vec<Wrong>,
+    problems: Vec<ConfigProblem>,
     /// Files that are still the package's examples and say nothing about this cluster.
     unused: Vec<String>,
     /// What a person should know although nothing is wrong with the files.
@@ -90,7 +90,7 @@ pub struct Found {
 }
 
 /// Reads a server folder.
-pub fn read(folder: &Path) -> Result<Found, Error> {
+pub fn read(folder: &Path) -> Result<FolderInspection, Error> {
     let unreadable = |why: io::Error| {
         if why.kind() == io::ErrorKind::NotFound {
             return Error::Missing(folder.to_owned());
@@ -103,14 +103,16 @@ pub fn read(folder: &Path) -> Result<Found, Error> {
     std::fs::read_dir(folder).map_err(unreadable)?;
     let config = config_folder(folder);
     let places = ConfigPaths::within(&config);
-    let mut configured = Configured::load(&places);
+    let mut configured = DdbConfig::load(&places);
     // On the host itself a copied file can be told from its own.
     configured.believe(&places, &SeenSites::new(), &is_here);
     let nodes = configured.named();
-    let mut problems: Vec<Wrong> = configured.problems.iter().map(Wrong::of_line).collect();
+    let mut problems: Vec<ConfigProblem> =
+        configured.problems.iter().map(ConfigProblem::of_line).collect();
     let is_own = |spec: &NodeSpec| configured.is_own(&nodes, spec);
     let own: Vec<NodeSpec> = nodes.iter().filter(|spec| is_own(spec)).cloned().collect();
-    problems.extend(shared_host(&own).map(|problem| Wrong::of_nodes(&places.nodes, problem)));
+    problems
+        .extend(shared_host(&own).map(|problem| ConfigProblem::of_nodes(&places.nodes, problem)));
     let mut settings = BTreeMap::new();
     for path in cfg_files(&config) {
         if configured.unused.contains(&path) {
@@ -119,7 +121,7 @@ pub fn read(folder: &Path) -> Result<Found, Error> {
         let (values, bad) = values(&path);
         settings.insert(name(&path), values);
         if !CLUSTER_FILES.contains(&&*name(&path)) {
-            problems.extend(bad.iter().map(Wrong::of_line));
+            problems.extend(bad.iter().map(ConfigProblem::of_line));
         }
     }
     let (plugins, unread) = plugins(folder);
@@ -129,9 +131,9 @@ pub fn read(folder: &Path) -> Result<Found, Error> {
         return Err(Error::Nothing(folder.to_owned()));
     }
     let remarks = remarks(&configured, &nodes, &settings);
-    let nodes = nodes.iter().map(|spec| Node::of(spec, is_own(spec))).collect();
+    let nodes = nodes.iter().map(|spec| ConfiguredNode::of(spec, is_own(spec))).collect();
     let unused = configured.unused.iter().map(|path| name(path)).collect();
-    Ok(Found { nodes, settings, plugins, problems, unused, remarks })
+    Ok(FolderInspection { nodes, settings, plugins, problems, unused, remarks })
 }
 
 /// The folder of the cluster's files; else the first one with any `.cfg`, else the one named.
@@ -163,7 +165,7 @@ fn values(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
     (shown.collect(), bad)
 }
 
-fn plugins(folder: &Path) -> (Vec<Plugin>, Vec<Wrong>) {
+fn plugins(folder: &Path) -> (Vec<Plugin>, Vec<ConfigProblem>) {
     let (mut found, mut unread) = (Vec::new(), Vec::new());
     for place in PLUGINS.iter().map(|place| folder.join(place)) {
         let several = if place == folder { Ok(Vec::new()) } else { packages::installed_in(&place) };
@@ -171,7 +173,11 @@ fn plugins(folder: &Path) -> (Vec<Plugin>, Vec<Wrong>) {
             match plugins {
                 Ok(plugins) => found.extend(plugins),
                 Err(text) => {
-                    unread.push(Wrong { file: place.display().to_string(), line: None, text });
+                    unread.push(ConfigProblem {
+                        file: place.display().to_string(),
+                        line: None,
+                        text,
+                    });
                 }
             }
         }
@@ -185,14 +191,14 @@ fn name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl Node {
+impl ConfiguredNode {
     fn of(spec: &NodeSpec, own: bool) -> Self {
         let (alias, address) = (spec.alias.to_string(), spec.address.clone());
         Self { alias, role: spec.role, address, port: spec.port, own }
     }
 }
 
-impl Wrong {
+impl ConfigProblem {
     fn of_line(bad: &BadLine) -> Self {
         Self { file: bad.file.clone(), line: bad.line, text: bad.why.clone() }
     }
@@ -203,7 +209,7 @@ impl Wrong {
     }
 }
 
-impl Found {
+impl FolderInspection {
     /// Prints tables for people.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let mut rows: Vec<[String; 5]> =
@@ -261,7 +267,7 @@ impl Found {
 
 /// Lists it. `nodes` are all that the files name, `files` all settings by file.
 fn remarks(
-    configured: &Configured,
+    configured: &DdbConfig,
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,
 ) -> Vec<String> {
@@ -269,7 +275,7 @@ fn remarks(
     let all = [&configured.controller_cfg, &configured.agent_cfg, &configured.cluster_cfg];
     let joined = all.into_iter().flat_map(joined_volumes);
     // Without it the files do not name all nodes.
-    let is_listed = matches!(configured.nodes, Probe::Known(Some(_)));
+    let is_listed = matches!(configured.nodes, Observed::Known(Some(_)));
     copied.into_iter().chain(joined).chain(shape(nodes, files, is_listed)).collect()
 }
 

@@ -12,7 +12,7 @@ use std::{
 use grayfin_types::{Code, DdbVersion, host::NodeSpec, known_problems::setting_names};
 use serde_json::Value;
 
-use crate::{ddb::catalogue, doctor::Record};
+use crate::{ddb::catalogue, doctor::DoctorReport};
 
 /// Fields whose texts are one of a few that we or DolphinDB's makers chose.
 const KEPT: [&str; 21] = [
@@ -45,9 +45,9 @@ const UNKNOWN: &str = "unknown";
 /// A fact's value stands below its field.
 const KNOWN: &str = "known";
 
-/// How much of a text may stay.
+/// How much of a text survives redaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rule {
+enum MaskRule {
     /// All of it.
     Keep,
     /// All but known names and addresses.
@@ -59,10 +59,10 @@ enum Rule {
 /// Returns the same record without names. `users` are those of the accounts, `machine` is the name that the
 /// operating system has.
 pub fn masked(
-    record: &Record,
+    record: &DoctorReport,
     users: &[String],
     machine: &str,
-) -> Result<Record, serde_json::Error> {
+) -> Result<DoctorReport, serde_json::Error> {
     let mut masks = Masks::new(record.versions().into_values());
     name_all(&mut masks, record, users, machine);
     let mut bare = record.clone();
@@ -70,54 +70,54 @@ pub fn masked(
     bare.host.boot_id.clear();
     bare.masked = true;
     let mut document = serde_json::to_value(&bare)?;
-    replace(&mut document, Rule::Words, &mut masks);
+    replace(&mut document, MaskRule::Words, &mut masks);
     serde_json::from_value(document)
 }
 
 /// Gives everything a mask that is known to be a name.
-fn name_all(masks: &mut Masks, record: &Record, users: &[String], machine: &str) {
+fn name_all(masks: &mut Masks, record: &DoctorReport, users: &[String], machine: &str) {
     let (host, cluster) = (&record.host, &record.cluster);
     let live = cluster.nodes.known().into_iter().flatten().map(|node| &node.spec);
     let own = host.nodes.iter().map(|node| &node.spec);
     let specs: BTreeSet<&NodeSpec> = host.configured.iter().chain(own).chain(live).collect();
     for spec in &specs {
-        masks.name(What::Node, spec.alias.as_str());
+        masks.name(NameKind::Node, spec.alias.as_str());
     }
     for spec in &specs {
-        masks.name(What::Address, &spec.address);
-        masks.name(What::Name, &spec.compute_group);
+        masks.name(NameKind::Address, &spec.address);
+        masks.name(NameKind::Name, &spec.compute_group);
     }
     for name in [host.cluster.as_str(), cluster.cluster.as_str()] {
-        masks.name(What::Cluster, name);
+        masks.name(NameKind::Cluster, name);
     }
     for name in [host.host.as_str(), cluster.seen_from.as_str(), machine] {
-        masks.name(What::Host, name);
+        masks.name(NameKind::Host, name);
     }
-    users.iter().for_each(|user| masks.name(What::User, user));
-    cluster.zones.iter().for_each(|zone| masks.name(What::Name, &zone.name));
+    users.iter().for_each(|user| masks.name(NameKind::User, user));
+    cluster.zones.iter().for_each(|zone| masks.name(NameKind::Name, &zone.name));
     for object in host.memory.known().into_iter().flatten() {
         // `host:port:alias/table/action`: each word of it is a name, also one that is in the dictionary.
         let words = object.name.split(|c: char| !c.is_alphanumeric() && c != '_');
-        words.for_each(|word| masks.name(What::Name, word));
+        words.for_each(|word| masks.name(NameKind::Name, word));
     }
 }
 
-fn replace(value: &mut Value, rule: Rule, masks: &mut Masks) {
+fn replace(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
     match value {
         Value::String(text) => match rule {
-            Rule::Keep => {}
-            Rule::Names => *text = masks.text(text, false),
-            Rule::Words => *text = masks.text(text, true),
+            MaskRule::Keep => {}
+            MaskRule::Names => *text = masks.text(text, false),
+            MaskRule::Words => *text = masks.text(text, true),
         },
         Value::Array(items) => items.iter_mut().for_each(|item| replace(item, rule, masks)),
         Value::Object(fields) => {
             for (field, value) in fields {
                 let below = match field.as_str() {
                     KNOWN => rule,
-                    UNKNOWN => Rule::Words,
-                    COLUMN => Rule::Names,
-                    field if KEPT.contains(&field) => Rule::Keep,
-                    _ => Rule::Words,
+                    UNKNOWN => MaskRule::Words,
+                    COLUMN => MaskRule::Names,
+                    field if KEPT.contains(&field) => MaskRule::Keep,
+                    _ => MaskRule::Words,
                 };
                 replace(value, below, masks);
             }
@@ -136,9 +136,9 @@ const NAME_MAX: usize = 256;
 /// What names are made of, beside letters and digits.
 const INSIDE: [char; 4] = ['_', '.', '-', ':'];
 
-/// What a name is of.
+/// The category of a redacted name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum What {
+enum NameKind {
     Address,
     Cluster,
     Host,
@@ -147,7 +147,7 @@ enum What {
     User,
 }
 
-impl What {
+impl NameKind {
     const fn word(self) -> &'static str {
         match self {
             Self::Address => "ADDRESS",
@@ -164,7 +164,7 @@ impl What {
 #[derive(Debug)]
 struct Masks {
     known: HashMap<String, String>,
-    counts: BTreeMap<What, usize>,
+    counts: BTreeMap<NameKind, usize>,
     /// In small letters.
     words: HashSet<String>,
     /// Versions look like addresses.
@@ -185,13 +185,13 @@ impl Masks {
     }
 
     /// Gives a name its mask, if it has none yet. Numbers alone are no names.
-    fn name(&mut self, what: What, name: &str) {
+    fn name(&mut self, what: NameKind, name: &str) {
         if name.chars().any(char::is_alphabetic) || name.parse::<IpAddr>().is_ok() {
             self.mask(what, name);
         }
     }
 
-    fn mask(&mut self, what: What, name: &str) -> String {
+    fn mask(&mut self, what: NameKind, name: &str) -> String {
         if let Some(mask) = self.known.get(name) {
             return mask.clone();
         }
@@ -235,13 +235,13 @@ impl Masks {
                 return (name.len(), name.to_owned());
             }
             if name.parse::<IpAddr>().is_ok() {
-                return (name.len(), self.mask(What::Address, name));
+                return (name.len(), self.mask(NameKind::Address, name));
             }
             let Some(shorter) = name.rfind(INSIDE) else { break };
             name = name.split_at(shorter).0;
         }
         let stays = !strict || self.may_stay(name);
-        (name.len(), if stays { name.to_owned() } else { self.mask(What::Name, name) })
+        (name.len(), if stays { name.to_owned() } else { self.mask(NameKind::Name, name) })
     }
 
     /// Tells whether a word is in the list, or a number, perhaps with its unit, or an error code.

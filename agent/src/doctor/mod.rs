@@ -2,7 +2,7 @@
 //!
 //! - [`files`] reads a server folder. It needs neither a configuration of ours nor a node that runs, so that
 //!   a site can look before it installs anything.
-//! - A [`Record`] is a look at a cluster that runs, with the readers of a rollout. [`evaluate`] says what a rollout can
+//! - A [`DoctorReport`] is a look at a cluster that runs, with the readers of a rollout. [`evaluate`] says what a rollout can
 //!   rely on.
 //! - A report is a record without names, to be sent to somebody else: `mask` takes them out.
 
@@ -21,14 +21,14 @@ use std::{
 use grayfin_types::{
     DdbVersion, Generation, LedgerId, NodeAlias, Token,
     cluster::ClusterFacts,
-    host::{AgentStanding, HostFacts, NodeSpec},
+    host::{AgentStatus, HostFacts, NodeSpec},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::probe::{Prober, Tried};
+use crate::probe::{ApiCheckResult, Prober};
 
 pub use mask::masked;
-pub use rows::{Part, Row, evaluate};
+pub use rows::{Row, RowCategory, evaluate};
 
 // ----
 // What a look at a cluster found: everything that is judged, in one document.
@@ -36,9 +36,9 @@ pub use rows::{Part, Row, evaluate};
 /// The form of this document; one with a higher number is refused.
 const FORM: u32 = 1;
 
-/// Everything that was found.
+/// The result of `grayfin-agent doctor`, as `--report` writes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct DoctorReport {
     /// The form of this document.
     pub form: u32,
     /// The version of the program that looked.
@@ -48,18 +48,18 @@ pub struct Record {
     /// Names and addresses are replaced.
     pub masked: bool,
     /// Every question by itself.
-    pub tried: Vec<Tried>,
+    pub tried: Vec<ApiCheckResult>,
     /// What a coordinator would be told of this host.
     pub host: HostFacts,
     /// What it would be told of the cluster.
     pub cluster: ClusterFacts,
 }
 
-impl Record {
+impl DoctorReport {
     /// Looks at a cluster from this host.
     pub async fn look(prober: &Prober) -> Self {
         // Nobody is connected to a coordinator here, and no ledger is opened.
-        let standing = AgentStanding {
+        let standing = AgentStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             generation: Generation(0),
             ledger_id: LedgerId::new("none").expect("it is a valid id"),
@@ -151,7 +151,7 @@ pub fn ensure_new(file: &Path) -> Result<(), Error> {
 }
 
 /// Writes a record without names into a new file that only its owner reads.
-pub fn write_report(file: &Path, record: &Record, users: &[String]) -> Result<(), Error> {
+pub fn write_report(file: &Path, record: &DoctorReport, users: &[String]) -> Result<(), Error> {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let masked = masked(record, users, &machine).map_err(Error::Unmasked)?;
     let mut text = serde_json::to_vec_pretty(&masked).map_err(Error::Unmasked)?;
@@ -172,7 +172,7 @@ pub fn write_report(file: &Path, record: &Record, users: &[String]) -> Result<()
 }
 
 /// Reads a report.
-pub fn read_report(file: &Path) -> Result<Record, Error> {
+pub fn read_report(file: &Path) -> Result<DoctorReport, Error> {
     let failed = |source| Error::Io { what: "read", file: file.to_owned(), source };
     let mut bytes = Vec::new();
     let opened = std::fs::File::open(file).map_err(failed)?;
@@ -180,17 +180,17 @@ pub fn read_report(file: &Path) -> Result<Record, Error> {
     parse_report(file, &bytes)
 }
 
-/// The form comes first: what a newer build writes may differ in anything else.
+/// The version fields of a report. They are read first: a newer build may change everything else.
 #[derive(serde::Deserialize)]
-struct Head {
+struct ReportVersion {
     form: u32,
     grayfin: String,
 }
 
 /// Reads the text of a report; `file` is only named in errors.
-pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<Record, Error> {
+pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<DoctorReport, Error> {
     let other = |source| Error::Other { file: file.to_owned(), source };
-    let Head { form, grayfin } = serde_json::from_slice(bytes).map_err(other)?;
+    let ReportVersion { form, grayfin } = serde_json::from_slice(bytes).map_err(other)?;
     if form > FORM {
         return Err(Error::Newer { file: file.to_owned(), grayfin });
     }
@@ -224,7 +224,7 @@ pub struct Findings {
 
 impl Findings {
     /// Judges a record.
-    pub fn of(record: &Record) -> Self {
+    pub fn of(record: &DoctorReport) -> Self {
         let rows = evaluate(record);
         Self {
             well: rows.iter().all(|row| row.rely),
@@ -244,9 +244,11 @@ impl Findings {
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let Self { cluster, host, made, .. } = self;
         writeln!(out, "Cluster {cluster} as seen from {host}, {made}")?;
-        for (part, title) in
-            [(Part::Call, "DOLPHINDB"), (Part::Host, "THIS HOST"), (Part::Cluster, "THE CLUSTER")]
-        {
+        for (part, title) in [
+            (RowCategory::Call, "DOLPHINDB"),
+            (RowCategory::Host, "THIS HOST"),
+            (RowCategory::Cluster, "THE CLUSTER"),
+        ] {
             let head = ["", title, "EXPECTED", "ANSWER"].map(str::to_owned);
             let rows = self.rows.iter().filter(|row| row.part == part).map(|row| {
                 let mark = if row.rely { "ok" } else { "NO" };

@@ -7,8 +7,8 @@ use grayfin_types::{
     cluster::{ChunkFacts, ClusterFacts, ClusterNode},
     host::{BackupClass, BackupPart, HostFacts, NodeFacts, Problem, ProcessState, VolumeFacts},
     ids::NodeRole,
+    reason::Observed,
     text::{bytes, duration},
-    why::Probe,
 };
 use serde::Serialize;
 
@@ -16,19 +16,19 @@ use crate::{
     ddb::catalogue::{
         self, Account, Function, GET_CLUSTER_CHUNKS_STATUS, GET_RECOVERY_TASK_STATUS,
     },
-    doctor::{self, Record},
+    doctor::{self, DoctorReport},
     host::config_files::one_controller,
-    probe::{Outcome, Tried, Why},
+    probe::{ApiCheckFailure, ApiCheckOutcome, ApiCheckResult},
 };
 
 /// What to do where DolphinDB answers as nobody here expects.
 const SEND: &str =
     "write a report with `grayfin-agent doctor --report FILE` and send it to the makers of Grayfin";
 
-/// What a row is about.
+/// The section of the doctor's table that a row belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Part {
+pub enum RowCategory {
     /// A question to DolphinDB.
     Call,
     /// This host.
@@ -41,7 +41,7 @@ pub enum Part {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Row {
     /// What it is about.
-    pub part: Part,
+    pub part: RowCategory,
     /// The thing: a function, a file, a node, a fact.
     pub about: String,
     /// What was expected.
@@ -59,7 +59,7 @@ pub struct Row {
 }
 
 impl Row {
-    fn good(part: Part, about: &str, expected: impl ToString, came: impl ToString) -> Self {
+    fn good(part: RowCategory, about: &str, expected: impl ToString, came: impl ToString) -> Self {
         let (expected, came) = (expected.to_string(), came.to_string());
         Self {
             part,
@@ -79,15 +79,15 @@ impl Row {
 
     /// A fact that must be known.
     fn fact<T>(
-        part: Part,
+        part: RowCategory,
         about: &str,
         expected: &str,
-        fact: &Probe<T>,
+        fact: &Observed<T>,
         words: impl FnOnce(&T) -> String,
     ) -> Self {
         match fact {
-            Probe::Known(value) => Self::good(part, about, expected, words(value)),
-            Probe::Unknown(why) => Self::good(part, about, expected, why)
+            Observed::Known(value) => Self::good(part, about, expected, words(value)),
+            Observed::Unknown(why) => Self::good(part, about, expected, why)
                 .bad("Grayfin stops no host while this is unknown", remedy_for(why)),
         }
     }
@@ -103,7 +103,7 @@ fn remedy_for(why: &str) -> &'static str {
 }
 
 /// Judges everything that was found.
-pub fn evaluate(record: &Record) -> Vec<Row> {
+pub fn evaluate(record: &DoctorReport) -> Vec<Row> {
     let mut rows = call_rows(record);
     rows.extend(host_rows(record));
     rows.extend(cluster_rows(&record.cluster));
@@ -114,7 +114,7 @@ pub fn evaluate(record: &Record) -> Vec<Row> {
 // Rows about this host: files, processes, logs, units, folders, licence.
 
 /// One row for each thing.
-fn host_rows(record: &Record) -> Vec<Row> {
+fn host_rows(record: &DoctorReport) -> Vec<Row> {
     let host = &record.host;
     let mut rows = vec![configured(host)];
     rows.extend(processes(host));
@@ -122,7 +122,7 @@ fn host_rows(record: &Record) -> Vec<Row> {
     rows.extend(host.nodes.iter().filter_map(start_marker));
     rows.extend(started_by(host));
     rows.push(Row::fact(
-        Part::Host,
+        RowCategory::Host,
         "executable",
         "its version",
         &host.installed,
@@ -132,24 +132,33 @@ fn host_rows(record: &Record) -> Vec<Row> {
     rows.push(folders(host));
     rows.push(backup(host));
     let memory = |objects: &Vec<_>| held(objects);
-    rows.push(Row::fact(Part::Host, "memory", "what a restart takes away", &host.memory, memory));
+    rows.push(Row::fact(
+        RowCategory::Host,
+        "memory",
+        "what a restart takes away",
+        &host.memory,
+        memory,
+    ));
     let plugins = |plugins: &Vec<(String, String)>| match plugins.as_slice() {
         [] => "none".to_owned(),
         some => doctor::names_in_a_line(some.iter().map(|(name, _)| name.as_str())),
     };
-    rows.push(Row::fact(Part::Host, "plugins", "those installed", &host.plugins, plugins));
+    rows.push(Row::fact(RowCategory::Host, "plugins", "those installed", &host.plugins, plugins));
     rows.push(packages(host));
-    let refused = |it: &Tried| matches!(it.outcome, Outcome::Failed { why: Why::Right, .. });
+    let refused = |it: &ApiCheckResult| {
+        matches!(it.outcome, ApiCheckOutcome::Failed { why: ApiCheckFailure::Right, .. })
+    };
     let refused: BTreeSet<&str> =
         record.tried.iter().filter(|it| refused(it)).map(|it| it.function.as_str()).collect();
     // The row about a function that was refused says so already.
     let told = |it: &Problem| it.code == Code::RightMissing && refused.contains(&*it.subject);
     rows.extend(host.problems.iter().filter(|it| !told(it)).map(|problem| {
-        let row = Row::good(Part::Host, &problem.subject, "nothing to fix", &problem.detail);
+        let row = Row::good(RowCategory::Host, &problem.subject, "nothing to fix", &problem.detail);
         let remedy = format!("fix it; `grayfin help {}` says how", problem.code);
         row.bad(problem.code.title(), remedy)
     }));
-    let note = |note: &Problem| Row::good(Part::Host, &note.subject, "worth knowing", &note.detail);
+    let note =
+        |note: &Problem| Row::good(RowCategory::Host, &note.subject, "worth knowing", &note.detail);
     rows.extend(host.notes.iter().map(note));
     rows
 }
@@ -158,7 +167,13 @@ fn host_rows(record: &Record) -> Vec<Row> {
 fn configured(host: &HostFacts) -> Row {
     let (all, own) = (host.configured.len(), host.nodes.len());
     let came = |_: &String| format!("{all} nodes, {own} of them here");
-    Row::fact(Part::Host, "configuration", "the nodes of the cluster", &host.nodes_digest, came)
+    Row::fact(
+        RowCategory::Host,
+        "configuration",
+        "the nodes of the cluster",
+        &host.nodes_digest,
+        came,
+    )
 }
 
 /// A process for each node.
@@ -168,10 +183,11 @@ fn processes(host: &HostFacts) -> Vec<Row> {
     let running = |node: &&NodeFacts| matches!(node.process, ProcessState::Running(_));
     let runs = host.nodes.iter().filter(running).count();
     if runs > 0 {
-        rows.push(Row::good(Part::Host, "processes", expected, format!("{runs} run")));
+        rows.push(Row::good(RowCategory::Host, "processes", expected, format!("{runs} run")));
     }
     for node in &host.nodes {
-        let row = |came: &str| Row::good(Part::Host, node.spec.alias.as_str(), expected, came);
+        let row =
+            |came: &str| Row::good(RowCategory::Host, node.spec.alias.as_str(), expected, came);
         match &node.process {
             ProcessState::Running(_) => {}
             ProcessState::Absent => rows.push(
@@ -189,31 +205,32 @@ fn processes(host: &HostFacts) -> Vec<Row> {
 
 /// A node that runs and is not ready.
 fn not_ready(node: &NodeFacts) -> Option<Row> {
-    if !matches!(node.process, ProcessState::Running(_)) || node.ready == Probe::Known(true) {
+    if !matches!(node.process, ProcessState::Running(_)) || node.ready == Observed::Known(true) {
         return None;
     }
     let came = match &node.ready {
-        Probe::Known(_) => "it says that it is not ready",
-        Probe::Unknown(why) => why.as_str(),
+        Observed::Known(_) => "it says that it is not ready",
+        Observed::Unknown(why) => why.as_str(),
     };
-    let row = Row::good(Part::Host, node.spec.alias.as_str(), "a node that is ready", came);
+    let row = Row::good(RowCategory::Host, node.spec.alias.as_str(), "a node that is ready", came);
     Some(row.bad("no host goes down while a node is not ready", "wait for it, and look again"))
 }
 
 /// The line that a DolphinDB controller writes when it has started up.
 fn start_marker(node: &NodeFacts) -> Option<Row> {
     let about = format!("log of {}", node.spec.alias);
-    let row = |came: &str| Row::good(Part::Host, &about, "the line of a complete start", came);
+    let row =
+        |came: &str| Row::good(RowCategory::Host, &about, "the line of a complete start", came);
     let effect = "no rollout goes on until the log says that this controller has started up";
     if node.spec.role != NodeRole::Controller || !matches!(node.process, ProcessState::Running(_)) {
         return None;
     }
     Some(match &node.start_marker {
         None => row("left out at its logLevel, not needed"),
-        Some(Probe::Known(true)) => row("found"),
-        Some(_) if node.ready == Probe::Known(true) => row("not found, not needed"),
-        Some(Probe::Known(false)) => row("not there").bad(effect, SEND),
-        Some(Probe::Unknown(why)) => row(why).bad(effect, SEND),
+        Some(Observed::Known(true)) => row("found"),
+        Some(_) if node.ready == Observed::Known(true) => row("not found, not needed"),
+        Some(Observed::Known(false)) => row("not there").bad(effect, SEND),
+        Some(Observed::Unknown(why)) => row(why).bad(effect, SEND),
     })
 }
 
@@ -227,7 +244,7 @@ fn started_by(host: &HostFacts) -> Vec<Row> {
             "" => "by the command in agent.toml",
             unit => unit,
         };
-        Row::good(Part::Host, &about, "a unit or a command", came)
+        Row::good(RowCategory::Host, &about, "a unit or a command", came)
     };
     // What stands against that has a row of its own.
     let could_not = |node: &&NodeFacts| {
@@ -241,12 +258,12 @@ fn started_by(host: &HostFacts) -> Vec<Row> {
 fn licence(host: &HostFacts) -> Row {
     let (about, expected) = ("licence", "one that is valid tomorrow");
     let licence = match &host.licence {
-        Probe::Known(licence) => licence,
-        Probe::Unknown(_) => {
-            return Row::fact(Part::Host, about, expected, &host.licence, |_| String::new());
+        Observed::Known(licence) => licence,
+        Observed::Unknown(_) => {
+            return Row::fact(RowCategory::Host, about, expected, &host.licence, |_| String::new());
         }
     };
-    let row = Row::fact(Part::Host, about, expected, &licence.days_left, |days| {
+    let row = Row::fact(RowCategory::Host, about, expected, &licence.days_left, |days| {
         let cap = licence.version_cap.known().and_then(Option::as_ref);
         let cap = cap.map(|cap| format!(", for versions up to {cap}")).unwrap_or_default();
         format!("{days} days left{cap}")
@@ -261,7 +278,7 @@ fn licence(host: &HostFacts) -> Row {
 fn folders(host: &HostFacts) -> Row {
     let free = |volume: &VolumeFacts| format!("{} {}", volume.purpose, bytes(volume.free_bytes));
     let free: Vec<String> = host.volumes.iter().map(free).collect();
-    let row = Row::good(Part::Host, "folders", "their free room", free.join(", "));
+    let row = Row::good(RowCategory::Host, "folders", "their free room", free.join(", "));
     if host.volumes.is_empty() {
         return row.bad("nothing can be backed up", "look at the folders that agent.toml names");
     }
@@ -274,7 +291,7 @@ fn backup(host: &HostFacts) -> Row {
     let parts: Vec<&BackupPart> = copied.collect();
     let sizes = parts.iter().filter_map(|part| part.bytes.known().copied().flatten());
     let came = format!("{} parts, {}", parts.len(), bytes(sizes.sum()));
-    let row = Row::good(Part::Host, "backup", "folders that can be read", came);
+    let row = Row::good(RowCategory::Host, "backup", "folders that can be read", came);
     let unread = parts.iter().find_map(|part| Some((part, part.bytes.why_unknown()?)));
     match unread {
         None => row,
@@ -299,7 +316,7 @@ fn packages(host: &HostFacts) -> Row {
         [] => "none yet".to_owned(),
         some => doctor::names_in_a_line(some.iter().map(|package| package.file.as_str())),
     };
-    Row::good(Part::Host, "packages", "the vendor's zips, if any", came)
+    Row::good(RowCategory::Host, "packages", "the vendor's zips, if any", came)
 }
 
 // ----
@@ -307,16 +324,17 @@ fn packages(host: &HostFacts) -> Row {
 
 /// One row for each thing.
 fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
-    let fact = |about: &str, expected: &str, value: &Probe<u64>, words: &dyn Fn(u64) -> String| {
-        Row::fact(Part::Cluster, about, expected, value, |value| words(*value))
-    };
-    let number = |about: &str, value: &Probe<u32>| {
-        Row::fact(Part::Cluster, about, "a number", value, ToString::to_string)
+    let fact =
+        |about: &str, expected: &str, value: &Observed<u64>, words: &dyn Fn(u64) -> String| {
+            Row::fact(RowCategory::Cluster, about, expected, value, |value| words(*value))
+        };
+    let number = |about: &str, value: &Observed<u32>| {
+        Row::fact(RowCategory::Cluster, about, "a number", value, ToString::to_string)
     };
     let off = |value: u64, words: String| if value == 0 { "off".to_owned() } else { words };
     let votes = cluster.leader_votes.len();
     let mut rows = vec![Row::fact(
-        Part::Cluster,
+        RowCategory::Cluster,
         "leading controller",
         "named alike by a majority",
         &cluster.leader,
@@ -336,14 +354,14 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     let about = GET_RECOVERY_TASK_STATUS.name;
     rows.push(fact(about, "tasks by their state", &cluster.recovery_tasks, &open));
     rows.push(Row::fact(
-        Part::Cluster,
+        RowCategory::Cluster,
         GET_CLUSTER_CHUNKS_STATUS.name,
         "where every chunk lies",
         &cluster.chunks,
         chunks,
     ));
     rows.push(Row::fact(
-        Part::Cluster,
+        RowCategory::Cluster,
         "cluster.cfg as it runs",
         "Raft groups of data nodes",
         &cluster.raft_groups,
@@ -352,12 +370,12 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     rows
 }
 
-fn nodes(nodes: &Probe<Vec<ClusterNode>>) -> Vec<Row> {
+fn nodes(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
     let (about, expected) = ("nodes", "all alive, each with its version");
     let well = |node: &ClusterNode| {
-        node.up && node.answers == Probe::Known(true) && node.version.known().is_some()
+        node.up && node.answers == Observed::Known(true) && node.version.known().is_some()
     };
-    let mut rows = vec![Row::fact(Part::Cluster, about, expected, nodes, |all| {
+    let mut rows = vec![Row::fact(RowCategory::Cluster, about, expected, nodes, |all| {
         let versions: BTreeSet<String> =
             all.iter().filter_map(|node| node.version.known().map(ToString::to_string)).collect();
         let alive = all.iter().filter(|node| well(node)).count();
@@ -369,7 +387,7 @@ fn nodes(nodes: &Probe<Vec<ClusterNode>>) -> Vec<Row> {
     })];
     let specs: Vec<_> = nodes.known().into_iter().flatten().map(|node| node.spec.clone()).collect();
     rows.extend(one_controller(&specs).map(|_| {
-        Row::good(Part::Cluster, "controllers", "three or more", "one").bad(
+        Row::good(RowCategory::Cluster, "controllers", "three or more", "one").bad(
             "the cluster stands still while it is down",
             "upgrade this cluster by hand, or give it high availability",
         )
@@ -382,7 +400,8 @@ fn nodes(nodes: &Probe<Vec<ClusterNode>>) -> Vec<Row> {
             (false, None) => "the leading controller counts it as down".to_owned(),
             (true, None) => "it says that it is not ready".to_owned(),
         };
-        let row = Row::good(Part::Cluster, node.spec.alias.as_str(), "alive and ready", came);
+        let row =
+            Row::good(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", came);
         row.bad("no host goes down while another node is down", "start it, and look again")
     }));
     rows
@@ -404,9 +423,9 @@ const FALLBACK: &str = "not readable, a fallback is used";
 /// What to do about a login.
 const CREDENTIALS: &str = "correct the file that `credentials_file` names, and look again";
 
-/// What an outcome means.
+/// Whether a rollout can rely on what a row checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
+enum RowVerdict {
     /// As it should be; the words say so if it is not the plain answer.
     Good(&'static str),
     /// Nobody can rely on it.
@@ -419,15 +438,15 @@ enum Verdict {
 }
 
 /// One row for each function and outcome.
-fn call_rows(record: &Record) -> Vec<Row> {
+fn call_rows(record: &DoctorReport) -> Vec<Row> {
     let versions = record.versions();
     let mut rows = Vec::new();
     let mut logins: BTreeMap<Account, &String> = BTreeMap::new();
     for function in catalogue::functions() {
-        let mut groups: Vec<(Verdict, Vec<&NodeAlias>)> = Vec::new();
+        let mut groups: Vec<(RowVerdict, Vec<&NodeAlias>)> = Vec::new();
         for tried in record.tried.iter().filter(|tried| is_of(tried, function)) {
             // One row says so for all functions.
-            if let Outcome::Failed { why: Why::Login, text } = &tried.outcome {
+            if let ApiCheckOutcome::Failed { why: ApiCheckFailure::Login, text } = &tried.outcome {
                 logins.insert(function.account, text);
                 continue;
             }
@@ -442,17 +461,22 @@ fn call_rows(record: &Record) -> Vec<Row> {
         let is_optional = function.may_miss && function.has_fallback;
         if groups.is_empty() && !function.needs.is_empty() && !is_optional {
             let came = format!("not asked: that needs {}", function.needs);
-            rows.push(Row::good(Part::Call, &about(function), function.answer, came));
+            rows.push(Row::good(RowCategory::Call, &about(function), function.answer, came));
         }
         rows.extend(groups.into_iter().map(|(verdict, nodes)| row(function, verdict, &nodes)));
     }
     rows.extend(logins.into_iter().map(|(account, text)| {
-        let row = Row::good(Part::Call, &format!("account {account}"), "a login that works", text);
+        let row =
+            Row::good(RowCategory::Call, &format!("account {account}"), "a login that works", text);
         row.bad("nothing can be asked with it, and no host goes down", CREDENTIALS)
     }));
     rows.extend(record.tried.iter().filter(|tried| !is_known(tried)).map(|tried| {
-        let row =
-            Row::good(Part::Call, &tried.function, "a function that this build calls", "another");
+        let row = Row::good(
+            RowCategory::Call,
+            &tried.function,
+            "a function that this build calls",
+            "another",
+        );
         row.bad(
             "Grayfin cannot check it",
             "read the report with the newer `grayfin-agent` that wrote it",
@@ -461,15 +485,15 @@ fn call_rows(record: &Record) -> Vec<Row> {
     rows
 }
 
-fn is_of(tried: &Tried, function: &Function) -> bool {
+fn is_of(tried: &ApiCheckResult, function: &Function) -> bool {
     tried.function == function.name && tried.arguments == function.arguments
 }
 
-fn is_known(tried: &Tried) -> bool {
+fn is_known(tried: &ApiCheckResult) -> bool {
     catalogue::find(&tried.function, &tried.arguments).is_some()
 }
 
-fn row(function: &Function, verdict: Verdict, nodes: &[&NodeAlias]) -> Row {
+fn row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> Row {
     let on = match nodes {
         [one] => one.to_string(),
         few if few.len() <= NAMED_MAX => {
@@ -477,11 +501,13 @@ fn row(function: &Function, verdict: Verdict, nodes: &[&NodeAlias]) -> Row {
         }
         many => format!("{} nodes", many.len()),
     };
-    let row = |came: String| Row::good(Part::Call, &about(function), function.answer, came);
+    let row = |came: String| Row::good(RowCategory::Call, &about(function), function.answer, came);
     match verdict {
-        Verdict::Good("") => row(format!("as expected from {on}")),
-        Verdict::Good(words) => row(format!("{words} ({on})")),
-        Verdict::Bad { came, remedy } => row(format!("{on}: {came}")).bad(function.without, remedy),
+        RowVerdict::Good("") => row(format!("as expected from {on}")),
+        RowVerdict::Good(words) => row(format!("{words} ({on})")),
+        RowVerdict::Bad { came, remedy } => {
+            row(format!("{on}: {came}")).bad(function.without, remedy)
+        }
     }
 }
 
@@ -493,37 +519,45 @@ fn about(function: &Function) -> String {
     }
 }
 
-fn evaluate_call(function: &Function, outcome: &Outcome, version: Option<&DdbVersion>) -> Verdict {
-    let bad = |came: String, remedy: &str| Verdict::Bad { came, remedy: remedy.to_owned() };
+fn evaluate_call(
+    function: &Function,
+    outcome: &ApiCheckOutcome,
+    version: Option<&DdbVersion>,
+) -> RowVerdict {
+    let bad = |came: String, remedy: &str| RowVerdict::Bad { came, remedy: remedy.to_owned() };
     let (why, text) = match outcome {
-        Outcome::Answered(form) => {
+        ApiCheckOutcome::Answered(form) => {
             return match function.answer.check_form(form) {
-                Ok(()) => Verdict::Good(""),
-                Err(_) if function.has_fallback => Verdict::Good(FALLBACK),
+                Ok(()) => RowVerdict::Good(""),
+                Err(_) if function.has_fallback => RowVerdict::Good(FALLBACK),
                 Err(lacks) => bad(format!("{lacks}, but {form}"), SEND),
             };
         }
-        Outcome::Failed { why, text } => (*why, text.clone()),
+        ApiCheckOutcome::Failed { why, text } => (*why, text.clone()),
     };
     match why {
-        Why::Absent if version.is_some_and(|version| !function.exists_in(version)) => {
-            Verdict::Good("not in this version yet")
+        ApiCheckFailure::Absent if version.is_some_and(|version| !function.exists_in(version)) => {
+            RowVerdict::Good("not in this version yet")
         }
-        Why::Absent if function.may_miss => Verdict::Good("not in this version, not needed"),
-        Why::Absent | Why::Error if function.has_fallback => Verdict::Good(FALLBACK),
-        Why::Absent => bad("this version does not have it".to_owned(), SEND),
-        Why::StreamingOff => Verdict::Good("streaming is off"),
-        Why::Right => {
+        ApiCheckFailure::Absent if function.may_miss => {
+            RowVerdict::Good("not in this version, not needed")
+        }
+        ApiCheckFailure::Absent | ApiCheckFailure::Error if function.has_fallback => {
+            RowVerdict::Good(FALLBACK)
+        }
+        ApiCheckFailure::Absent => bad("this version does not have it".to_owned(), SEND),
+        ApiCheckFailure::StreamingOff => RowVerdict::Good("streaming is off"),
+        ApiCheckFailure::Right => {
             let account = function.account;
             let remedy = format!(
                 "let the user of the account `{account}` call it, or name another one in `credentials_file`"
             );
-            Verdict::Bad { came: text, remedy }
+            RowVerdict::Bad { came: text, remedy }
         }
-        Why::Login => bad(text, CREDENTIALS),
-        Why::Silent => {
+        ApiCheckFailure::Login => bad(text, CREDENTIALS),
+        ApiCheckFailure::Silent => {
             bad(text, "see whether the node runs and can be reached from this host, and look again")
         }
-        Why::Error => bad(text, SEND),
+        ApiCheckFailure::Error => bad(text, SEND),
     }
 }

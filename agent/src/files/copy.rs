@@ -11,7 +11,7 @@ use std::{
 use rustix::{fs::SeekFrom, io::Errno};
 
 use crate::files::{
-    Attributes, Control, Disk, Error, Hand, Kind, Owners, Stamp, WORKERS,
+    Attributes, Disk, Error, FileKind, FileStamp, IoControl, OwnerPolicy, WORKERS, WorkerBuffer,
     folder::modified_ns,
     in_parallel,
     manifest::{Digests, quick_open},
@@ -82,8 +82,8 @@ pub struct Content {
 
 impl Content {
     /// What a manifest says of it.
-    pub fn kind(&self) -> Kind {
-        Kind::File { size: self.size, sha256: self.sha256.clone() }
+    pub fn kind(&self) -> FileKind {
+        FileKind::File { size: self.size, sha256: self.sha256.clone() }
     }
 }
 
@@ -93,17 +93,17 @@ pub struct Copier<'a> {
     /// Where to.
     pub disk: &'a dyn Disk,
     /// Stop flag, progress and pace.
-    pub control: &'a Control,
+    pub control: &'a IoControl,
     /// How many threads copy.
     pub workers: usize,
     /// What to do where an owner cannot be set.
-    pub owners: Owners,
+    pub owners: OwnerPolicy,
 }
 
 impl<'a> Copier<'a> {
     /// One for backups: owners where allowed.
-    pub fn new(disk: &'a dyn Disk, control: &'a Control) -> Self {
-        Self { disk, control, workers: WORKERS, owners: Owners::WhereAllowed }
+    pub fn new(disk: &'a dyn Disk, control: &'a IoControl) -> Self {
+        Self { disk, control, workers: WORKERS, owners: OwnerPolicy::WhereAllowed }
     }
 
     /// Copies one regular file durably to a name that must not exist; returns its digest.
@@ -116,7 +116,8 @@ impl<'a> Copier<'a> {
         let source = self.disk.open_read(from).map_err(Error::at("open", from))?;
         let target = self.disk.create_file(to, 0o600).map_err(Error::at("create", to))?;
         let found = source.metadata().map_err(Error::at("look at", from))?;
-        let done = self.transfer(&mut Hand::default(), (&source, from), (&target, to), &found)?;
+        let done =
+            self.transfer(&mut WorkerBuffer::default(), (&source, from), (&target, to), &found)?;
         self.give(&target, to, attributes)?;
         self.disk.sync_file(&target, to).map_err(Error::at("make durable", to))?;
         Ok(done.finish().0)
@@ -126,7 +127,7 @@ impl<'a> Copier<'a> {
     /// What its size or time say is believed only if they differ.
     pub(super) fn still_has(
         &self,
-        hand: &mut Hand,
+        hand: &mut WorkerBuffer,
         path: &Path,
         found: &Metadata,
         copy: &Content,
@@ -144,14 +145,14 @@ impl<'a> Copier<'a> {
 
     fn open_found(
         &self,
-        hand: &mut Hand,
+        hand: &mut WorkerBuffer,
         path: &Path,
         found: &Metadata,
     ) -> Result<(File, Metadata, Attributes), Error> {
         let folder = hand.source(path).map_err(at_source("open the folder of", path))?;
         let file = self.disk.open_read_in(folder, path).map_err(at_source("open", path))?;
         let metadata = file.metadata().map_err(Error::at("look at", path))?;
-        if Stamp::of(&metadata) != Stamp::of(found) {
+        if FileStamp::of(&metadata) != FileStamp::of(found) {
             return Err(changed(path, "it was replaced or written"));
         }
         let attributes = Attributes::read_of(&file, &metadata)
@@ -163,7 +164,7 @@ impl<'a> Copier<'a> {
     /// it is another one by now, or is written meanwhile.
     pub(super) fn copy_found(
         &self,
-        hand: &mut Hand,
+        hand: &mut WorkerBuffer,
         from: &Path,
         to: &Path,
         found: &Metadata,
@@ -174,7 +175,7 @@ impl<'a> Copier<'a> {
             self.disk.create_file_in(folder, to, 0o600).map_err(Error::at("create", to))?;
         let done = self.transfer(hand, (&source, from), (&target, to), &metadata)?;
         let after = source.metadata().map_err(Error::at("look at", from))?;
-        if Stamp::of(&after) != Stamp::of(&metadata) {
+        if FileStamp::of(&after) != FileStamp::of(&metadata) {
             return Err(changed(from, "it was written"));
         }
         self.give(&target, to, &attributes)?;
@@ -192,7 +193,7 @@ impl<'a> Copier<'a> {
     /// zeros.
     fn transfer(
         &self,
-        hand: &mut Hand,
+        hand: &mut WorkerBuffer,
         (source, from): (&File, &Path),
         (target, to): (&File, &Path),
         found: &Metadata,

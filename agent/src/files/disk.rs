@@ -19,15 +19,15 @@ use rustix::{
 };
 
 use crate::files::{
-    Attributes, Error, Owners, Space,
+    Attributes, DiskSpace, Error, OwnerPolicy,
     folder::{self, Folder, parent, walk_alive},
-    volumes::{Need, Placed, Shortage, volume_root},
+    volumes::{ResolvedRequirement, Shortage, SpaceRequirement, volume_root},
 };
 
 /// Adds up needs per volume and returns the volumes that are too small.
 pub fn shortages(
     disk: &dyn Disk,
-    needs: &[Need],
+    needs: &[SpaceRequirement],
     floor_bytes: u64,
 ) -> Result<Vec<Shortage>, Error> {
     let mut places = Vec::new();
@@ -41,11 +41,11 @@ pub fn shortages(
 
 /// A folder with a quota looks like a smaller volume on the same device. What goes there takes room of the larger one,
 /// too.
-pub(super) fn too_small(places: &[Placed<'_>], floor_bytes: u64) -> Vec<Shortage> {
+pub(super) fn too_small(places: &[ResolvedRequirement<'_>], floor_bytes: u64) -> Vec<Shortage> {
     let mut volumes = BTreeMap::new();
     for (root, space, _) in places {
         let is_inside =
-            |it: &Space| it.device == space.device && it.total_bytes <= space.total_bytes;
+            |it: &DiskSpace| it.device == space.device && it.total_bytes <= space.total_bytes;
         let inside = places.iter().filter(|(_, it, _)| is_inside(it));
         volumes.entry((space.device, space.total_bytes)).or_insert_with(|| Shortage {
             path: root.clone(),
@@ -103,19 +103,25 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Makes a symbolic link.
     fn symlink(&self, target: &Path, path: &Path) -> io::Result<()>;
     /// Makes a folder or a link that must not exist yet, and that nobody ever sees without what belongs to it.
-    fn make(&self, new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()>;
+    fn make(
+        &self,
+        new: NewEntry<'_>,
+        path: &Path,
+        to: &Attributes,
+        owners: OwnerPolicy,
+    ) -> io::Result<()>;
     /// Sets owner, mode, times and extended attributes.
-    fn set_attributes(&self, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()>;
+    fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()>;
     /// The same of an open file.
     fn set_attributes_of(
         &self,
         file: &File,
         path: &Path,
         to: &Attributes,
-        owners: Owners,
+        owners: OwnerPolicy,
     ) -> io::Result<()>;
     /// Asks for the room on the file system of an existing path.
-    fn space(&self, path: &Path) -> io::Result<Space>;
+    fn space(&self, path: &Path) -> io::Result<DiskSpace>;
 }
 
 /// The machine's own disks.
@@ -225,11 +231,17 @@ impl Disk for RealDisk {
         Ok(rustix::fs::symlinkat(target, folder, name)?)
     }
 
-    fn make(&self, new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+    fn make(
+        &self,
+        new: NewEntry<'_>,
+        path: &Path,
+        to: &Attributes,
+        owners: OwnerPolicy,
+    ) -> io::Result<()> {
         make_given(new, path, to, owners)
     }
 
-    fn set_attributes(&self, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+    fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()> {
         let (folder, name) = folder::above(path)?;
         to.apply(&folder, name, owners)
     }
@@ -239,13 +251,13 @@ impl Disk for RealDisk {
         file: &File,
         _: &Path,
         to: &Attributes,
-        owners: Owners,
+        owners: OwnerPolicy,
     ) -> io::Result<()> {
         to.apply_to(file.as_fd(), owners)
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
-        Space::of(path)
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+        DiskSpace::of(path)
     }
 }
 
@@ -375,16 +387,21 @@ fn unless_gone(removed: io::Result<()>) -> io::Result<()> {
 /// The folder that only we can enter.
 const PRIVATE: &str = ".grayfin-new";
 
-/// What is made.
+/// The kind of directory entry to create.
 #[derive(Debug, Clone, Copy)]
-pub enum New<'a> {
+pub enum NewEntry<'a> {
     /// An empty folder.
     Folder,
     /// A symbolic link to this target.
     Link(&'a Path),
 }
 
-fn make_given(new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io::Result<()> {
+fn make_given(
+    new: NewEntry<'_>,
+    path: &Path,
+    to: &Attributes,
+    owners: OwnerPolicy,
+) -> io::Result<()> {
     let (folder, name) = folder::above(path)?;
     match rustix::fs::mkdirat(&folder, PRIVATE, Mode::RWXU) {
         // An earlier life has ended there.
@@ -399,7 +416,7 @@ fn make_given(new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io:
             .and_then(|()| rename(&private, name, &folder, name));
         made.inspect_err(|_| {
             let flags =
-                if matches!(new, New::Folder) { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+                if matches!(new, NewEntry::Folder) { AtFlags::REMOVEDIR } else { AtFlags::empty() };
             rustix::fs::unlinkat(&private, name, flags).ok();
         })
     });
@@ -408,13 +425,13 @@ fn make_given(new: New<'_>, path: &Path, to: &Attributes, owners: Owners) -> io:
     Ok(removed?)
 }
 
-fn enter(folder: &OwnedFd, owners: Owners) -> io::Result<OwnedFd> {
+fn enter(folder: &OwnedFd, owners: OwnerPolicy) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let private = rustix::fs::openat(folder, PRIVATE, flags, Mode::empty())?;
     let found = rustix::fs::fstat(&private)?;
     // On a volume of another machine our files may belong to `nobody`.
     let is_ours =
-        found.st_uid == rustix::process::geteuid().as_raw() || owners == Owners::WhereAllowed;
+        found.st_uid == rustix::process::geteuid().as_raw() || owners == OwnerPolicy::WhereAllowed;
     if is_ours && found.st_mode & 0o077 == 0 {
         return Ok(private);
     }
@@ -425,13 +442,13 @@ fn enter(folder: &OwnedFd, owners: Owners) -> io::Result<OwnedFd> {
 fn make_in(
     private: &OwnedFd,
     name: &OsStr,
-    new: New<'_>,
+    new: NewEntry<'_>,
     to: &Attributes,
-    owners: Owners,
+    owners: OwnerPolicy,
 ) -> io::Result<()> {
     match new {
-        New::Folder => rustix::fs::mkdirat(private, name, Mode::RWXU)?,
-        New::Link(target) => rustix::fs::symlinkat(target, private, name)?,
+        NewEntry::Folder => rustix::fs::mkdirat(private, name, Mode::RWXU)?,
+        NewEntry::Link(target) => rustix::fs::symlinkat(target, private, name)?,
     }
     to.apply(private, name, owners)
 }
@@ -471,9 +488,11 @@ mod tests {
         let (folder, link) = (dir.path().join("folder"), dir.path().join("link"));
         // As an ended life leaves it.
         fs::create_dir_all(dir.path().join(PRIVATE).join("folder")).unwrap();
-        for (new, path) in [(New::Folder, &folder), (New::Link(Path::new("there")), &link)] {
-            make_given(new, path, &to, Owners::Exact).unwrap();
-            let again = make_given(new, path, &to, Owners::Exact).unwrap_err();
+        for (new, path) in
+            [(NewEntry::Folder, &folder), (NewEntry::Link(Path::new("there")), &link)]
+        {
+            make_given(new, path, &to, OwnerPolicy::Exact).unwrap();
+            let again = make_given(new, path, &to, OwnerPolicy::Exact).unwrap_err();
             assert_eq!(again.kind(), io::ErrorKind::AlreadyExists);
         }
         assert_eq!(fs::metadata(&folder).unwrap().mode() & 0o7777, 0o750);
@@ -501,9 +520,10 @@ mod tests {
                 std::thread::yield_now();
             }
             for _ in 0..5_000 {
-                make_given(New::Link(Path::new("/etc")), &path, &to, Owners::Exact).unwrap();
+                make_given(NewEntry::Link(Path::new("/etc")), &path, &to, OwnerPolicy::Exact)
+                    .unwrap();
                 fs::remove_file(&path).unwrap();
-                make_given(New::Folder, &path, &to, Owners::Exact).unwrap();
+                make_given(NewEntry::Folder, &path, &to, OwnerPolicy::Exact).unwrap();
                 fs::remove_dir(&path).unwrap();
             }
             done.store(true, Ordering::Relaxed);

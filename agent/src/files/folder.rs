@@ -76,7 +76,7 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
         // There is a link on the way, or the kernel does not know this call: it came with 5.6.
         Err(_) => {
-            let here = name_by_name(path, For::Change)?;
+            let here = name_by_name(path, OpenPurpose::Change)?;
             Ok(rustix::fs::openat(&here, ".", flags, Mode::empty())?)
         }
     }
@@ -91,7 +91,7 @@ pub(crate) fn open_file(path: &Path) -> io::Result<File> {
         Ok(file) => Ok(file.into()),
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
         Err(_) => {
-            let named = name_by_name(path, For::Reading)?;
+            let named = name_by_name(path, OpenPurpose::Reading)?;
             // Opening some devices does something.
             if FileType::from_raw_mode(rustix::fs::fstat(&named)?.st_mode) != FileType::RegularFile
             {
@@ -103,15 +103,15 @@ pub(crate) fn open_file(path: &Path) -> io::Result<File> {
     }
 }
 
-/// What somebody wants with the end of a path.
+/// Whether a path is opened to change it or to read it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum For {
+enum OpenPurpose {
     Change,
     Reading,
 }
 
-/// A link of somebody else whose end is not reached yet.
-struct Followed {
+/// Another user's symlink whose target is still being resolved.
+struct FollowedLink {
     /// So many names come behind it.
     behind: usize,
     maker: u32,
@@ -119,14 +119,14 @@ struct Followed {
     may_pass: bool,
 }
 
-impl Followed {
-    fn is_fine(&self, end: &Stat, wanted: For) -> bool {
-        let may_read = wanted == For::Reading && self.may_pass && end.st_mode & 0o004 != 0;
+impl FollowedLink {
+    fn is_fine(&self, end: &Stat, wanted: OpenPurpose) -> bool {
+        let may_read = wanted == OpenPurpose::Reading && self.may_pass && end.st_mode & 0o004 != 0;
         end.st_uid == self.maker || may_read
     }
 }
 
-fn name_by_name(path: &Path, wanted: For) -> io::Result<OwnedFd> {
+fn name_by_name(path: &Path, wanted: OpenPurpose) -> io::Result<OwnedFd> {
     let start = |path: &Path| {
         let from = if path.is_absolute() { "/" } else { "." };
         rustix::fs::openat(CWD, from, OFlags::PATH.union(OFlags::CLOEXEC), Mode::empty())
@@ -134,7 +134,7 @@ fn name_by_name(path: &Path, wanted: For) -> io::Result<OwnedFd> {
     let own = rustix::process::geteuid().as_raw();
     let mut here = start(path)?;
     let mut left: VecDeque<OsString> = names(path).collect();
-    let (mut followed, mut links) = (Vec::<Followed>::new(), 0);
+    let (mut followed, mut links) = (Vec::<FollowedLink>::new(), 0);
     while let Some(name) = left.pop_front() {
         if !followed.is_empty() {
             let folder = rustix::fs::fstat(&here)?;
@@ -151,7 +151,7 @@ fn name_by_name(path: &Path, wanted: For) -> io::Result<OwnedFd> {
             }
             if found.st_uid != 0 && found.st_uid != own {
                 let (behind, maker) = (left.len(), found.st_uid);
-                followed.push(Followed { behind, maker, may_pass: true });
+                followed.push(FollowedLink { behind, maker, may_pass: true });
             }
             let target = rustix::fs::readlinkat(&next, "", Vec::new())?.into_bytes();
             let target = PathBuf::from(OsString::from_vec(target));
@@ -254,23 +254,22 @@ const ENTRIES_MAX: usize = 5_000_000;
 /// Deeper than any folder of DolphinDB's; a loop made of bind mounts ends here.
 const LEVELS_MAX: usize = 64;
 
-/// One name in a tree with everything that belongs to it.
+/// A file, folder or link in a tree, with its attributes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct TreeEntry {
     /// Path below the tree's root, written by [`encode_path`]; empty for the root itself.
     pub path: String,
     /// What it is.
     #[serde(flatten)]
-    pub kind: Kind,
+    pub kind: FileKind,
     /// What belongs to it.
     #[serde(flatten)]
     pub attributes: Attributes,
 }
 
-/// What kind of thing has a name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Kind {
+pub enum FileKind {
     /// A folder.
     Folder,
     /// A regular file.
@@ -289,7 +288,7 @@ pub enum Kind {
     Special,
 }
 
-impl Kind {
+impl FileKind {
     /// Returns the size of a file; 0 for anything else.
     pub const fn bytes(&self) -> u64 {
         match self {
@@ -299,7 +298,7 @@ impl Kind {
     }
 }
 
-impl Entry {
+impl TreeEntry {
     /// Returns the path below the root; none if the text is damaged or leaves the root.
     pub fn relative(&self) -> Option<PathBuf> {
         let path = decode_path(&self.path)?;
@@ -308,11 +307,11 @@ impl Entry {
     }
 }
 
-/// What tells that a file is still the same: the kernel changes the status-change time with every
-/// write, and nobody can set it back.
+/// Metadata that shows whether a file has changed. The kernel updates ctime with every write, and nobody can set it
+/// back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Numbers", into = "Numbers")]
-pub struct Stamp {
+#[serde(from = "PackedStamp", into = "PackedStamp")]
+pub struct FileStamp {
     device: u64,
     inode: u64,
     size: u64,
@@ -320,23 +319,23 @@ pub struct Stamp {
     changed: (i64, i64),
 }
 
-/// A stamp in a file: there are as many as there are files in a backup.
-type Numbers = (u64, u64, u64, (i64, i64), (i64, i64));
+/// The compact serialized form of a [`FileStamp`]: a backup has one per file.
+type PackedStamp = (u64, u64, u64, (i64, i64), (i64, i64));
 
-impl From<Numbers> for Stamp {
-    fn from((device, inode, size, modified, changed): Numbers) -> Self {
+impl From<PackedStamp> for FileStamp {
+    fn from((device, inode, size, modified, changed): PackedStamp) -> Self {
         Self { device, inode, size, modified, changed }
     }
 }
 
-impl From<Stamp> for Numbers {
-    fn from(stamp: Stamp) -> Self {
-        let Stamp { device, inode, size, modified, changed } = stamp;
+impl From<FileStamp> for PackedStamp {
+    fn from(stamp: FileStamp) -> Self {
+        let FileStamp { device, inode, size, modified, changed } = stamp;
         (device, inode, size, modified, changed)
     }
 }
 
-impl Stamp {
+impl FileStamp {
     /// Takes it from what `stat` said.
     pub fn of(metadata: &Metadata) -> Self {
         Self {
@@ -349,16 +348,16 @@ impl Stamp {
     }
 }
 
-/// A name found by [`walk`].
+/// An entry found by [`walk`].
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct WalkEntry {
     /// Path below the root; empty for the root itself.
     pub relative: PathBuf,
     /// What `lstat` said.
     pub metadata: Metadata,
 }
 
-impl Found {
+impl WalkEntry {
     /// Returns the encoded relative path.
     pub fn encoded(&self) -> String {
         encode_path(&self.relative)
@@ -370,19 +369,22 @@ impl Found {
     }
 
     /// Returns what tells whether it is still the same.
-    pub fn stamp(&self) -> Stamp {
-        Stamp::of(&self.metadata)
+    pub fn stamp(&self) -> FileStamp {
+        FileStamp::of(&self.metadata)
     }
 }
 
 /// Lists everything below `root` (and the root itself, first), parents before children, names in
 /// order, leaving out every path for which `skip` says yes together with what is below it.
-pub fn walk(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<Found>, Error> {
+pub fn walk(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<WalkEntry>, Error> {
     list(root, skip, &|_| false)
 }
 
 /// The same of a tree that is worked in: names that go meanwhile are not there.
-pub(super) fn walk_alive(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<Found>, Error> {
+pub(super) fn walk_alive(
+    root: &Path,
+    skip: &dyn Fn(&Path) -> bool,
+) -> Result<Vec<WalkEntry>, Error> {
     list(root, skip, &|error| error.kind() == io::ErrorKind::NotFound)
 }
 
@@ -390,10 +392,10 @@ fn list(
     root: &Path,
     skip: &dyn Fn(&Path) -> bool,
     passes: &dyn Fn(&io::Error) -> bool,
-) -> Result<Vec<Found>, Error> {
+) -> Result<Vec<WalkEntry>, Error> {
     let metadata = root.look().map_err(Error::at("look at", root))?;
     let is_dir = metadata.is_dir();
-    let mut all = vec![Found { relative: PathBuf::new(), metadata }];
+    let mut all = vec![WalkEntry { relative: PathBuf::new(), metadata }];
     let mut folders = if is_dir { vec![PathBuf::new()] } else { Vec::new() };
     while let Some(folder) = folders.pop() {
         if folder.components().count() >= LEVELS_MAX {
@@ -425,7 +427,7 @@ fn list(
             if metadata.is_dir() {
                 below.push(relative.clone());
             }
-            all.push(Found { relative, metadata });
+            all.push(WalkEntry { relative, metadata });
             if all.len() > ENTRIES_MAX {
                 let path = root.to_path_buf();
                 return Err(Error::TooMuch { path, limit: ENTRIES_MAX, what: "entries" });
@@ -448,9 +450,9 @@ const XATTR_BYTES: usize = 256;
 /// What a program may do although its user may not.
 const CAPABILITIES: &str = "security.capability";
 
-/// What to do where the owner cannot be set.
+/// Whether a failed `chown` is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owners {
+pub enum OwnerPolicy {
     /// That is an error: the file would be useless to its owner.
     Exact,
     /// Go on: the manifest keeps the owner, and the copy is not used in place.
@@ -500,7 +502,12 @@ impl Attributes {
 
     /// Sets them on a name in an open folder, without following a link. Attributes that the file
     /// system does not support stay in the manifest alone.
-    pub(super) fn apply(&self, folder: &OwnedFd, name: &OsStr, owners: Owners) -> io::Result<()> {
+    pub(super) fn apply(
+        &self,
+        folder: &OwnedFd,
+        name: &OsStr,
+        owners: OwnerPolicy,
+    ) -> io::Result<()> {
         let found = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
         if FileType::from_raw_mode(found.st_mode) != FileType::Symlink {
             let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -514,7 +521,7 @@ impl Attributes {
     }
 
     /// The same on something open that is no link.
-    pub(super) fn apply_to(&self, file: BorrowedFd<'_>, owners: Owners) -> io::Result<()> {
+    pub(super) fn apply_to(&self, file: BorrowedFd<'_>, owners: OwnerPolicy) -> io::Result<()> {
         let (owner, group) = self.owner();
         // Another owner takes rights away, and labels with them.
         let is_given = is_given(owners, rustix::fs::fchown(file, owner, group))?;
@@ -569,9 +576,9 @@ pub fn modified_ns(metadata: &Metadata) -> i64 {
 
 /// Tells whether a file has its owner, or may do without. A server of NFSv4 that does not know the account says that
 /// the argument is invalid, not that it is forbidden.
-fn is_given(owners: Owners, chowned: Result<(), Errno>) -> Result<bool, Errno> {
+fn is_given(owners: OwnerPolicy, chowned: Result<(), Errno>) -> Result<bool, Errno> {
     match chowned {
-        Err(Errno::PERM | Errno::INVAL) if owners == Owners::WhereAllowed => Ok(false),
+        Err(Errno::PERM | Errno::INVAL) if owners == OwnerPolicy::WhereAllowed => Ok(false),
         other => other.map(|()| true),
     }
 }
@@ -618,8 +625,8 @@ fn whole(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
 // A look says what was there a moment ago. Where others can change a folder it may be another thing by now, so nothing
 // is opened or changed because of a look alone: `Disk` looks again at what it has opened.
 
-/// What can be asked of a path. Each question blocks for as long as its volume is silent.
-pub trait LookAt {
+/// Queries on a path. Each blocks for as long as its volume hangs.
+pub trait PathExt {
     /// Tells whether anything has this name, be it a link that leads nowhere.
     fn is_there(&self) -> bool;
     /// Tells whether it is a folder, or a link to one.
@@ -638,7 +645,7 @@ pub trait LookAt {
     fn names(&self) -> io::Result<ReadDir>;
 }
 
-impl LookAt for Path {
+impl PathExt for Path {
     fn is_there(&self) -> bool {
         self.look().is_ok()
     }

@@ -14,13 +14,13 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
 use crate::files::{
-    Attributes, BIG, Control, Disk, Entry, Error, Hand, Kind, WORKERS, encode_path,
-    in_parallel_with, walk, write_durably,
+    Attributes, BIG, Disk, Error, FileKind, IoControl, TreeEntry, WORKERS, WorkerBuffer,
+    encode_path, in_parallel_with, walk, write_durably,
 };
 
 /// The form of the lines; a reader refuses another one.
@@ -48,20 +48,20 @@ pub enum ManifestError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct First<H> {
+struct FirstLine<H> {
     form: u32,
     header: H,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Last {
+struct Checksum {
     entries: usize,
     sha256: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct End {
-    end: Last,
+struct LastLine {
+    end: Checksum,
 }
 
 /// Writes a manifest durably; returns its own SHA-256, which names the whole tree.
@@ -72,7 +72,7 @@ pub fn write_manifest<H: Serialize, E: Serialize>(
     entries: &[E],
 ) -> Result<String, Error> {
     let fail = |e: serde_json::Error| Error::at("write", path)(e.into());
-    let mut bytes = serde_json::to_vec(&First { form: FORM, header }).map_err(fail)?;
+    let mut bytes = serde_json::to_vec(&FirstLine { form: FORM, header }).map_err(fail)?;
     bytes.push(b'\n');
     for entry in entries {
         serde_json::to_writer(&mut bytes, entry).map_err(fail)?;
@@ -80,7 +80,8 @@ pub fn write_manifest<H: Serialize, E: Serialize>(
     }
     let mut hasher = Hasher::default();
     hasher.update(&bytes);
-    let end = End { end: Last { entries: entries.len(), sha256: hasher.clone().finish() } };
+    let end =
+        LastLine { end: Checksum { entries: entries.len(), sha256: hasher.clone().finish() } };
     let mut last = serde_json::to_vec(&end).map_err(fail)?;
     last.push(b'\n');
     hasher.update(&last);
@@ -97,7 +98,7 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
     let file = disk.open_read(path).map_err(Error::at("open", path))?;
     let mut lines = Lines::new(file, path);
     let Some(first) = lines.next_line()? else { return Err(lines.damaged("it is empty")) };
-    let first: First<serde_json::Value> = lines.parse(&first)?;
+    let first: FirstLine<serde_json::Value> = lines.parse(&first)?;
     if first.form != FORM {
         return Err(lines.damaged(&format!("its form {} is not known here", first.form)));
     }
@@ -112,7 +113,7 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
             entries.push(lines.parse(&line)?);
             continue;
         }
-        let End { end } = lines.parse(&line)?;
+        let LastLine { end } = lines.parse(&line)?;
         if end.entries != entries.len() || end.sha256 != so_far.finish() {
             return Err(lines.damaged("its content is not what its last line says"));
         }
@@ -173,12 +174,11 @@ impl<'a> Lines<'a> {
 /// More differences than this say nothing that these do not.
 const DIFFERENCES_MAX: usize = 1000;
 
-/// How to compare.
-pub struct Comparison<'a> {
+pub struct CompareOptions<'a> {
     /// Where the tree is.
     pub disk: &'a dyn Disk,
     /// Stop flag and progress.
-    pub control: &'a Control,
+    pub control: &'a IoControl,
     /// Compare owner, mode and extended attributes too.
     pub attributes: bool,
     /// Drop what the kernel has cached first, so that the device is read.
@@ -186,7 +186,7 @@ pub struct Comparison<'a> {
     /// Also find names that the manifest does not have, except where this says yes.
     pub extra: Option<&'a (dyn Fn(&Path) -> bool + Sync)>,
     /// Contents that are named here are compared by the quicker digest.
-    pub quick: Option<&'a QuickBySha256>,
+    pub quick: Option<&'a Blake3BySha256>,
     /// How many threads read.
     pub workers: usize,
 }
@@ -206,9 +206,9 @@ impl std::fmt::Display for Difference {
     }
 }
 
-/// The outcome.
+/// The differences between a tree and its manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Compared {
+pub struct ComparisonResult {
     /// What differs, in order; at most a thousand.
     pub differences: Vec<Difference>,
     /// Files whose content was hashed.
@@ -217,15 +217,15 @@ pub struct Compared {
     pub bytes: u64,
 }
 
-impl std::fmt::Debug for Comparison<'_> {
+impl std::fmt::Debug for CompareOptions<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Comparison").field("attributes", &self.attributes).finish_non_exhaustive()
     }
 }
 
-impl<'a> Comparison<'a> {
+impl<'a> CompareOptions<'a> {
     /// Content and attributes of what the manifest names.
-    pub fn new(disk: &'a dyn Disk, control: &'a Control) -> Self {
+    pub fn new(disk: &'a dyn Disk, control: &'a IoControl) -> Self {
         Self {
             disk,
             control,
@@ -238,17 +238,17 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares. What cannot be read is a difference; only a request to stop is an error.
-    pub fn run(&self, root: &Path, entries: &[Entry]) -> Result<Compared, Error> {
-        let result = Mutex::new(Compared::default());
+    pub fn run(&self, root: &Path, entries: &[TreeEntry]) -> Result<ComparisonResult, Error> {
+        let result = Mutex::new(ComparisonResult::default());
         // Memory has no device behind it, and would look for one at length.
         let from_disk = self.from_disk && !is_in_memory(root);
-        let mut ordered: Vec<&Entry> = entries.iter().collect();
+        let mut ordered: Vec<&TreeEntry> = entries.iter().collect();
         ordered.sort_by_key(|entry| Reverse(entry.kind.bytes() / BIG));
-        in_parallel_with(&ordered, self.workers, Hand::default, |hand, _, entry| {
+        in_parallel_with(&ordered, self.workers, WorkerBuffer::default, |hand, _, entry| {
             self.control.check()?;
             let (difference, bytes) = self.one(hand, root, entry, from_disk)?;
             let mut all = result.lock().unwrap_or_else(PoisonError::into_inner);
-            if matches!(entry.kind, Kind::File { .. }) {
+            if matches!(entry.kind, FileKind::File { .. }) {
                 all.files += 1;
                 all.bytes += bytes;
             }
@@ -266,9 +266,9 @@ impl<'a> Comparison<'a> {
 
     fn one(
         &self,
-        hand: &mut Hand,
+        hand: &mut WorkerBuffer,
         root: &Path,
-        entry: &Entry,
+        entry: &TreeEntry,
         from_disk: bool,
     ) -> Result<(Option<Difference>, u64), Error> {
         let Some(relative) = entry.relative() else {
@@ -282,14 +282,14 @@ impl<'a> Comparison<'a> {
 
     fn difference(
         &self,
-        hand: &mut Hand,
+        hand: &mut WorkerBuffer,
         path: &Path,
-        entry: &Entry,
+        entry: &TreeEntry,
         from_disk: bool,
     ) -> Result<(Option<String>, u64), Error> {
         let metadata = match fs::symlink_metadata(path) {
             Ok(metadata) => metadata,
-            Err(_) if entry.kind == Kind::Special => return Ok((None, 0)),
+            Err(_) if entry.kind == FileKind::Special => return Ok((None, 0)),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
                 return Ok((Some("is missing".to_owned()), 0));
             }
@@ -298,18 +298,20 @@ impl<'a> Comparison<'a> {
         let file_type = metadata.file_type();
         let mut bytes = 0;
         let wrong = match &entry.kind {
-            Kind::Folder => (!file_type.is_dir()).then(|| "is not a folder".to_owned()),
-            Kind::Special => None,
-            Kind::Link { target } => match fs::read_link(path) {
+            FileKind::Folder => (!file_type.is_dir()).then(|| "is not a folder".to_owned()),
+            FileKind::Special => None,
+            FileKind::Link { target } => match fs::read_link(path) {
                 Ok(found) if &encode_path(&found) == target => None,
                 Ok(found) => Some(format!("points to `{}`", encode_path(&found))),
                 Err(_) => Some("is not a link".to_owned()),
             },
-            Kind::File { .. } if !file_type.is_file() => Some("is not a regular file".to_owned()),
-            Kind::File { size, .. } if metadata.len() != *size => {
+            FileKind::File { .. } if !file_type.is_file() => {
+                Some("is not a regular file".to_owned())
+            }
+            FileKind::File { size, .. } if metadata.len() != *size => {
                 Some(format!("has {} bytes, expected {size}", metadata.len()))
             }
-            Kind::File { sha256, .. } => {
+            FileKind::File { sha256, .. } => {
                 let file = open_again(self.disk, hand, path, from_disk);
                 let quick = self.quick.and_then(|quick| quick.get(sha256));
                 let read = if quick.is_some() { quick_open } else { hash_open };
@@ -323,11 +325,11 @@ impl<'a> Comparison<'a> {
                             .then(|| "has another content (SHA-256 differs)".to_owned())
                     }
                     Err(Error::Stopped) => return Err(Error::Stopped),
-                    Err(e) => Some(format!("cannot be read: {}", chain(&e))),
+                    Err(e) => Some(format!("cannot be read: {}", error_chain(&e))),
                 }
             }
         };
-        if wrong.is_some() || !self.attributes || entry.kind == Kind::Special {
+        if wrong.is_some() || !self.attributes || entry.kind == FileKind::Special {
             return Ok((wrong, bytes));
         }
         let found = match Attributes::read(path, &metadata) {
@@ -341,9 +343,9 @@ impl<'a> Comparison<'a> {
 /// Reads a file of a tree for the quicker digest; with `from_disk`, what the kernel has cached of it is dropped first.
 pub(super) fn quick_again(
     disk: &dyn Disk,
-    hand: &mut Hand,
+    hand: &mut WorkerBuffer,
     path: &Path,
-    control: &Control,
+    control: &IoControl,
     from_disk: bool,
 ) -> Result<(String, u64), Error> {
     let file = open_again(disk, hand, path, from_disk)?;
@@ -352,7 +354,7 @@ pub(super) fn quick_again(
 
 fn open_again(
     disk: &dyn Disk,
-    hand: &mut Hand,
+    hand: &mut WorkerBuffer,
     path: &Path,
     from_disk: bool,
 ) -> Result<File, Error> {
@@ -374,7 +376,7 @@ pub(super) fn is_in_memory(path: &Path) -> bool {
 /// Names in the tree that the manifest does not have.
 fn surplus(
     root: &Path,
-    entries: &[Entry],
+    entries: &[TreeEntry],
     skip: &(dyn Fn(&Path) -> bool + Sync),
 ) -> Vec<Difference> {
     let known: BTreeSet<&str> = entries.iter().map(|e| e.path.as_str()).collect();
@@ -387,7 +389,7 @@ fn surplus(
                 what: "was not there before".to_owned(),
             })
             .collect(),
-        Err(e) => vec![Difference { path: root.to_path_buf(), what: chain(&e) }],
+        Err(e) => vec![Difference { path: root.to_path_buf(), what: error_chain(&e) }],
     }
 }
 
@@ -416,12 +418,11 @@ impl Hasher {
     }
 }
 
-/// A running BLAKE3. Where the processor has no instructions for SHA-256, this takes a tenth of the time, and a host is
-/// down while its files are hashed.
+/// Without SHA instructions BLAKE3 is ten times as fast as SHA-256, and hashing counts as downtime.
 #[derive(Debug, Clone, Default)]
-struct Quick(blake3::Hasher);
+struct Blake3Hasher(blake3::Hasher);
 
-impl Quick {
+impl Blake3Hasher {
     fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
@@ -436,7 +437,7 @@ impl Quick {
 #[derive(Debug, Default)]
 pub struct Digests {
     sha256: Hasher,
-    quick: Quick,
+    quick: Blake3Hasher,
 }
 
 impl Digests {
@@ -452,11 +453,14 @@ impl Digests {
     }
 }
 
-/// The BLAKE3 of contents, by their SHA-256.
-pub type QuickBySha256 = BTreeMap<String, String>;
+pub type Blake3BySha256 = BTreeMap<String, String>;
 
 /// Hashes a regular file without following a link at its name. Returns digest and length.
-pub fn hash_file(disk: &dyn Disk, path: &Path, control: &Control) -> Result<(String, u64), Error> {
+pub fn hash_file(
+    disk: &dyn Disk,
+    path: &Path,
+    control: &IoControl,
+) -> Result<(String, u64), Error> {
     let file = disk.open_read(path).map_err(Error::at("open", path))?;
     hash_open(disk, (&file, path), &mut vec![0; BLOCK], control)
 }
@@ -465,7 +469,7 @@ pub fn hash_file(disk: &dyn Disk, path: &Path, control: &Control) -> Result<(Str
 pub fn quick_hash_file(
     disk: &dyn Disk,
     path: &Path,
-    control: &Control,
+    control: &IoControl,
 ) -> Result<(String, u64), Error> {
     let file = disk.open_read(path).map_err(Error::at("open", path))?;
     quick_open(disk, (&file, path), &mut vec![0; BLOCK], control)
@@ -476,7 +480,7 @@ fn hash_open(
     disk: &dyn Disk,
     file: (&File, &Path),
     buffer: &mut [u8],
-    control: &Control,
+    control: &IoControl,
 ) -> Result<(String, u64), Error> {
     let mut hasher = Hasher::default();
     let length = read_open(disk, file, buffer, control, &mut |bytes| hasher.update(bytes))?;
@@ -488,9 +492,9 @@ pub(super) fn quick_open(
     disk: &dyn Disk,
     file: (&File, &Path),
     buffer: &mut [u8],
-    control: &Control,
+    control: &IoControl,
 ) -> Result<(String, u64), Error> {
-    let mut quick = Quick::default();
+    let mut quick = Blake3Hasher::default();
     let length = read_open(disk, file, buffer, control, &mut |bytes| quick.update(bytes))?;
     Ok((quick.finish(), length))
 }
@@ -500,7 +504,7 @@ fn read_open(
     disk: &dyn Disk,
     (file, path): (&File, &Path),
     buffer: &mut [u8],
-    control: &Control,
+    control: &IoControl,
     take: &mut dyn FnMut(&[u8]),
 ) -> Result<u64, Error> {
     let mut length = 0_u64;
@@ -549,7 +553,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         fs::write(&path, b"abc").unwrap();
-        let (digest, length) = hash_file(&RealDisk, &path, &Control::default()).unwrap();
+        let (digest, length) = hash_file(&RealDisk, &path, &IoControl::default()).unwrap();
         assert_eq!(length, 3);
         assert_eq!(digest, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
     }

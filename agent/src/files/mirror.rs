@@ -14,7 +14,8 @@ use std::{
 use rustix::io::Errno;
 
 use crate::files::{
-    Attributes, BIG, Content, Copier, Disk, Entry, Error, Found, Hand, Kind, Stamp,
+    Attributes, BIG, Content, Copier, WalkEntry, Disk, Error, FileKind, FileStamp, TreeEntry,
+    WorkerBuffer,
     copy::{ONE_BY_ONE_MAX, changed, make_each_durable, make_names_durable},
     encode_path,
     folder::{parent, walk_alive},
@@ -46,30 +47,30 @@ impl std::fmt::Debug for Tree<'_> {
     }
 }
 
-/// Says what a copy that is in its place already had when it was read back: by tree, source and copy. None if
-/// it was not, or has been touched since.
-pub type Known<'a> = &'a dyn Fn(usize, &Found, &Metadata) -> Option<Content>;
+/// Looks up the verified content of an existing copy, by tree, source and copy. `None` if it was never verified, or has
+/// changed since.
+pub type CopyCache<'a> = &'a dyn Fn(usize, &WalkEntry, &Metadata) -> Option<Content>;
 
 /// What was copied.
 #[derive(Debug, Clone, Default)]
 pub struct Copied {
     /// Every name with its attributes and hash, parents before children; the root is the first.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<TreeEntry>,
     /// Bytes of all files.
     pub bytes: u64,
 }
 
-/// What is in the place of a copy.
+/// What already exists at the destination of a copy.
 #[derive(Debug, Clone)]
-enum Place {
+enum DestinationState {
     Free,
     Folder,
     File(Content),
 }
 
-/// A file on its way.
+/// One file to copy.
 #[derive(Debug)]
-struct OneFile {
+struct FileJob {
     tree: usize,
     /// Among the tree's entries.
     at: usize,
@@ -81,8 +82,8 @@ struct OneFile {
     is_new: bool,
 }
 
-/// What earlier rounds have read, for each tree: the stamp of a source, and what its copy has.
-type Read = Vec<HashMap<PathBuf, (Stamp, Content)>>;
+/// Per tree, from earlier passes: each source's stamp, and the content of its copy.
+type SourceCache = Vec<HashMap<PathBuf, (FileStamp, Content)>>;
 
 /// Trees on their way.
 #[derive(Debug)]
@@ -90,8 +91,8 @@ struct Mirror<'a> {
     copier: &'a Copier<'a>,
     trees: &'a [Tree<'a>],
     sources: Lists,
-    entries: Vec<Vec<Entry>>,
-    files: Vec<OneFile>,
+    entries: Vec<Vec<TreeEntry>>,
+    files: Vec<FileJob>,
     /// Folders whose names or attributes are not durable.
     touched: BTreeSet<PathBuf>,
 }
@@ -104,19 +105,19 @@ struct Mirror<'a> {
 pub fn mirror(
     copier: &Copier<'_>,
     trees: &[Tree<'_>],
-    known: Known<'_>,
+    known: CopyCache<'_>,
     expect: &dyn Fn(u64),
 ) -> Result<Vec<Copied>, Error> {
-    let (mut read, mut round) = (Read::new(), 1);
+    let (mut read, mut round) = (SourceCache::new(), 1);
     loop {
-        let known = |number: usize, one: &Found, copy: &Metadata| {
+        let known = |number: usize, one: &WalkEntry, copy: &Metadata| {
             let before = read.get(number).and_then(|tree| tree.get(&one.relative));
             before.map(|(_, content)| content.clone()).or_else(|| known(number, one, copy))
         };
         let mut all = Mirror::begin(copier, trees, &known)?;
         if round == 1 {
             // What is copied is read back.
-            let moved = |one: &OneFile| {
+            let moved = |one: &FileJob| {
                 all.size(one).saturating_mul(if one.copy.is_some() { 1 } else { 2 })
             };
             expect(all.files.iter().map(moved).sum());
@@ -135,7 +136,7 @@ impl<'a> Mirror<'a> {
     fn begin(
         copier: &'a Copier<'a>,
         trees: &'a [Tree<'a>],
-        known: Known<'_>,
+        known: CopyCache<'_>,
     ) -> Result<Self, Error> {
         let (sources, copies) = list(trees, copier.workers)?;
         let mut touched = BTreeSet::new();
@@ -143,7 +144,9 @@ impl<'a> Mirror<'a> {
         // All before anything is written: there may be room for one copy only.
         for (number, ((tree, found), there)) in trees.iter().zip(&sources).zip(&copies).enumerate()
         {
-            let known = |one: &Found, copy: &Metadata| known(number, one, copy).map(Place::File);
+            let known = |one: &WalkEntry, copy: &Metadata| {
+                known(number, one, copy).map(DestinationState::File)
+            };
             places.push(clear(
                 copier.disk,
                 tree,
@@ -160,7 +163,7 @@ impl<'a> Mirror<'a> {
     }
 
     /// Copies, and proves the copies. If somebody writes a source meanwhile, that fails when the others are done.
-    fn run(&mut self, read: &Read) -> Result<(), Error> {
+    fn run(&mut self, read: &SourceCache) -> Result<(), Error> {
         let changed = self.copy(read)?;
         self.settle()?;
         self.prove()?;
@@ -169,15 +172,15 @@ impl<'a> Mirror<'a> {
 
     /// Returns what was copied.
     fn copied(self) -> Vec<Copied> {
-        let bytes = |entry: &Entry| entry.kind.bytes();
+        let bytes = |entry: &TreeEntry| entry.kind.bytes();
         let copied =
-            |entries: Vec<Entry>| Copied { bytes: entries.iter().map(bytes).sum(), entries };
+            |entries: Vec<TreeEntry>| Copied { bytes: entries.iter().map(bytes).sum(), entries };
         self.entries.into_iter().map(copied).collect()
     }
 
     /// Returns what was read, and is in copies that are proven.
-    fn read(self) -> Read {
-        let mut read: Read = self.trees.iter().map(|_| HashMap::new()).collect();
+    fn read(self) -> SourceCache {
+        let mut read: SourceCache = self.trees.iter().map(|_| HashMap::new()).collect();
         for one in self.files {
             let found = self.sources.get(one.tree).and_then(|all| all.get(one.at));
             if let (Some(found), Some(copy), Some(tree)) = (found, one.copy, read.get_mut(one.tree))
@@ -188,16 +191,16 @@ impl<'a> Mirror<'a> {
         read
     }
 
-    fn source(&self, one: &OneFile) -> Option<&Found> {
+    fn source(&self, one: &FileJob) -> Option<&WalkEntry> {
         self.sources.get(one.tree)?.get(one.at)
     }
 
-    fn size(&self, one: &OneFile) -> u64 {
+    fn size(&self, one: &FileJob) -> u64 {
         self.source(one).map_or(0, |found| found.metadata.len())
     }
 
     /// Makes folders and links, and notes the files.
-    fn make_names(&mut self, places: Vec<Vec<Place>>) -> Result<(), Error> {
+    fn make_names(&mut self, places: Vec<Vec<DestinationState>>) -> Result<(), Error> {
         let sides = self.trees.iter().zip(&self.sources).zip(places);
         for (number, ((tree, found), places)) in sides.enumerate() {
             let mut entries = Vec::with_capacity(found.len());
@@ -205,10 +208,10 @@ impl<'a> Mirror<'a> {
                 if one.metadata.is_file() {
                     let (from, to) = (one.below(&tree.from), one.below(&tree.to));
                     let copy = match &place {
-                        Place::File(content) => Some(content.clone()),
-                        Place::Free | Place::Folder => None,
+                        DestinationState::File(content) => Some(content.clone()),
+                        DestinationState::Free | DestinationState::Folder => None,
                     };
-                    self.files.push(OneFile { tree: number, at, from, to, copy, is_new: false });
+                    self.files.push(FileJob { tree: number, at, from, to, copy, is_new: false });
                 }
                 entries.push(make_name(self.copier, tree, one, place, &mut self.touched)?);
             }
@@ -222,19 +225,24 @@ impl<'a> Mirror<'a> {
 
     /// Reads every source file, and copies those that have no copy of what is in them now. Returns the first error about
     /// one that somebody writes meanwhile: the others are copied all the same.
-    fn copy(&mut self, read: &Read) -> Result<Option<Error>, Error> {
+    fn copy(&mut self, read: &SourceCache) -> Result<Option<Error>, Error> {
         let (copier, done) = (self.copier, Mutex::new(HashMap::new()));
-        in_parallel_with(&self.files, copier.workers, Hand::default, |hand, number, one| {
-            copier.control.check()?;
-            let copied = match self.copy_one(hand, one, read) {
-                Ok(None) => return Ok(()),
-                Ok(Some(content)) => Ok(content),
-                Err(error @ Error::SourceChanged { .. }) => Err(error),
-                Err(error) => return Err(error),
-            };
-            done.lock().unwrap_or_else(PoisonError::into_inner).insert(number, copied);
-            Ok(())
-        })?;
+        in_parallel_with(
+            &self.files,
+            copier.workers,
+            WorkerBuffer::default,
+            |hand, number, one| {
+                copier.control.check()?;
+                let copied = match self.copy_one(hand, one, read) {
+                    Ok(None) => return Ok(()),
+                    Ok(Some(content)) => Ok(content),
+                    Err(error @ Error::SourceChanged { .. }) => Err(error),
+                    Err(error) => return Err(error),
+                };
+                done.lock().unwrap_or_else(PoisonError::into_inner).insert(number, copied);
+                Ok(())
+            },
+        )?;
         let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
         let mut changed = None;
         for (number, one) in std::mem::take(&mut self.files).into_iter().enumerate() {
@@ -254,7 +262,7 @@ impl<'a> Mirror<'a> {
                 (entry.kind, entry.attributes) = (content.kind(), content.attributes.clone());
             }
             self.touched.insert(parent(&one.to).to_path_buf());
-            self.files.push(OneFile { copy: Some(content), is_new: true, ..one });
+            self.files.push(FileJob { copy: Some(content), is_new: true, ..one });
         }
         Ok(changed)
     }
@@ -263,9 +271,9 @@ impl<'a> Mirror<'a> {
     /// copy has.
     fn copy_one(
         &self,
-        hand: &mut Hand,
-        one: &OneFile,
-        read: &Read,
+        hand: &mut WorkerBuffer,
+        one: &FileJob,
+        read: &SourceCache,
     ) -> Result<Option<Content>, Error> {
         let Some(found) = self.source(one) else { return Ok(None) };
         if let Some(copy) = &one.copy {
@@ -280,7 +288,7 @@ impl<'a> Mirror<'a> {
     }
 
     /// Files whose copies were made in this round: these have to become durable, and be proven.
-    fn new_files(&self) -> impl Iterator<Item = &OneFile> {
+    fn new_files(&self) -> impl Iterator<Item = &FileJob> {
         self.files.iter().filter(|one| one.is_new)
     }
 
@@ -288,7 +296,7 @@ impl<'a> Mirror<'a> {
     fn settle(&self) -> Result<(), Error> {
         let disk = self.copier.disk;
         for (tree, entries) in self.trees.iter().zip(&self.entries) {
-            for entry in entries.iter().rev().filter(|entry| entry.kind == Kind::Folder) {
+            for entry in entries.iter().rev().filter(|entry| entry.kind == FileKind::Folder) {
                 let Some(relative) = entry.relative() else { continue };
                 let path = crate::files::below(&tree.to, &relative);
                 if self.touched.contains(&path) {
@@ -314,7 +322,7 @@ impl<'a> Mirror<'a> {
     fn prove_copies(&self) -> Result<(), Error> {
         let (copier, files) = (self.copier, self.new_files().collect::<Vec<_>>());
         let from_disk = files.first().is_some_and(|one| !is_in_memory(&one.to));
-        in_parallel_with(&files, copier.workers, Hand::default, |hand, _, one| {
+        in_parallel_with(&files, copier.workers, WorkerBuffer::default, |hand, _, one| {
             let (quick, size) = quick_again(copier.disk, hand, &one.to, copier.control, from_disk)?;
             let is_same = |copy: &Content| (copy.size, &copy.quick) == (size, &quick);
             if one.copy.as_ref().is_some_and(is_same) {
@@ -333,13 +341,13 @@ impl<'a> Mirror<'a> {
     }
 }
 
-type Lists = Vec<Vec<Found>>;
+type Lists = Vec<Vec<WalkEntry>>;
 
 /// Lists sources and what is in the places of their copies.
 fn list(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
     let sides: Vec<(&Tree<'_>, bool)> =
         trees.iter().flat_map(|tree| [(tree, true), (tree, false)]).collect();
-    let lists: Vec<Mutex<Vec<Found>>> = sides.iter().map(|_| Mutex::default()).collect();
+    let lists: Vec<Mutex<Vec<WalkEntry>>> = sides.iter().map(|_| Mutex::default()).collect();
     in_parallel(&sides, workers, |at, (tree, is_source)| {
         let found = if *is_source {
             walk(&tree.from, tree.skip)?
@@ -365,11 +373,11 @@ fn list(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
 fn clear(
     disk: &dyn Disk,
     tree: &Tree<'_>,
-    (found, there): (&[Found], &[Found]),
-    known: &dyn Fn(&Found, &Metadata) -> Option<Place>,
+    (found, there): (&[WalkEntry], &[WalkEntry]),
+    known: &dyn Fn(&WalkEntry, &Metadata) -> Option<DestinationState>,
     touched: &mut BTreeSet<PathBuf>,
-) -> Result<Vec<Place>, Error> {
-    let mut places = vec![Place::Free; found.len()];
+) -> Result<Vec<DestinationState>, Error> {
+    let mut places = vec![DestinationState::Free; found.len()];
     if there.is_empty() {
         return Ok(places);
     }
@@ -380,7 +388,7 @@ fn clear(
         let at = sources.get(copy.relative.as_os_str()).copied();
         let stays = at.and_then(|at| found.get(at)).and_then(|one| {
             if one.metadata.is_dir() && copy.metadata.is_dir() {
-                return Some(Place::Folder);
+                return Some(DestinationState::Folder);
             }
             let files = one.metadata.is_file() && copy.metadata.is_file();
             files.then(|| known(one, &copy.metadata)).flatten()
@@ -405,24 +413,24 @@ fn clear(
 fn make_name(
     copier: &Copier<'_>,
     tree: &Tree<'_>,
-    one: &Found,
-    place: Place,
+    one: &WalkEntry,
+    place: DestinationState,
     touched: &mut BTreeSet<PathBuf>,
-) -> Result<Entry, Error> {
-    let entry = |kind, attributes| Entry { path: one.encoded(), kind, attributes };
-    if let Place::File(content) = place {
+) -> Result<TreeEntry, Error> {
+    let entry = |kind, attributes| TreeEntry { path: one.encoded(), kind, attributes };
+    if let DestinationState::File(content) = place {
         return Ok(entry(content.kind(), content.attributes));
     }
     let file_type = one.metadata.file_type();
     if file_type.is_file() {
-        let kind = Kind::File { size: one.metadata.len(), sha256: String::new() };
+        let kind = FileKind::File { size: one.metadata.len(), sha256: String::new() };
         return Ok(entry(kind, Attributes::default()));
     }
     let (disk, from, to) = (copier.disk, one.below(&tree.from), one.below(&tree.to));
     let attributes = Attributes::read(&from, &one.metadata)
         .map_err(Error::at("read the attributes of", &from))?;
     if file_type.is_dir() {
-        if matches!(place, Place::Free) {
+        if matches!(place, DestinationState::Free) {
             disk.create_dir(&to, 0o700).map_err(Error::at("create the folder", &to))?;
             touched.insert(parent(&to).to_path_buf());
             touched.insert(to);
@@ -432,21 +440,21 @@ fn make_name(
                 touched.insert(to);
             }
         }
-        return Ok(entry(Kind::Folder, attributes));
+        return Ok(entry(FileKind::Folder, attributes));
     }
     if !file_type.is_symlink() {
-        return Ok(entry(Kind::Special, attributes));
+        return Ok(entry(FileKind::Special, attributes));
     }
     let target = fs::read_link(&from).map_err(Error::at("read the link", &from))?;
     disk.symlink(&target, &to).map_err(Error::at("create the link", &to))?;
     disk.set_attributes(&to, &attributes, copier.owners)
         .map_err(Error::at("set owner and time of", &to))?;
     touched.insert(parent(&to).to_path_buf());
-    Ok(entry(Kind::Link { target: encode_path(&target) }, attributes))
+    Ok(entry(FileKind::Link { target: encode_path(&target) }, attributes))
 }
 
 /// Looks at the whole source again: same names, same stamps.
-fn confirm_unchanged(tree: &Tree<'_>, before: &[Found]) -> Result<(), Error> {
+fn confirm_unchanged(tree: &Tree<'_>, before: &[WalkEntry]) -> Result<(), Error> {
     let after = walk(&tree.from, tree.skip)?;
     for (old, new) in before.iter().zip(&after) {
         if old.relative != new.relative {
@@ -469,24 +477,24 @@ fn confirm_unchanged(tree: &Tree<'_>, before: &[Found]) -> Result<(), Error> {
 /// So many bytes are copied before they are made durable and read back.
 const BYTES_AT_ONCE: u64 = 256 << 20;
 
-/// A file that was copied, and its copy read back.
+/// A file that was copied before the stop, and verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Early {
+pub struct Precopy {
     /// Number of the tree.
     pub tree: usize,
     /// Path below its root, encoded.
     pub path: String,
     /// The copy's: tells whether somebody touched it since.
-    pub copy: Stamp,
+    pub copy: FileStamp,
     /// What is in it.
     pub content: Content,
 }
 
-/// A file to be copied.
+/// A file to copy before the stop.
 #[derive(Debug)]
-struct EarlyFile {
+struct PrecopyJob {
     tree: usize,
-    found: Found,
+    found: WalkEntry,
     from: PathBuf,
     to: PathBuf,
 }
@@ -500,7 +508,7 @@ pub fn copy_early(
     trees: &[Tree<'_>],
     expect: &dyn Fn(u64),
     go_on: &dyn Fn(u64) -> Result<bool, Error>,
-) -> Result<Vec<Early>, Error> {
+) -> Result<Vec<Precopy>, Error> {
     let disk = copier.disk;
     let (mut folders, mut files) = (Vec::new(), Vec::new());
     for (number, tree) in trees.iter().enumerate() {
@@ -514,11 +522,11 @@ pub fn copy_early(
                 disk.create_dir(&to, 0o700).map_err(Error::at("create the folder", &to))?;
                 folders.push((from, to));
             } else if found.metadata.is_file() {
-                files.push(EarlyFile { tree: number, found, from, to });
+                files.push(PrecopyJob { tree: number, found, from, to });
             }
         }
     }
-    let bytes = |some: &[EarlyFile]| some.iter().map(|one| one.found.metadata.len()).sum::<u64>();
+    let bytes = |some: &[PrecopyJob]| some.iter().map(|one| one.found.metadata.len()).sum::<u64>();
     // Copied and read back.
     expect(bytes(&files).saturating_mul(2));
     let mut done = Vec::new();
@@ -548,9 +556,9 @@ pub fn copy_early(
 }
 
 /// How many of them are copied next; at least one.
-fn at_once(rest: &[EarlyFile]) -> usize {
+fn at_once(rest: &[PrecopyJob]) -> usize {
     let mut bytes = 0_u64;
-    let fits = |one: &&EarlyFile| {
+    let fits = |one: &&PrecopyJob| {
         let before = bytes;
         bytes = bytes.saturating_add(one.found.metadata.len());
         before < BYTES_AT_ONCE
@@ -558,10 +566,10 @@ fn at_once(rest: &[EarlyFile]) -> usize {
     rest.iter().take(ONE_BY_ONE_MAX).take_while(fits).count()
 }
 
-fn copy_some(copier: &Copier<'_>, some: &[EarlyFile]) -> Result<Vec<Early>, Error> {
+fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, Error> {
     let disk = copier.disk;
     let copied = Mutex::new(Vec::new());
-    in_parallel_with(some, copier.workers, Hand::default, |hand, at, one| {
+    in_parallel_with(some, copier.workers, WorkerBuffer::default, |hand, at, one| {
         copier.control.check()?;
         match copier.copy_found(hand, &one.from, &one.to, &one.found.metadata) {
             Ok(file) => copied.lock().unwrap_or_else(PoisonError::into_inner).push((at, file)),
@@ -574,13 +582,13 @@ fn copy_some(copier: &Copier<'_>, some: &[EarlyFile]) -> Result<Vec<Early>, Erro
         Ok(())
     })?;
     let copied = copied.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let copied: Vec<(&EarlyFile, Content)> =
+    let copied: Vec<(&PrecopyJob, Content)> =
         copied.into_iter().filter_map(|(at, file)| Some((some.get(at)?, file))).collect();
     let names: Vec<PathBuf> = copied.iter().map(|(one, _)| one.to.clone()).collect();
     make_each_durable(disk, &names, &BTreeSet::new())?;
     let proven = Mutex::new(Vec::new());
     let from_disk = names.first().is_some_and(|name| !is_in_memory(name));
-    in_parallel_with(&copied, copier.workers, Hand::default, |hand, _, (one, content)| {
+    in_parallel_with(&copied, copier.workers, WorkerBuffer::default, |hand, _, (one, content)| {
         let (quick, size) = quick_again(disk, hand, &one.to, copier.control, from_disk)?;
         if (size, &quick) != (content.size, &content.quick) {
             // It shares its source's blocks, and they were written before it was read. Nothing names it, so
@@ -588,10 +596,10 @@ fn copy_some(copier: &Copier<'_>, some: &[EarlyFile]) -> Result<Vec<Early>, Erro
             return Ok(());
         }
         let found = fs::symlink_metadata(&one.to).map_err(Error::at("look at", &one.to))?;
-        proven.lock().unwrap_or_else(PoisonError::into_inner).push(Early {
+        proven.lock().unwrap_or_else(PoisonError::into_inner).push(Precopy {
             tree: one.tree,
             path: one.found.encoded(),
-            copy: Stamp::of(&found),
+            copy: FileStamp::of(&found),
             content: content.clone(),
         });
         Ok(())
@@ -626,7 +634,7 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 
     use super::*;
-    use crate::files::{Control, RealDisk};
+    use crate::files::{IoControl, RealDisk};
 
     #[test]
     fn what_may_not_be_read_is_told_while_the_nodes_still_run() {
@@ -636,7 +644,7 @@ mod tests {
         let file = real.join("data/file");
         fs::write(&file, "metadata").unwrap();
         symlink(&real, &link).unwrap();
-        let control = Control::default();
+        let control = IoControl::default();
         let copy = |to: &str| {
             let (from, to) = (link.join("data"), dir.path().join(to));
             let tree = Tree { from, to, skip: &|_| false };

@@ -17,9 +17,9 @@ mod disk;
 mod folder;
 mod manifest;
 mod mirror;
+mod path_trust;
 pub mod volumes;
-mod ways;
-mod writes;
+mod write_watcher;
 
 use std::{
     fmt,
@@ -32,30 +32,30 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::documents::{Text, decode};
+use grayfin_proto::documents::{DecodedText, decode};
 
 use self::folder::parent;
 
 pub use copy::{Content, Copier, make_names_durable};
 pub use disk::{
-    Disk, New, RealDisk, create_dir_durably, create_dirs_durably, fresh_name, remove_tree,
+    Disk, NewEntry, RealDisk, create_dir_durably, create_dirs_durably, fresh_name, remove_tree,
     rename_durably, replace_durably, settle_rename, shortages, write_durably,
 };
 pub(crate) use folder::open_file;
 pub use folder::{
-    Attributes, Entry, Folder, Found, Kind, LookAt, Owners, Stamp, decode_path, encode_path,
-    modified_ns, walk,
+    Attributes, WalkEntry, FileKind, FileStamp, Folder, OwnerPolicy, PathExt, TreeEntry,
+    decode_path, encode_path, modified_ns, walk,
 };
 pub(crate) use manifest::BLOCK;
 pub use manifest::{
-    Compared, Comparison, Difference, Digests, Hasher, ManifestError, QuickBySha256, hash_file,
-    quick_hash_file, read_manifest, write_manifest,
+    Blake3BySha256, CompareOptions, ComparisonResult, Difference, Digests, Hasher, ManifestError,
+    hash_file, quick_hash_file, read_manifest, write_manifest,
 };
-pub use mirror::{Copied, Early, Known, Tree, copy_early, mirror};
-pub(crate) use volumes::Patient;
-pub use volumes::{Need, Shortage, Space, answers, volume_root};
-pub use ways::{belongs_to, changeable, changeable_folder, read_own};
-pub(crate) use writes::Writes;
+pub use mirror::{Copied, CopyCache, Precopy, Tree, copy_early, mirror};
+pub use path_trust::{belongs_to, changeable, changeable_folder, read_own};
+pub(crate) use volumes::HangGuard;
+pub use volumes::{DiskSpace, Shortage, SpaceRequirement, answers, volume_root};
+pub(crate) use write_watcher::WriteWatcher;
 
 /// Shows a path in a message.
 pub(crate) fn shown(path: &Path) -> String {
@@ -201,11 +201,11 @@ fn in_parallel_with<T: Sync, S, E: Send>(
 /// How long a paced wait lasts before it is looked whether to stop.
 const PIECE: Duration = Duration::from_millis(50);
 
-/// A flag that asks blocking work to stop, and wakes it where it waits.
+/// Cancels blocking work, and wakes it where it waits.
 #[derive(Debug, Clone, Default)]
-pub struct Stop(Arc<(Mutex<bool>, Condvar)>);
+pub struct CancelFlag(Arc<(Mutex<bool>, Condvar)>);
 
-impl Stop {
+impl CancelFlag {
     /// Asks to stop. It cannot be taken back.
     pub fn request(&self) {
         *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
@@ -229,18 +229,18 @@ impl Stop {
     }
 }
 
-/// What accompanies a long piece of work: the stop flag, who wants to see progress, and how many
-/// bytes a second it may move.
+/// Cancellation, progress reporting and throttling of a long file operation.
 #[derive(Default)]
-pub struct Control {
-    stop: Stop,
+pub struct IoControl {
+    stop: CancelFlag,
     done: AtomicU64,
     must_stop: Option<Box<dyn Fn() -> bool + Send + Sync>>,
     watcher: Option<Box<dyn Fn(u64) + Send + Sync>>,
-    pace: Option<Pace>,
+    pace: Option<Throttle>,
 }
 
-struct Pace {
+/// Limits the bytes per second.
+struct Throttle {
     bytes_per_second: u64,
     /// So many bytes cost nothing.
     free_bytes: u64,
@@ -248,15 +248,15 @@ struct Pace {
     paid_until: Mutex<Option<Instant>>,
 }
 
-impl fmt::Debug for Control {
+impl fmt::Debug for IoControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Control").field("stop", &self.stop).finish_non_exhaustive()
     }
 }
 
-impl Control {
+impl IoControl {
     /// Makes one with a stop flag that somebody else holds too.
-    pub fn new(stop: Stop) -> Self {
+    pub fn new(stop: CancelFlag) -> Self {
         Self { stop, ..Self::default() }
     }
 
@@ -277,7 +277,7 @@ impl Control {
     /// Limits the bytes per second, for work beside nodes that still serve.
     #[must_use]
     pub fn paced(mut self, bytes_per_second: u64) -> Self {
-        let pace = || Pace { bytes_per_second, free_bytes: 0, paid_until: Mutex::new(None) };
+        let pace = || Throttle { bytes_per_second, free_bytes: 0, paid_until: Mutex::new(None) };
         self.pace = (bytes_per_second > 0).then(pace);
         self
     }
@@ -285,7 +285,7 @@ impl Control {
     /// Does not slow down the first so many bytes: little work is over before anybody feels it.
     #[must_use]
     pub fn but_the_first(mut self, free_bytes: u64) -> Self {
-        self.pace = self.pace.map(|pace| Pace { free_bytes, ..pace });
+        self.pace = self.pace.map(|pace| Throttle { free_bytes, ..pace });
         self
     }
 
@@ -316,7 +316,7 @@ impl Control {
     }
 }
 
-impl Pace {
+impl Throttle {
     fn wait_for(&self, bytes: u64) -> Duration {
         let now = Instant::now();
         let mut paid = self.paid_until.lock().unwrap_or_else(PoisonError::into_inner);
@@ -332,10 +332,10 @@ impl Pace {
 // ----
 // What a thread keeps from one file to the next.
 
-/// A buffer, and the folders that it was in last: with many small files, making these anew for each would
-/// take longer than reading it.
+/// A worker's buffer and its last open folders. With many small files, setting these up would cost more than the
+/// reading.
 #[derive(Debug)]
-struct Hand {
+struct WorkerBuffer {
     buffer: Vec<u8>,
     /// Files can share their blocks here, as far as is known.
     shares: bool,
@@ -343,14 +343,14 @@ struct Hand {
     target: Opened,
 }
 
-impl Default for Hand {
+impl Default for WorkerBuffer {
     fn default() -> Self {
         let (source, target) = (Opened::default(), Opened::default());
         Self { buffer: vec![0; BLOCK], shares: true, source, target }
     }
 }
 
-impl Hand {
+impl WorkerBuffer {
     /// The open folder of a file that is read.
     fn source(&mut self, path: &Path) -> io::Result<&Folder> {
         self.source.above(path)
@@ -380,7 +380,7 @@ impl Opened {
 // Texts that people write for DolphinDB, read and decoded.
 
 /// Reads a file of at most so many bytes; none if it is not there.
-pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<Text>> {
+pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>> {
     let file = match open_file(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -67,15 +67,15 @@ fn all(_: &Path) -> bool {
 }
 
 /// Copies a tree to a place where nothing is, one file after the other.
-fn copy(disk: &dyn Disk, control: &Control, from: &Path, to: &Path) -> Result<Copied, Error> {
+fn copy(disk: &dyn Disk, control: &IoControl, from: &Path, to: &Path) -> Result<Copied, Error> {
     let copier = Copier { workers: 1, ..Copier::new(disk, control) };
     let tree = Tree { from: from.to_path_buf(), to: to.to_path_buf(), skip: &all };
     mirror(&copier, &[tree], &|_, _, _| None, &|_| ()).map(|mut copied| copied.remove(0))
 }
 
-fn differences(root: &Path, entries: &[Entry]) -> Vec<String> {
-    let control = Control::default();
-    let mut comparison = Comparison::new(&RealDisk, &control);
+fn differences(root: &Path, entries: &[TreeEntry]) -> Vec<String> {
+    let control = IoControl::default();
+    let mut comparison = CompareOptions::new(&RealDisk, &control);
     comparison.extra = Some(&all);
     let compared = comparison.run(root, entries).unwrap();
     compared.differences.iter().map(ToString::to_string).collect()
@@ -85,13 +85,13 @@ fn differences(root: &Path, entries: &[Entry]) -> Vec<String> {
 fn a_copy_is_the_same_in_everything_that_belongs_to_a_file() {
     let scratch = Scratch::new();
     let (from, to) = (scratch.tree(), scratch.path("copy"));
-    let control = Control::default();
+    let control = IoControl::default();
     let copied = copy(&RealDisk, &control, &from, &to).unwrap();
     assert_eq!(differences(&to, &copied.entries), Vec::<String>::new());
     assert_eq!(differences(&from, &copied.entries), Vec::<String>::new());
     assert_eq!(copied.bytes, 3 + (3 << 20) + (4 << 20));
     let special = copied.entries.iter().find(|e| e.path == "socket").unwrap();
-    assert_eq!(special.kind, Kind::Special);
+    assert_eq!(special.kind, FileKind::Special);
     assert!(!to.join("socket").exists());
 
     let (old, new) = (fs::metadata(from.join("a/one")), fs::metadata(to.join("a/one")));
@@ -107,7 +107,7 @@ fn a_copy_is_the_same_in_everything_that_belongs_to_a_file() {
 fn every_difference_is_found_and_named() {
     let scratch = Scratch::new();
     let from = scratch.tree();
-    let control = Control::default();
+    let control = IoControl::default();
     let change: Vec<(&str, Change)> = vec![
         ("a/one", Box::new(|p| fs::write(p, b"two").unwrap())),
         ("a/nothing", Box::new(|p| fs::remove_file(p).unwrap())),
@@ -150,7 +150,7 @@ fn a_source_that_changes_meanwhile_is_noticed() {
     for (at, name) in ["a/one", "a/late"].into_iter().enumerate() {
         let path = from.join(name);
         // It grows each time: two writes can have the same time.
-        let control = Control::default().watched(move |_| {
+        let control = IoControl::default().watched(move |_| {
             let mut file = fs::OpenOptions::new().create(true).append(true).open(&path).unwrap();
             file.write_all(b"more").unwrap();
         });
@@ -167,7 +167,7 @@ fn what_is_written_once_more_is_copied_once_more() {
     let (from, to) = (scratch.tree(), scratch.path("copy"));
     let (log, new, old) = (from.join("a/one"), from.join("a/late"), from.join("a/nothing"));
     let is_first = AtomicBool::new(true);
-    let control = Control::default().watched(move |_| {
+    let control = IoControl::default().watched(move |_| {
         if is_first.swap(false, Ordering::Relaxed) {
             fs::write(&log, b"one more line").unwrap();
             fs::write(&new, b"of today").unwrap();
@@ -185,7 +185,7 @@ fn what_is_written_once_more_is_copied_once_more() {
 fn a_copy_fails_cleanly_at_every_operation_and_read() {
     let scratch = Scratch::new();
     let from = scratch.tree();
-    let control = Control::default();
+    let control = IoControl::default();
     let attempt = |fault, to: &Path| {
         let disk = scratch.faulty(fault);
         let result = copy(&disk, &control, &from, to);
@@ -283,16 +283,16 @@ fn two_may_remove_a_tree_at_once() {
 
 #[test]
 fn a_pace_makes_bytes_cost_time_and_a_stop_ends_the_wait() {
-    let control = Control::default().paced(1 << 20);
+    let control = IoControl::default().paced(1 << 20);
     let begin = Instant::now();
     control.advance(1 << 16).unwrap();
     assert!(begin.elapsed() >= Duration::from_millis(60));
 
-    let stop = Stop::default();
-    let free = Control::new(stop.clone()).paced(1).but_the_first(1_000_000);
+    let stop = CancelFlag::default();
+    let free = IoControl::new(stop.clone()).paced(1).but_the_first(1_000_000);
     free.advance(1_000_000).unwrap();
 
-    let control = Control::new(stop.clone()).paced(1);
+    let control = IoControl::new(stop.clone()).paced(1);
     let waiter = std::thread::spawn(move || control.advance(1_000_000));
     stop.request();
     assert!(matches!(waiter.join().unwrap(), Err(Error::Stopped)));

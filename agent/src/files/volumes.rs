@@ -10,7 +10,7 @@ use std::{
 
 use grayfin_types::text::bytes;
 
-use crate::{files::LookAt, threads::blocks};
+use crate::{files::PathExt, threads::blocks};
 
 /// File systems that something else mounts: their own tools, or whoever made the container.
 pub(crate) const OWN_WAYS: [&str; 4] = ["zfs", "overlay", "autofs", "fuse.mergerfs"];
@@ -97,9 +97,9 @@ pub(crate) fn remote() -> Vec<PathBuf> {
 // ----
 // Room on volumes, with needs on the same volume added up.
 
-/// The room on one file system.
+/// Free and total bytes of one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     /// Identifies the file system.
     pub device: u64,
     /// Bytes that an ordinary user may still use.
@@ -108,7 +108,7 @@ pub struct Space {
     pub total_bytes: u64,
 }
 
-impl Space {
+impl DiskSpace {
     /// Asks the kernel.
     pub fn of(path: &Path) -> io::Result<Self> {
         let device = path.look_behind()?.dev();
@@ -123,9 +123,9 @@ impl Space {
     }
 }
 
-/// Room that will be needed at a place.
+/// Disk space that will be needed at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Need {
+pub struct SpaceRequirement {
     /// Where; it need not exist yet.
     pub path: PathBuf,
     /// For what, in a person's words: `backup`, `unpacked package`.
@@ -179,8 +179,8 @@ pub fn volume_root(path: &Path) -> PathBuf {
     path.ancestors().find(|p| p.is_folder()).map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
 }
 
-/// A need, with the folder that it falls on and the room there.
-pub(super) type Placed<'a> = (PathBuf, Space, &'a Need);
+/// A requirement, with the existing folder that it falls on and the space there.
+pub(super) type ResolvedRequirement<'a> = (PathBuf, DiskSpace, &'a SpaceRequirement);
 
 // ----
 // Volumes that do not answer. One on another machine may not for hours, and whoever asks it anything hangs as long.
@@ -196,14 +196,14 @@ fn in_time<T: Send + 'static>(
     result.recv_timeout(limit).ok()
 }
 
-/// For whoever asks the same place again and again: as long as something hangs there, nothing else is begun.
+/// Allows one access at a time to a place that is polled, so that a hung volume blocks one thread only.
 #[derive(Debug, Default)]
-pub(crate) struct Patient(Arc<(Mutex<Option<Instant>>, Condvar)>);
+pub(crate) struct HangGuard(Arc<(Mutex<Option<Instant>>, Condvar)>);
 
-/// Stands for work that has begun, until it is dropped.
-struct Begun(Arc<(Mutex<Option<Instant>>, Condvar)>);
+/// Marks an access as in flight until it is dropped.
+struct InFlightGuard(Arc<(Mutex<Option<Instant>>, Condvar)>);
 
-impl Drop for Begun {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.0.1.notify_all();
@@ -213,7 +213,7 @@ impl Drop for Begun {
 /// Work that has not returned after so long hangs, as far as others are concerned. Until then they wait for their turn.
 const HANGS: Duration = Duration::from_secs(1);
 
-impl Patient {
+impl HangGuard {
     /// The same as [`in_time`]. None at once while something that was begun earlier hangs.
     pub(crate) fn in_time<T: Send + 'static>(
         &self,
@@ -229,7 +229,7 @@ impl Patient {
         }
         *since = Some(Instant::now());
         drop(since);
-        let begun = Begun(Arc::clone(&self.0));
+        let begun = InFlightGuard(Arc::clone(&self.0));
         in_time(limit, move || {
             let done = work();
             drop(begun);
@@ -241,7 +241,7 @@ impl Patient {
 /// Tells whether the volume of a path answers in time, whatever it says.
 pub fn answers(path: &Path, limit: Duration) -> bool {
     let path = path.to_owned();
-    in_time(limit, move || drop(Space::of(&volume_root(&path)))).is_some()
+    in_time(limit, move || drop(DiskSpace::of(&volume_root(&path)))).is_some()
 }
 
 #[cfg(test)]
@@ -255,11 +255,12 @@ mod tests {
 
     #[test]
     fn a_quota_is_a_volume_of_its_own_and_takes_room_of_the_larger_one() {
-        let need = |bytes| Need { path: "/data".into(), purpose: "backup".to_owned(), bytes };
+        let need =
+            |bytes| SpaceRequirement { path: "/data".into(), purpose: "backup".to_owned(), bytes };
         let (first, second) = (need(60), need(50));
         let short = |free_bytes, quota_free| {
-            let whole = Space { device: 1, free_bytes, total_bytes: 1_000 };
-            let quota = Space { device: 1, free_bytes: quota_free, total_bytes: 100 };
+            let whole = DiskSpace { device: 1, free_bytes, total_bytes: 1_000 };
+            let quota = DiskSpace { device: 1, free_bytes: quota_free, total_bytes: 100 };
             let places =
                 [("/data".into(), whole, &first), ("/data/backups".into(), quota, &second)];
             let short = too_small(&places, 0);
@@ -274,7 +275,7 @@ mod tests {
     fn needs_on_one_volume_are_added_up() {
         let dir = tempfile::tempdir().unwrap();
         let free = RealDisk.space(dir.path()).unwrap().free_bytes;
-        let need = |name: &str, bytes| Need {
+        let need = |name: &str, bytes| SpaceRequirement {
             path: dir.path().join(name).join("not/there/yet"),
             purpose: name.to_owned(),
             bytes,
@@ -302,7 +303,7 @@ mod tests {
 
     #[test]
     fn nothing_is_begun_where_something_hangs() {
-        let patient = Patient::default();
+        let patient = HangGuard::default();
         let (end, never) = mpsc::channel::<()>();
         assert_eq!(patient.in_time(Duration::from_millis(20), move || never.recv().is_ok()), None);
         assert_eq!(patient.in_time(LIMIT, || 7), None, "not even after a minute");
@@ -315,7 +316,7 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_the_whole_limit_of_another_one() {
-        let patient = Patient::default();
+        let patient = HangGuard::default();
         let ((end, never), (hangs, hanging)) = (mpsc::channel::<()>(), mpsc::channel());
         std::thread::scope(|scope| {
             let work = move || hangs.send(()).is_ok() && never.recv().is_ok();

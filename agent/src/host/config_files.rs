@@ -17,12 +17,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::documents::Text;
+use grayfin_proto::documents::DecodedText;
 use grayfin_types::{
     Code, NodeAlias,
     host::{NodeSpec, Problem},
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::{
@@ -33,8 +33,8 @@ use crate::{
 /// A file larger than this is not one of ours: `cluster.nodes` of 10,000 nodes has half a MiB.
 pub(crate) const FILE_MAX: u64 = 8 << 20;
 
-/// What tells two states of the four files apart.
-pub(crate) type Stamp = [Option<(u64, u64, i64, i64)>; 4];
+/// File metadata that shows whether any of the four files has changed.
+pub(crate) type ConfigStamp = [Option<(u64, u64, i64, i64)>; 4];
 
 /// The times of files are some milliseconds coarse.
 const COARSE_S: i64 = 2;
@@ -42,7 +42,7 @@ const COARSE_S: i64 = 2;
 /// Tells whether a file that changed then, in seconds since 1970, shows every later change by another time. What is
 /// written just after it was read may have the same time as before.
 pub(crate) fn is_settled(changed_s: i64) -> bool {
-    let now_s = i64::try_from(grayfin_proto::running::system_ms() / 1_000).unwrap_or(i64::MAX);
+    let now_s = i64::try_from(grayfin_proto::clock::system_ms() / 1_000).unwrap_or(i64::MAX);
     changed_s.saturating_add(COARSE_S) < now_s
 }
 
@@ -76,7 +76,7 @@ impl ConfigPaths {
     }
 
     /// Reads what state the files are in. `chmod` and `chown` count too: with them a file may be readable.
-    pub(crate) fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> ConfigStamp {
         [&self.nodes, &self.controller, &self.ddb_agent, &self.cluster].map(|path| {
             let found = std::fs::metadata(path).ok();
             found.map(|m| (m.ino(), m.size(), m.ctime(), m.ctime_nsec()))
@@ -102,17 +102,17 @@ impl ConfigPaths {
     }
 }
 
-/// Everything that the files of one installation say.
+/// The parsed configuration files of one DolphinDB installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Configured {
+pub struct DdbConfig {
     /// `cluster.nodes`; none where this host has none, as hosts without a controller may.
-    pub nodes: Probe<Option<Nodes>>,
+    pub nodes: Observed<Option<ConfiguredNodes>>,
     /// This host's controller.
-    pub controller: Option<Site>,
+    pub controller: Option<NodeAddress>,
     /// This host's DolphinDB agent.
-    pub ddb_agent: Option<Site>,
+    pub ddb_agent: Option<NodeAddress>,
     /// Controllers that `agent.cfg` names.
-    pub known_controllers: Vec<Site>,
+    pub known_controllers: Vec<NodeAddress>,
     /// `controller.cfg`.
     pub controller_cfg: Properties,
     /// `agent.cfg`.
@@ -126,12 +126,12 @@ pub struct Configured {
     /// Files that are still the package's examples and say nothing about this cluster.
     pub unused: Vec<PathBuf>,
     /// A file that was copied from another host and describes a node of that one.
-    pub copied: Option<Copied>,
+    pub copied: Option<ForeignConfig>,
     /// Whether a file was copied could be told, or did not have to be.
     pub(crate) is_certain: bool,
 }
 
-impl Configured {
+impl DdbConfig {
     /// Reads the files.
     pub fn load(places: &ConfigPaths) -> Self {
         let (nodes, in_nodes) = nodes(&places.nodes);
@@ -147,7 +147,7 @@ impl Configured {
             }
         }
         let own = |path: &Path, cfg: &Properties, bad: &mut Vec<BadLine>| {
-            let found = cfg.line("localSite").map(|(line, text)| (line, Site::parse(text)));
+            let found = cfg.line("localSite").map(|(line, text)| (line, NodeAddress::parse(text)));
             taken(path, found, bad)
         };
         let controller = own(&places.controller, &controller_cfg, &mut in_controller);
@@ -182,8 +182,8 @@ impl Configured {
     /// Every node that the files name.
     pub fn named(&self) -> Vec<NodeSpec> {
         let mut all = match &self.nodes {
-            Probe::Known(Some(nodes)) => nodes.nodes.clone(),
-            Probe::Known(None) | Probe::Unknown(_) => Vec::new(),
+            Observed::Known(Some(nodes)) => nodes.nodes.clone(),
+            Observed::Known(None) | Observed::Unknown(_) => Vec::new(),
         };
         self.add_controllers(&mut all);
         if let Some(site) = &self.ddb_agent
@@ -250,14 +250,14 @@ pub fn shared_host(own: &[NodeSpec]) -> Option<Problem> {
 }
 
 /// Reads `cluster.nodes`.
-fn nodes(path: &Path) -> (Probe<Option<Nodes>>, Vec<BadLine>) {
+fn nodes(path: &Path) -> (Observed<Option<ConfiguredNodes>>, Vec<BadLine>) {
     match read(path) {
-        Ok(None) => (Probe::Known(None), Vec::new()),
+        Ok(None) => (Observed::Known(None), Vec::new()),
         Ok(Some(text)) => {
-            let (nodes, bad) = Nodes::read(&path.display().to_string(), &text);
-            (Probe::Known(Some(nodes)), bad)
+            let (nodes, bad) = ConfiguredNodes::read(&path.display().to_string(), &text);
+            (Observed::Known(Some(nodes)), bad)
         }
-        Err(unread) => (Probe::Unknown(unread.to_string()), vec![unread]),
+        Err(unread) => (Observed::Unknown(unread.to_string()), vec![unread]),
     }
 }
 
@@ -273,16 +273,20 @@ fn properties(path: &Path) -> (Properties, Vec<BadLine>) {
 /// Takes a site, or notes what is wrong with its line.
 fn taken(
     path: &Path,
-    found: Option<(usize, Result<Site, String>)>,
+    found: Option<(usize, Result<NodeAddress, String>)>,
     bad: &mut Vec<BadLine>,
-) -> Option<Site> {
+) -> Option<NodeAddress> {
     let (line, site) = found?;
     site.map_err(|why| bad.push(BadLine::new(&path.display().to_string(), line, why))).ok()
 }
 
 /// Reads `controllerSite` and `sites` of `agent.cfg`: the DolphinDB agent itself, if `sites` begins
 /// with it, and the controllers that it knows.
-fn sites(path: &Path, cfg: &Properties, bad: &mut Vec<BadLine>) -> (Option<Site>, Vec<Site>) {
+fn sites(
+    path: &Path,
+    cfg: &Properties,
+    bad: &mut Vec<BadLine>,
+) -> (Option<NodeAddress>, Vec<NodeAddress>) {
     let listed = cfg.line("sites").into_iter().flat_map(|(line, sites)| {
         let items = sites.split(',').filter(|item| !item.trim().is_empty());
         items.map(move |item| (line, item, is_controller(item)))
@@ -290,7 +294,7 @@ fn sites(path: &Path, cfg: &Properties, bad: &mut Vec<BadLine>) -> (Option<Site>
     let single = cfg.line("controllerSite").map(|(line, item)| (line, item, true));
     let (mut own, mut controllers) = (None, Vec::new());
     for (line, item, controller) in single.into_iter().chain(listed) {
-        let Some(site) = taken(path, Some((line, Site::parse(item))), bad) else { continue };
+        let Some(site) = taken(path, Some((line, NodeAddress::parse(item))), bad) else { continue };
         if !controller {
             own = own.or(Some(site));
         } else if !controllers.contains(&site) {
@@ -306,7 +310,7 @@ fn is_controller(item: &str) -> bool {
 }
 
 /// Reads a text file; none if it is not there.
-fn read(path: &Path) -> Result<Option<Text>, BadLine> {
+fn read(path: &Path) -> Result<Option<DecodedText>, BadLine> {
     files::read_text(path, FILE_MAX)
         .map_err(|error| BadLine::unread(path, format!("it cannot be read: {error}")))
 }
@@ -314,19 +318,19 @@ fn read(path: &Path) -> Result<Option<Text>, BadLine> {
 // ----
 // `cluster.nodes`, from the file or from a controller.
 
-/// The nodes of a cluster.
+/// The nodes that `cluster.nodes` lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Nodes {
+pub struct ConfiguredNodes {
     /// Every node that was understood, in the order of the lines.
     pub nodes: Vec<NodeSpec>,
     /// SHA-256 over the sorted, trimmed lines without header, blanks and comments. Unknown where a
     /// line was not understood: the list may lack a node.
-    pub digest: Probe<String>,
+    pub digest: Observed<String>,
 }
 
-impl Nodes {
+impl ConfiguredNodes {
     /// Reads what can be understood of the file, and says which lines cannot.
-    pub fn read(file: &str, text: &Text) -> (Self, Vec<BadLine>) {
+    pub fn read(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
         let blank_first = text.text.lines().next().is_none_or(|line| line.trim().is_empty());
         let lines = text.text.lines();
         let (mut read, mut bad) = Self::understand(file, lines, text.guessed);
@@ -334,14 +338,14 @@ impl Nodes {
             bad.insert(0, BadLine::blank_first(file));
         }
         if let Some(first) = bad.first() {
-            read.digest = Probe::Unknown(first.to_string());
+            read.digest = Observed::Unknown(first.to_string());
         }
         (read, bad)
     }
 
     /// Parses a file of which every line must be understood.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
-        let (read, bad) = Self::read(file, &Text { text: text.to_owned(), guessed: false });
+        let (read, bad) = Self::read(file, &DecodedText { text: text.to_owned(), guessed: false });
         bad.into_iter().next().map_or(Ok(read), Err)
     }
 
@@ -389,7 +393,7 @@ impl Nodes {
             hasher.update(line.as_bytes());
             hasher.update(b"\n");
         }
-        (Self { nodes, digest: Probe::Known(hasher.finish()) }, bad)
+        (Self { nodes, digest: Observed::Known(hasher.finish()) }, bad)
     }
 }
 
@@ -401,7 +405,7 @@ fn cell_text(line: &str) -> &str {
 
 fn node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
     let field = |at: usize| fields.get(at).copied().unwrap_or_default();
-    let site = Site::parse(field(0))?;
+    let site = NodeAddress::parse(field(0))?;
     let role = role(field(1)).ok_or_else(|| format!("{} is not a mode", quoted(field(1))))?;
     if before.iter().any(|node| node.alias == site.alias) {
         return Err(format!("the alias `{}` is there twice", site.alias));
@@ -423,15 +427,15 @@ fn is_example(address: &str) -> bool {
 }
 
 /// Sets aside what the examples say where other files name a cluster of several machines.
-fn set_aside(configured: &mut Configured, places: &ConfigPaths) {
-    let real = |site: &Site| !is_example(&site.address);
+fn set_aside(configured: &mut DdbConfig, places: &ConfigPaths) {
+    let real = |site: &NodeAddress| !is_example(&site.address);
     let listed = match &configured.nodes {
-        Probe::Known(Some(nodes)) => {
+        Observed::Known(Some(nodes)) => {
             let real = nodes.nodes.iter().any(|node| !is_example(&node.address));
             // The examples have no bad line: who knows what stands in one.
             (real || nodes.digest.known().is_some()).then_some(real)
         }
-        Probe::Known(None) | Probe::Unknown(_) => None,
+        Observed::Known(None) | Observed::Unknown(_) => None,
     };
     let by_agent = configured.ddb_agent.iter().chain(&configured.known_controllers).any(real);
     let by_controller = configured.controller.as_ref().is_some_and(real);
@@ -448,7 +452,7 @@ fn set_aside(configured: &mut Configured, places: &ConfigPaths) {
     let unused = &mut configured.unused;
     let mut leave_out = |path: &Path| unused.push(path.to_owned());
     if listed == Some(false) {
-        configured.nodes = Probe::Known(None);
+        configured.nodes = Observed::Known(None);
         leave_out(&places.nodes);
     }
     if configured.controller.as_ref().is_some_and(|site| !real(site)) {
@@ -469,7 +473,7 @@ fn set_aside(configured: &mut Configured, places: &ConfigPaths) {
 
 /// `host:port:alias`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Site {
+pub struct NodeAddress {
     /// Host name or address.
     pub address: String,
     /// The port that the node listens on.
@@ -478,7 +482,7 @@ pub struct Site {
     pub alias: NodeAlias,
 }
 
-impl Site {
+impl NodeAddress {
     /// Parses `host:port:alias`; more parts after them are ignored. So is the node's role where a site has copied its whole
     /// line of `cluster.nodes`: `localSite=10.0.0.1:8901:agent1,agent`.
     pub fn parse(text: &str) -> Result<Self, String> {
@@ -609,7 +613,7 @@ fn without_comment(line: &str) -> &str {
         before.ends_with(char::is_whitespace)
             || before.is_empty()
             || value.parse::<f64>().is_ok()
-            || Site::parse(value).is_ok()
+            || NodeAddress::parse(value).is_ok()
     };
     let marks = line.char_indices().filter(|(at, letter)| {
         *letter == '#' || line.get(*at..).is_some_and(|rest| rest.starts_with("//"))
@@ -629,7 +633,7 @@ pub struct Properties {
 
 impl Properties {
     /// Reads what can be understood, and says which lines cannot.
-    pub fn read(file: &str, text: &Text) -> (Self, Vec<BadLine>) {
+    pub fn read(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
         let (mut lines, mut bad) = (Vec::new(), Vec::new());
         if text.text.starts_with("site,mode") {
             let why = "this is a list of nodes, of a DolphinDB that is older than any that Grayfin upgrades";
@@ -656,7 +660,7 @@ impl Properties {
 
     /// Parses a text of which every line must be understood.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
-        let (read, bad) = Self::read(file, &Text { text: text.to_owned(), guessed: false });
+        let (read, bad) = Self::read(file, &DecodedText { text: text.to_owned(), guessed: false });
         bad.into_iter().next().map_or(Ok(read), Err)
     }
 
@@ -771,18 +775,18 @@ fn matches(pattern: &str, text: &str) -> bool {
 // run there is written anew. The others still name the old host, whose nodes are not here.
 
 /// The controlling nodes of which a process was seen here, with where each listens if it says so.
-pub(crate) type SeenSites = BTreeMap<NodeRole, Option<Site>>;
+pub(crate) type SeenSites = BTreeMap<NodeRole, Option<NodeAddress>>;
 
-/// A file that describes a node of another host.
+/// A configuration file that describes a node of another host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Copied {
+pub struct ForeignConfig {
     /// `controller.cfg` or `agent.cfg`.
     pub file: PathBuf,
     /// Whose address it has.
     pub address: String,
 }
 
-impl fmt::Display for Copied {
+impl fmt::Display for ForeignConfig {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let file = self.file.display();
         write!(out, "`{file}` was copied from another host: its node is at {}", self.address)
@@ -804,7 +808,7 @@ pub(crate) fn is_here(address: &str) -> Option<bool> {
     (!found.is_empty() && !found.contains(&None)).then_some(false)
 }
 
-impl Configured {
+impl DdbConfig {
     /// Believes the processes that were seen, and sets aside a file whose node was not, if its address is another
     /// machine's and the other file is of this one. Where that is not certain it counts: nodes of this host that are
     /// down just now are still this host's.
@@ -841,21 +845,22 @@ impl Configured {
         if is_anothers(NodeRole::Controller, &controller, NodeRole::DdbAgent, &agent) {
             self.controller = None;
             self.controller_cfg = Properties::default();
-            self.copied = Some(Copied { file: places.controller.clone(), address: controller });
+            self.copied =
+                Some(ForeignConfig { file: places.controller.clone(), address: controller });
         } else if is_anothers(NodeRole::DdbAgent, &agent, NodeRole::Controller, &controller) {
             // The controllers that it names are those of the cluster all the same.
             self.ddb_agent = None;
             self.agent_cfg = Properties::default();
-            self.copied = Some(Copied { file: places.ddb_agent.clone(), address: agent });
+            self.copied = Some(ForeignConfig { file: places.ddb_agent.clone(), address: agent });
         }
         self.is_certain = asked.get();
     }
 
     /// The address of a node in `cluster.nodes`, which the cluster uses; else the one that its own file gives.
-    fn address_of(&self, site: &Site) -> String {
+    fn address_of(&self, site: &NodeAddress) -> String {
         let listed = match &self.nodes {
-            Probe::Known(Some(nodes)) => nodes.nodes.iter().find(|it| it.alias == site.alias),
-            Probe::Known(None) | Probe::Unknown(_) => None,
+            Observed::Known(Some(nodes)) => nodes.nodes.iter().find(|it| it.alias == site.alias),
+            Observed::Known(None) | Observed::Unknown(_) => None,
         };
         listed.map_or_else(|| site.address.clone(), |node| node.address.clone())
     }

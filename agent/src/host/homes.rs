@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
-    files::LookAt,
+    files::PathExt,
     host::state_folders::{NodeSource, required_folders},
 };
 
@@ -44,7 +44,7 @@ mod tests {
     use grayfin_types::ids::NodeRole;
 
     use super::*;
-    use crate::host::config_files::Site;
+    use crate::host::config_files::NodeAddress;
 
     #[test]
     fn the_home_is_where_the_metadata_lie() {
@@ -53,7 +53,7 @@ mod tests {
         fs::create_dir_all(data.join("c1/raft")).unwrap();
         fs::create_dir_all(data.join("n1/storage/CHUNK_METADATA")).unwrap();
         let home = |alias: &str, role, told: &str, started_in: Option<&PathBuf>| {
-            let spec = Site::parse(&format!("h:1:{alias}")).unwrap().spec(role);
+            let spec = NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(role);
             let config = [("dfsHAMode".to_owned(), "Raft".to_owned())].into();
             let told = NodeSource { spec, home: dir.path().join(told), config };
             locate(told, started_in.cloned()).home

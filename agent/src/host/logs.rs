@@ -12,7 +12,7 @@ use std::{
 };
 
 use grayfin_proto::documents;
-use grayfin_types::{NodeAlias, host::ProcessIdentity, why::Probe};
+use grayfin_types::{NodeAlias, host::ProcessIdentity, reason::Observed};
 use jiff::{civil::DateTime, tz::TimeZone};
 
 use crate::{files::open_file, host::started_ms, process};
@@ -44,16 +44,16 @@ const SPOKEN_OF: [&str; 6] =
 /// The same for what these functions are given.
 const CALLS: [&str; 4] = ["login(", "createuser(", "connect(", "xdb("];
 
-/// A line that a node wrote.
+/// A line of a node's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Said {
+pub struct LogLine {
     /// The log file that has the line.
     pub file: PathBuf,
     /// The line, masked.
     pub line: String,
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for LogLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{}` says: {}", self.file.display(), self.line)
     }
@@ -62,7 +62,7 @@ impl fmt::Display for Said {
 /// Returns the last error that a node wrote since a moment in milliseconds since 1970. If there is none,
 /// the last lines before it fell silent count. For a node that was stopped properly it is the line that
 /// says so.
-pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<Said> {
+pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let text = tail(log)?;
     let lines = lines(&text);
     let since_ms = since_ms.map(|at| as_written(log, at));
@@ -85,7 +85,7 @@ pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
 }
 
 /// Returns the last line that a node wrote since a moment: what it is doing.
-pub fn last_line(log: &Path, since_ms: Option<i64>) -> Option<Said> {
+pub fn last_line(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let text = tail(log)?;
     let lines = lines(&text);
     let line = lines.last()?;
@@ -143,14 +143,14 @@ fn lines(text: &str) -> Vec<&str> {
     text.lines().filter(|line| !line.trim().is_empty()).collect()
 }
 
-fn said(log: &Path, line: &str) -> Said {
+fn said(log: &Path, line: &str) -> LogLine {
     let plain: String = line.chars().filter(|letter| !letter.is_control()).collect();
     let masked = masked(plain.trim());
     let mut line: String = masked.chars().take(SHOWN_MAX).collect();
     if line.len() < masked.len() {
         line.push('…');
     }
-    Said { file: log.to_path_buf(), line }
+    LogLine { file: log.to_path_buf(), line }
 }
 
 /// Cuts a line off where a secret may begin. What follows may be useful, but nobody can tell where a secret
@@ -206,16 +206,16 @@ pub const SCRIPT_BEGINS: [&str; 2] =
 /// What it writes after either.
 pub const SCRIPT_ENDS: &str = "execution completed";
 
-/// Where a log file's end was: which file and how many bytes.
+/// An offset in a log, with the file's identity to detect rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Position {
+pub struct LogPosition {
     /// Device and inode of the file.
     pub file: (u64, u64),
     /// Its length.
     pub bytes: u64,
 }
 
-impl Position {
+impl LogPosition {
     /// Reads where the end of a log is now; none if it does not exist.
     pub fn of(log: &Path) -> std::io::Result<Option<Self>> {
         match std::fs::metadata(log) {
@@ -226,12 +226,12 @@ impl Position {
     }
 }
 
-/// How far one log has been read, for one process.
+/// The read position in one log, for one process.
 #[derive(Debug, Clone)]
-struct Follow {
+struct LogCursor {
     pid: u32,
     start_ticks: u64,
-    position: Position,
+    position: LogPosition,
     found: bool,
     /// The log was followed from before this process started, or its lines reach back that far.
     complete: bool,
@@ -241,29 +241,29 @@ struct Follow {
     rest: Vec<u8>,
 }
 
-impl Follow {
+impl LogCursor {
     fn is_of(&self, process: &ProcessIdentity) -> bool {
         (self.pid, self.start_ticks) == (process.pid, process.start_ticks)
     }
 }
 
-/// Follows the logs of this host's controllers.
+/// Tails the logs of this host's controllers.
 #[derive(Debug, Default)]
-pub struct Markers {
-    logs: Mutex<HashMap<NodeAlias, (PathBuf, Follow)>>,
+pub struct LogFollower {
+    logs: Mutex<HashMap<NodeAlias, (PathBuf, LogCursor)>>,
 }
 
-impl Markers {
+impl LogFollower {
     /// Looks for the marker of a process. Blocks for the time of reading what was appended since the last look;
     /// once it is found, nothing is read any more.
-    pub fn look(&self, alias: &NodeAlias, process: &ProcessIdentity, log: &Path) -> Probe<bool> {
+    pub fn look(&self, alias: &NodeAlias, process: &ProcessIdentity, log: &Path) -> Observed<bool> {
         if self.is_found(alias, process) {
-            return Probe::Known(true);
+            return Observed::Known(true);
         }
         let Some(started_ms) = started_ms(process) else {
-            return Probe::Unknown("the start time of its process cannot be told".to_owned());
+            return Observed::Unknown("the start time of its process cannot be told".to_owned());
         };
-        let now_ms = i64::try_from(grayfin_proto::running::wall_ms()).unwrap_or(i64::MAX);
+        let now_ms = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap_or(i64::MAX);
         self.look_at(now_ms, alias, process, started_ms, log)
     }
 
@@ -280,9 +280,9 @@ impl Markers {
         process: &ProcessIdentity,
         started_ms: i64,
         log: &Path,
-    ) -> Probe<bool> {
+    ) -> Observed<bool> {
         if now_ms.saturating_sub(started_ms) >= LONG_UP_MS {
-            return Probe::Known(true);
+            return Observed::Known(true);
         }
         let started_ms = as_written(log, started_ms);
         let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
@@ -290,13 +290,13 @@ impl Markers {
         match advance(before, process, started_ms, log) {
             Ok(follow) => {
                 let answer = if follow.found {
-                    Probe::Known(true)
+                    Observed::Known(true)
                 } else if follow.behind {
-                    Probe::Unknown(format!("`{}` is still being read", log.display()))
+                    Observed::Unknown(format!("`{}` is still being read", log.display()))
                 } else if follow.complete {
-                    Probe::Known(false)
+                    Observed::Known(false)
                 } else {
-                    Probe::Unknown(format!(
+                    Observed::Unknown(format!(
                         "`{}` does not reach back to the start of the process",
                         log.display()
                     ))
@@ -304,14 +304,14 @@ impl Markers {
                 logs.insert(alias.clone(), (log.to_owned(), follow));
                 answer
             }
-            Err(error) => Probe::Unknown(format!("`{}` cannot be read: {error}", log.display())),
+            Err(error) => Observed::Unknown(format!("`{}` cannot be read: {error}", log.display())),
         }
     }
 }
 
 /// Tells whether a marker was written to a log after a position: for the step that starts a node.
 /// A file that was rotated or shortened since is read from its beginning.
-pub fn marker_since(log: &Path, since: Option<Position>) -> std::io::Result<bool> {
+pub fn marker_since(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
     let mut found = false;
     let rest = read_since(log, since, &mut |line| {
         found = is_marker(line);
@@ -327,7 +327,7 @@ pub fn is_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
         return true;
     }
     let Some(started) = started_ms(process) else { return false };
-    let now = i64::try_from(grayfin_proto::running::wall_ms()).unwrap_or(i64::MAX);
+    let now = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap_or(i64::MAX);
     // It may have begun a moment ago, or the log be renamed just now.
     if now.saturating_sub(started) <= SILENT_MS {
         return false;
@@ -342,16 +342,16 @@ pub fn is_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
 
 /// Tells whether a process has a file open; also if nobody may know.
 fn has_open(pid: u32, file: &Path) -> bool {
-    let Ok(wanted) = Position::of(file) else { return true };
+    let Ok(wanted) = LogPosition::of(file) else { return true };
     let Ok(open) = std::fs::read_dir(process::path_of(pid, "fd")) else { return true };
-    let is_it = |path: &Path| Position::of(path).ok().flatten().map(|it| it.file);
+    let is_it = |path: &Path| LogPosition::of(path).ok().flatten().map(|it| it.file);
     let wanted = wanted.map(|it| it.file);
     wanted.is_some() && open.flatten().any(|one| is_it(&one.path()) == wanted)
 }
 
 /// Tells whether anything was written to a log after a position. One that was rotated and is empty says nothing.
-pub fn has_grown(log: &Path, since: Option<Position>) -> std::io::Result<bool> {
-    let Some(now) = Position::of(log)? else { return Ok(false) };
+pub fn has_grown(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
+    let Some(now) = LogPosition::of(log)? else { return Ok(false) };
     Ok(match since {
         Some(then) if then.file == now.file => now.bytes != then.bytes,
         Some(_) | None => now.bytes > 0,
@@ -360,7 +360,7 @@ pub fn has_grown(log: &Path, since: Option<Position>) -> std::io::Result<bool> {
 
 /// Tells whether a node still runs a startup script, by what it wrote after a position. Of one that failed there is an
 /// error; if that does not speak of a script, the next stage of the start says that it is over.
-pub fn runs_script(log: &Path, since: Option<Position>) -> std::io::Result<bool> {
+pub fn runs_script(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
     let mut runs = false;
     let has_failed = |line: &str| line.contains("<ERROR>") && line.contains(" script");
     read_since(log, since, &mut |line| {
@@ -377,10 +377,10 @@ pub fn runs_script(log: &Path, since: Option<Position>) -> std::io::Result<bool>
 /// Reads each whole line after a position, until told that it was enough; returns the unfinished one.
 fn read_since(
     log: &Path,
-    since: Option<Position>,
+    since: Option<LogPosition>,
     each: &mut dyn FnMut(&str) -> bool,
 ) -> std::io::Result<String> {
-    let Some(now) = Position::of(log)? else { return Ok(String::new()) };
+    let Some(now) = LogPosition::of(log)? else { return Ok(String::new()) };
     let from = since.filter(|p| p.file == now.file && p.bytes <= now.bytes).map_or(0, |p| p.bytes);
     let mut rest = Vec::new();
     read_lines(&mut open_file(log)?, from, now.bytes, &mut rest, each)?;
@@ -389,15 +389,15 @@ fn read_since(
 
 /// Reads what is new.
 fn advance(
-    before: Option<Follow>,
+    before: Option<LogCursor>,
     process: &ProcessIdentity,
     started_ms: i64,
     log: &Path,
-) -> std::io::Result<Follow> {
-    let now = Position::of(log)?.ok_or(std::io::ErrorKind::NotFound)?;
+) -> std::io::Result<LogCursor> {
+    let now = LogPosition::of(log)?.ok_or(std::io::ErrorKind::NotFound)?;
     let same_file =
-        |follow: &Follow| follow.position.file == now.file && follow.position.bytes <= now.bytes;
-    let same_process = |follow: &Follow| follow.is_of(process);
+        |follow: &LogCursor| follow.position.file == now.file && follow.position.bytes <= now.bytes;
+    let same_process = |follow: &LogCursor| follow.is_of(process);
     let followed = before.as_ref().is_some_and(|follow| same_process(follow) || same_file(follow));
     let its_own = before.as_ref().is_some_and(|follow| same_process(follow) && !follow.behind);
     let mut file = open_file(log)?;
@@ -405,22 +405,22 @@ fn advance(
         Some(follow) if same_process(&follow) && same_file(&follow) => follow,
         // Rotated under the same process: the new file begins with its lines, and the end of the old
         // one may not have been read yet.
-        Some(follow) if same_process(&follow) => Follow {
-            position: Position { file: now.file, bytes: 0 },
+        Some(follow) if same_process(&follow) => LogCursor {
+            position: LogPosition { file: now.file, bytes: 0 },
             rest: Vec::new(),
             found: follow.found || search(log, started_ms, LOOK_BYTES)?.found,
             ..follow
         },
         // Another process, and the log was followed before it started: all that is new may be its.
         Some(follow) if same_file(&follow) => {
-            start(process, Position { file: now.file, bytes: follow.position.bytes }, true)
+            start(process, LogPosition { file: now.file, bytes: follow.position.bytes }, true)
         }
         Some(_) | None => {
             let archived = search(log, started_ms, LOOK_BYTES)?;
             let (from, reaches_back) = begin(&mut file, now.bytes, started_ms)?;
-            let position = Position { file: now.file, bytes: from };
+            let position = LogPosition { file: now.file, bytes: from };
             let complete = archived.reach_back || reaches_back;
-            Follow { found: archived.found, ..start(process, position, complete) }
+            LogCursor { found: archived.found, ..start(process, position, complete) }
         }
     };
     if follow.found {
@@ -436,7 +436,7 @@ fn advance(
     })?;
     follow.rest = rest;
     follow.behind = to < now.bytes;
-    follow.position = Position { file: now.file, bytes: to };
+    follow.position = LogPosition { file: now.file, bytes: to };
     Ok(follow)
 }
 
@@ -446,8 +446,8 @@ fn counts(line: &str, started_ms: i64, followed: bool) -> bool {
     is_marker(line) && time_ms(line).map_or(followed, |at| at + TICK_SLACK_MS >= started_ms)
 }
 
-fn start(process: &ProcessIdentity, position: Position, complete: bool) -> Follow {
-    Follow {
+fn start(process: &ProcessIdentity, position: LogPosition, complete: bool) -> LogCursor {
+    LogCursor {
         pid: process.pid,
         start_ticks: process.start_ticks,
         position,

@@ -12,7 +12,7 @@ pub mod state_folders;
 
 use std::path::{Path, PathBuf};
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias,
     host::{NodeSpec, ProcessIdentity, ProcessState},
@@ -20,16 +20,16 @@ use grayfin_types::{
 };
 
 use self::{
-    config_files::{FILE_MAX, Properties, Site, role},
-    state_folders::{NodeSource, Part},
+    config_files::{FILE_MAX, NodeAddress, Properties, role},
+    state_folders::{BackupSource, NodeSource},
 };
 use crate::{
     config::Installation,
     files,
     process::{
-        installation::{Member, members},
-        rights::readable_by,
-        units::Definition,
+        installation::{InstallationProcess, members},
+        permissions::readable_by,
+        units::UnitDefinition,
     },
 };
 
@@ -44,7 +44,7 @@ pub struct NodeProcess {
     /// part of `-home`.
     pub alias: Option<NodeAlias>,
     /// Where it listens, where its command line or file says so.
-    pub site: Option<Site>,
+    pub site: Option<NodeAddress>,
     /// `-home`, absolute.
     pub home: Option<PathBuf>,
     /// `-logFile`, absolute.
@@ -59,7 +59,7 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Reads what a process is. Fails never: what can't be told is left out.
-    pub(crate) fn of(member: Member) -> Self {
+    pub(crate) fn of(member: InstallationProcess) -> Self {
         let folder = PathBuf::from(&member.identity.working_directory);
         let path = |option: &str| member.argument(option).map(|text| folder.join(text));
         // Anybody may start a process that names a file of root's.
@@ -73,7 +73,7 @@ impl NodeProcess {
             .argument("-localSite")
             .map(str::to_owned)
             .or_else(|| local_site(config.as_deref()?, works_on_data))
-            .and_then(|text| Site::parse(&text).ok());
+            .and_then(|text| NodeAddress::parse(&text).ok());
         let home = path("-home");
         let by_home = || {
             let name = home.as_ref().filter(|_| works_on_data)?.file_name()?.to_str()?;
@@ -129,7 +129,7 @@ impl Processes {
     /// Looks at `/proc`. Blocks for about a millisecond per hundred processes of the machine.
     pub fn look(installation: &Installation) -> Self {
         let all = members(&installation.server_dir, &installation.executable);
-        let all = all.map_err(|error| chain(&error));
+        let all = all.map_err(|error| error_chain(&error));
         Self { all: all.map(|list| list.into_iter().map(NodeProcess::of).collect()) }
     }
 
@@ -215,22 +215,21 @@ fn ms_since_1970(ticks: u64) -> Option<i64> {
     boot.checked_add(after)
 }
 
-/// A node that runs.
 #[derive(Debug, Clone)]
-pub struct Running {
+pub struct RunningNode {
     /// Which node, and where it keeps its state.
     pub source: NodeSource,
     /// Its process.
     pub process: ProcessIdentity,
     /// The systemd unit that would start it; none if a script does, or its DolphinDB agent.
-    pub unit: Option<Definition>,
+    pub unit: Option<UnitDefinition>,
 }
 
-impl Running {
+impl RunningNode {
     /// The process of a test, as a controller of this installation.
     #[cfg(test)]
     pub(crate) fn of_test(installation: &Installation) -> Self {
-        let spec = Site::parse("h:1:c1").unwrap();
+        let spec = NodeAddress::parse("h:1:c1").unwrap();
         let spec = spec.spec(NodeRole::Controller);
         let (home, config) = (installation.work_dir.clone(), std::collections::BTreeMap::new());
         let process = crate::process::identify(std::process::id()).unwrap().unwrap();
@@ -242,7 +241,10 @@ impl Running {
     }
 
     /// What a backup has of its state.
-    pub(crate) fn parts<'a>(&self, parts: &'a [Part]) -> impl Iterator<Item = &'a Part> {
+    pub(crate) fn parts<'a>(
+        &self,
+        parts: &'a [BackupSource],
+    ) -> impl Iterator<Item = &'a BackupSource> {
         let alias = self.alias().to_owned();
         parts.iter().filter(move |part| part.node == alias)
     }
@@ -258,8 +260,8 @@ pub(crate) const INIT_SCRIPT: &str = "dolphindb.dos";
 mod tests {
     use super::*;
 
-    fn member(folder: &Path, arguments: &[&str]) -> Member {
-        Member {
+    fn member(folder: &Path, arguments: &[&str]) -> InstallationProcess {
+        InstallationProcess {
             identity: ProcessIdentity {
                 pid: 1,
                 start_ticks: 1,
@@ -272,7 +274,7 @@ mod tests {
     }
 
     fn spec(alias: &str, role: NodeRole) -> NodeSpec {
-        Site::parse(&format!("h:1:{alias}")).unwrap().spec(role)
+        NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(role)
     }
 
     #[test]
@@ -360,7 +362,7 @@ mod tests {
     fn the_start_of_a_process_is_told_in_wall_clock_time() {
         let own = crate::process::identify(std::process::id()).unwrap().unwrap();
         let started = started_ms(&own).unwrap();
-        let now = i64::try_from(grayfin_proto::running::wall_ms()).unwrap();
+        let now = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap();
         assert!(started <= now + 1000 && now - started < 600_000, "{started} {now}");
     }
 }

@@ -19,31 +19,33 @@ use grayfin_types::{
         BackupPart, NodeSpec,
     },
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 use serde::{Deserialize, Serialize};
 use walkdir::{DirEntry, WalkDir};
 
 use crate::{
-    files::{LookAt, decode_path, encode_path, open_file, volumes::remote},
+    files::{PathExt, decode_path, encode_path, open_file, volumes::remote},
     host::config_files::expand,
     process::installation::OWN_PREFIX,
 };
 
 /// Weighs parts, for the plan: what there is and how big it is now. What is never copied may be of any size,
 /// and is not looked through.
-pub fn weigh(parts: &[Part]) -> Vec<BackupPart> {
+pub fn weigh(parts: &[BackupSource]) -> Vec<BackupPart> {
     parts
         .iter()
         .map(|part| {
             let path = part.path();
             let bytes = match path.look() {
-                Ok(_) if part.class == Optional => Probe::Unknown("it is not backed up".to_owned()),
-                Err(e) if e.kind() == io::ErrorKind::NotFound => Probe::Known(None),
-                Err(e) => Probe::Unknown(e.to_string()),
+                Ok(_) if part.class == Optional => {
+                    Observed::Unknown("it is not backed up".to_owned())
+                }
+                Err(e) if e.kind() == io::ErrorKind::NotFound => Observed::Known(None),
+                Err(e) => Observed::Unknown(e.to_string()),
                 Ok(_) => match bytes_in(&path, &*part.left_out()) {
-                    Ok(bytes) => Probe::Known(Some(bytes)),
-                    Err(why) => Probe::Unknown(why),
+                    Ok(bytes) => Observed::Known(Some(bytes)),
+                    Err(why) => Observed::Unknown(why),
                 },
             };
             BackupPart {
@@ -89,12 +91,12 @@ pub(crate) const CHUNKS: &str = "CHUNKS";
 const NO_STATE: [&str; 7] =
     ["home", "workDir", "pluginDir", "moduleDir", "webRoot", "jiebaDictDir", "marketHolidayDir"];
 
-/// A folder of state: name of the part, class, setting, default places below the node's home, and what it
-/// is.
-type Kept = (&'static str, BackupClass, &'static str, &'static [&'static str], &'static str);
+/// A state folder: part name, class, setting, default paths below the node's home, and description.
+type StateFolderSpec =
+    (&'static str, BackupClass, &'static str, &'static [&'static str], &'static str);
 
 /// What data and compute nodes keep besides chunks.
-const WORKING_NODES: [Kept; 10] = [
+const WORKING_NODES: [StateFolderSpec; 10] = [
     (
         "streamingHALog",
         Should,
@@ -140,7 +142,7 @@ const WORKING_NODES: [Kept; 10] = [
 ];
 
 /// Folders of data nodes alone.
-const DATA_NODES: [Kept; 4] = [
+const DATA_NODES: [StateFolderSpec; 4] = [
     ("pkeyMeta", Must, "PKEYMetaLogDir", &["log/PKEYMeta"], "metadata of primary-key tables"),
     ("redo", Should, "redoLogDir", &["log/redoLog"], "redo log"),
     ("tsdbRedo", Should, "TSDBRedoLogDir", &["log/TSDBRedo"], "redo log of the TSDB engine"),
@@ -155,7 +157,7 @@ const PASSING: [(&str, &str); 3] = [
 ];
 
 /// Adds the parts of a node.
-fn add(node: &NodeSource, parts: &mut Vec<Part>) {
+fn add(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     match node.spec.role {
         NodeRole::Controller => controller(node, parts),
         NodeRole::DdbAgent => ddb_agent(node, parts),
@@ -168,15 +170,15 @@ fn add(node: &NodeSource, parts: &mut Vec<Part>) {
 pub(super) fn required_folders(node: &NodeSource) -> Vec<PathBuf> {
     let mut parts = Vec::new();
     add(node, &mut parts);
-    parts.iter().filter(|part| part.required).map(Part::path).collect()
+    parts.iter().filter(|part| part.required).map(BackupSource::path).collect()
 }
 
-fn controller(node: &NodeSource, parts: &mut Vec<Part>) {
+fn controller(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let own = node.home.join(alias);
     let ha = node.config.get("dfsHAMode").is_some_and(|mode| mode.eq_ignore_ascii_case("raft"));
     let mut add = |id: &str, required, what: &str, path: &Path| {
-        parts.push(Part::new(alias, id, Must, required, what, path));
+        parts.push(BackupSource::new(alias, id, Must, required, what, path));
     };
     add("raft", ha, "controller Raft log and snapshots", &own.join("raft"));
     add("sysmgmt", false, "users, rights and jobs", &own.join("sysmgmt"));
@@ -188,7 +190,7 @@ fn controller(node: &NodeSource, parts: &mut Vec<Part>) {
     if ha && meta != own.join("dfsMeta") {
         add("dfsMeta-default", false, "DFS metadata", &own.join("dfsMeta"));
     }
-    let mut part = Part::new(alias, "dfsMeta", Must, !ha, "DFS metadata", &meta);
+    let mut part = BackupSource::new(alias, "dfsMeta", Must, !ha, "DFS metadata", &meta);
     if meta == node.home {
         // Without HA they lie beside the homes of all nodes.
         part.scope = Scope::FilesOnly;
@@ -197,23 +199,23 @@ fn controller(node: &NodeSource, parts: &mut Vec<Part>) {
     settings(node, parts);
 }
 
-fn ddb_agent(node: &NodeSource, parts: &mut Vec<Part>) {
+fn ddb_agent(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let mut add = |id: &str, what: &str, path: PathBuf| {
-        parts.push(Part::new(alias, id, Should, false, what, &path));
+        parts.push(BackupSource::new(alias, id, Should, false, what, &path));
     };
     add("sysmgmt", "jobs", node.home.join(alias).join("sysmgmt"));
     add("keys", "keys", node.home.join(alias).join("keys"));
     settings(node, parts);
 }
 
-fn data_node(node: &NodeSource, parts: &mut Vec<Part>) {
+fn data_node(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let volumes = volumes(node);
     let first = volumes.first().cloned().unwrap_or_else(|| node.home.join("storage"));
     let chunk_meta = dir(node, "chunkMetaDir").unwrap_or(first);
     let mut add = |id: &str, class, required, what: &str, path: PathBuf| {
-        parts.push(Part::new(alias, id, class, required, what, &path));
+        parts.push(BackupSource::new(alias, id, class, required, what, &path));
     };
     add("chunkMeta", Must, true, "chunk metadata", chunk_meta.join("CHUNK_METADATA"));
     add("chunkLog", Must, false, "transaction log of chunks", chunk_meta.join("LOG"));
@@ -233,26 +235,26 @@ fn data_node(node: &NodeSource, parts: &mut Vec<Part>) {
 }
 
 /// The OLTP engine keeps its tables in memory: these files are all that is left of them after a stop.
-fn oltp(node: &NodeSource, parts: &mut Vec<Part>) {
+fn oltp(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let folder = node.home.join("IMOLTP");
-    parts.push(Part::new(alias, "oltp", Must, false, "tables of the OLTP engine", &folder));
+    parts.push(BackupSource::new(alias, "oltp", Must, false, "tables of the OLTP engine", &folder));
     for (id, key, what) in [
         ("oltpRedo", "IMOLTPRedoFilePath", "redo log of OLTP tables"),
         ("oltpCheckpoint", "IMOLTPCheckpointFilePath", "checkpoint of OLTP tables"),
     ] {
         if let Some(value) = setting(node, key) {
             // Unlike folders, these are relative to the engine's own folder.
-            parts.push(Part::new(alias, id, Must, false, what, &folder.join(value)));
+            parts.push(BackupSource::new(alias, id, Must, false, what, &folder.join(value)));
         }
     }
 }
 
 /// Jobs, streams and in-memory tables, of data and compute nodes.
-fn working_node(node: &NodeSource, parts: &mut Vec<Part>) {
+fn working_node(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let mut add = |id: &str, class, what: &str, name: &str| {
-        parts.push(Part::new(alias, id, class, false, what, &node.home.join(name)));
+        parts.push(BackupSource::new(alias, id, class, false, what, &node.home.join(name)));
     };
     add("sysmgmt", Must, "scheduled jobs", "sysmgmt");
     add("keys", Must, "keys of scheduled jobs", "keys");
@@ -263,7 +265,7 @@ fn working_node(node: &NodeSource, parts: &mut Vec<Part>) {
     settings(node, parts);
 }
 
-fn kept(node: &NodeSource, all: &[Kept], parts: &mut Vec<Part>) {
+fn kept(node: &NodeSource, all: &[StateFolderSpec], parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     for (id, class, key, defaults, what) in all {
         let mut places = dirs(node, key);
@@ -277,7 +279,7 @@ fn kept(node: &NodeSource, all: &[Kept], parts: &mut Vec<Part>) {
         places.extend(shared.iter().filter_map(|place| Some(place.join(name?))));
         for (at, place) in places.iter().enumerate() {
             let id = if at == 0 { (*id).to_owned() } else { format!("{id}{}", at + 1) };
-            let mut part = Part::new(alias, &id, *class, false, what, place);
+            let mut part = BackupSource::new(alias, &id, *class, false, what, place);
             if shared.contains(place) {
                 part.scope = Scope::FilesOnly;
             }
@@ -287,10 +289,17 @@ fn kept(node: &NodeSource, all: &[Kept], parts: &mut Vec<Part>) {
 }
 
 /// Keys and scripts that the configuration names.
-fn settings(node: &NodeSource, parts: &mut Vec<Part>) {
+fn settings(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     if let Some(path) = dir(node, "TDEKeyDir").or_else(|| dir(node, "TDEKeyPath")) {
-        parts.push(Part::new(alias, "tdeKeys", Must, false, "keys of encrypted tables", &path));
+        parts.push(BackupSource::new(
+            alias,
+            "tdeKeys",
+            Must,
+            false,
+            "keys of encrypted tables",
+            &path,
+        ));
     }
     for (key, default) in
         [("startup", "startup.dos"), ("postStart", "postStart.dos"), ("init", "dolphindb.dos")]
@@ -298,7 +307,7 @@ fn settings(node: &NodeSource, parts: &mut Vec<Part>) {
         // Relative ones may also lie in the work folder or beside the executable, which are parts of the
         // installation.
         let script = dir(node, key).unwrap_or_else(|| node.home.join(default));
-        parts.push(Part::new(alias, key, Should, false, "script run at start", &script));
+        parts.push(BackupSource::new(alias, key, Should, false, "script run at start", &script));
     }
 }
 
@@ -402,12 +411,12 @@ pub enum Scope {
     Without(Vec<String>),
 }
 
-/// Tells of each path below a part whether it is left out.
-pub type LeftOut = Box<dyn Fn(&Path) -> bool + Send + Sync>;
+/// Returns whether a path below a backup part is excluded.
+pub type Exclusions = Box<dyn Fn(&Path) -> bool + Send + Sync>;
 
-/// One part of a backup.
+/// The source of one part of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct BackupSource {
     /// Its name in the backup, unique: `HActl43-raft`.
     pub id: String,
     /// The node it belongs to, empty for the installation itself.
@@ -424,7 +433,7 @@ pub struct Part {
     pub scope: Scope,
 }
 
-impl Part {
+impl BackupSource {
     pub(crate) fn new(
         node: &str,
         id: &str,
@@ -459,7 +468,7 @@ impl Part {
     }
 
     /// Returns what tells whether a path below it is left out.
-    pub fn left_out(&self) -> LeftOut {
+    pub fn left_out(&self) -> Exclusions {
         let (path, is_software) = (self.path(), !self.is_metadata());
         // In a folder of a node's state, what is named like a log may be one that the node needs.
         let is_for_people = move |relative: &Path| {
@@ -588,7 +597,7 @@ fn is_dump(file: &Path) -> bool {
 
 /// Says what belongs into a backup of this host. Parts that do not exist are left out when it is
 /// taken, unless they are required.
-pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Part> {
+pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
     let mut parts = Vec::new();
     for node in nodes {
         add(node, &mut parts);
@@ -596,7 +605,7 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Pa
             // A controller may write large metadata where it works, whatever its home is.
             let (alias, folder) = (node.spec.alias.as_str(), dfs_meta(installation));
             let what = "checkpoint of DFS metadata";
-            parts.push(Part::new(alias, "dfsMeta-checkpoint", Must, false, what, &folder));
+            parts.push(BackupSource::new(alias, "dfsMeta-checkpoint", Must, false, what, &folder));
         }
     }
     let volumes: Vec<PathBuf> = nodes.iter().flat_map(volumes).collect();
@@ -605,7 +614,7 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Pa
     }
     software(installation, nodes, &mut parts);
     // Nodes may share a folder (keys of controller and agent, several volumes on one path).
-    let mut unique: Vec<Part> = Vec::new();
+    let mut unique: Vec<BackupSource> = Vec::new();
     for part in parts {
         match unique.iter_mut().find(|p| p.path == part.path && p.scope == part.scope) {
             Some(known) => {
@@ -615,9 +624,9 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Pa
             None => unique.push(part),
         }
     }
-    let paths: Vec<PathBuf> = unique.iter().map(Part::path).collect();
+    let paths: Vec<PathBuf> = unique.iter().map(BackupSource::path).collect();
     let all = || unique.iter().zip(&paths);
-    let inner = |part: &Part, path: &Path| {
+    let inner = |part: &BackupSource, path: &Path| {
         !part.required && all().any(|(outer, own)| outer.holds(own, part, path))
     };
     all().filter(|(part, path)| !inner(part, path)).map(|(part, _)| part.clone()).collect()
@@ -625,9 +634,9 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Pa
 
 /// The same as on this host's disks: links to folders are followed, and folders are added that may
 /// hold state and belong to no part. Those are never copied. Blocks for a few dozen look-ups of names.
-pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Part> {
-    let mut parts: Vec<Part> =
-        select(installation, nodes).into_iter().map(Part::resolved).collect();
+pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
+    let mut parts: Vec<BackupSource> =
+        select(installation, nodes).into_iter().map(BackupSource::resolved).collect();
     // A node may name its folders by another way than the one to the software.
     let own = nodes.iter().flat_map(|node| {
         let configured = configured_folders(node).map(|(_, folder)| folder);
@@ -646,11 +655,15 @@ fn dfs_meta(installation: &InstallationSource) -> PathBuf {
     installation.work_dir.join("dfsMeta")
 }
 
-fn software(installation: &InstallationSource, nodes: &[NodeSource], parts: &mut Vec<Part>) {
+fn software(
+    installation: &InstallationSource,
+    nodes: &[NodeSource],
+    parts: &mut Vec<BackupSource>,
+) {
     let server = &installation.server_dir;
     let config = installation.work_dir.join("config");
-    parts.push(Part::new("", "config", Must, true, "configuration files", &config));
-    let mut work = Part::new(
+    parts.push(BackupSource::new("", "config", Must, true, "configuration files", &config));
+    let mut work = BackupSource::new(
         "",
         "scripts",
         Should,
@@ -661,10 +674,17 @@ fn software(installation: &InstallationSource, nodes: &[NodeSource], parts: &mut
     work.scope = Scope::FilesOnly;
     parts.push(work);
     for (at, file) in installation.unit_files.iter().enumerate() {
-        parts.push(Part::new("", &format!("unit{at}"), Should, false, "systemd unit", file));
+        parts.push(BackupSource::new(
+            "",
+            &format!("unit{at}"),
+            Should,
+            false,
+            "systemd unit",
+            file,
+        ));
     }
     let executable = server.join(&installation.executable);
-    parts.push(Part::new("", EXECUTABLE, Must, true, "the executable", &executable));
+    parts.push(BackupSource::new("", EXECUTABLE, Must, true, "the executable", &executable));
     let mut left_out = vec![installation.work_dir.clone(), dfs_meta(installation), executable];
     left_out.extend(installation.apart.iter().cloned());
     for node in nodes {
@@ -681,7 +701,8 @@ fn software(installation: &InstallationSource, nodes: &[NodeSource], parts: &mut
         .collect();
     left_out.sort();
     left_out.dedup();
-    let mut part = Part::new("", "software", Must, true, "software, licence, plugins", server);
+    let mut part =
+        BackupSource::new("", "software", Must, true, "software, licence, plugins", server);
     part.scope = Scope::Without(left_out);
     parts.push(part);
 }
@@ -699,9 +720,9 @@ const TOLD_MAX: usize = 20;
 /// Below a node's home: `log/NAME` is the deepest default.
 const LEVELS_MAX: usize = 4;
 
-/// What is looked through, and what is accounted for there.
-struct Search<'a> {
-    parts: &'a [Part],
+/// The folders that are searched for state, and the paths already accounted for.
+struct SearchRoots<'a> {
+    parts: &'a [BackupSource],
     /// Where they are.
     paths: Vec<PathBuf>,
     /// Looked through by themselves.
@@ -710,7 +731,7 @@ struct Search<'a> {
     known: Vec<PathBuf>,
     /// Other machines' file systems on which no node works. One may be silent for days, and nobody looks there.
     far: Vec<PathBuf>,
-    found: Vec<Part>,
+    found: Vec<BackupSource>,
     /// Found beyond [`TOLD_MAX`].
     more: usize,
 }
@@ -720,8 +741,8 @@ struct Search<'a> {
 fn find_strays(
     installation: &InstallationSource,
     nodes: &[NodeSource],
-    parts: &[Part],
-) -> Vec<Part> {
+    parts: &[BackupSource],
+) -> Vec<BackupSource> {
     let mut known = installation.apart.clone();
     let mut roots: Vec<(&str, PathBuf)> = Vec::new();
     for node in nodes {
@@ -740,10 +761,11 @@ fn find_strays(
         roots.push(("", installation.work_dir.clone()));
     }
     let places: Vec<PathBuf> = roots.iter().map(|(_, root)| root.clone()).collect();
-    let paths = parts.iter().map(Part::path).collect();
+    let paths = parts.iter().map(BackupSource::path).collect();
     let mut far = remote();
     far.retain(|mount| !places.iter().any(|root| root.starts_with(mount)));
-    let mut search = Search { parts, paths, roots: places, known, far, found: Vec::new(), more: 0 };
+    let mut search =
+        SearchRoots { parts, paths, roots: places, known, far, found: Vec::new(), more: 0 };
     for (alias, root) in &roots {
         search.look_through(alias, root, 0);
     }
@@ -758,7 +780,7 @@ fn find_strays(
     search.found
 }
 
-impl Search<'_> {
+impl SearchRoots<'_> {
     fn look_through(&mut self, alias: &str, folder: &Path, level: usize) {
         for path in folders(folder, &self.far) {
             if self.leads_on(&path) && level < LEVELS_MAX {
@@ -800,7 +822,7 @@ impl Search<'_> {
         }
         let what = format!("{what} that Grayfin does not know; copy it yourself if it matters");
         let id = format!("{STRAY}{}", self.found.len() + 1);
-        self.found.push(Part::new(alias, &id, Optional, false, &what, path));
+        self.found.push(BackupSource::new(alias, &id, Optional, false, &what, path));
     }
 }
 

@@ -10,9 +10,9 @@ use tokio::{
 };
 
 use crate::{
-    file_work::{Access, FileWork},
+    io_tracker::{IoTracker, PendingIo},
     ledger::Ledger,
-    step_context::{Context, StepError, Stop, Why},
+    step_context::{CancelReason, Canceller, Context, StepError},
     threads::may_block_in,
 };
 
@@ -23,10 +23,10 @@ const GRACE: Duration = Duration::from_secs(20);
 /// An access to a disk that lasts so long is told, and again after as long.
 const HANGS: Duration = Duration::from_secs(10);
 
-/// Ends the file work of a call however the call ends, also with this host agent.
-struct Ending(FileWork);
+/// Cancels a step's file IO on drop, however the step ends.
+struct IoCancelGuard(IoTracker);
 
-impl Drop for Ending {
+impl Drop for IoCancelGuard {
     fn drop(&mut self) {
         self.0.end();
     }
@@ -36,7 +36,7 @@ impl Drop for Ending {
 pub(super) async fn run<T, F>(
     ledger: &Ledger,
     ctx: &Context,
-    stop: &Stop,
+    stop: &Canceller,
     turned: impl Fn(&State) -> bool,
     call: impl FnOnce(Context) -> F,
 ) -> Result<T, StepError>
@@ -45,7 +45,7 @@ where
     F: Future<Output = Result<T, StepError>> + Send + 'static,
 {
     let ctx = ctx.for_call(ctx.files());
-    let ending = Ending(ctx.files().clone());
+    let ending = IoCancelGuard(ctx.files().clone());
     let call = call(ctx.clone());
     let whole = async {
         let done = within_limit(ledger, &ctx, stop, turned, call).await;
@@ -69,7 +69,7 @@ where
 async fn within_limit<T: Send + 'static>(
     ledger: &Ledger,
     ctx: &Context,
-    stop: &Stop,
+    stop: &Canceller,
     turned: impl Fn(&State) -> bool,
     call: impl Future<Output = Result<T, StepError>> + Send + 'static,
 ) -> Option<Result<T, StepError>> {
@@ -82,12 +82,12 @@ async fn within_limit<T: Send + 'static>(
     let ended = loop {
         // An undo is not turned round again.
         if !ctx.undoes() && ledger.state(&turned) && stop.asked().is_none() {
-            stop.ask(Why::Aborted);
+            stop.ask(CancelReason::Aborted);
             give_up = give_up.min(Instant::now() + GRACE);
         }
         tokio::select! {
             Some(ended) = tasks.join_next() => break ended,
-            () = sleep_until(ctx.deadline()), if stop.asked().is_none() => stop.ask(Why::Deadline),
+            () = sleep_until(ctx.deadline()), if stop.asked().is_none() => stop.ask(CancelReason::Deadline),
             () = sleep_until(give_up) => return None,
             Ok(()) = changed.changed() => {}
         }
@@ -119,7 +119,7 @@ async fn tell_what_hangs(ctx: &Context) -> std::convert::Infallible {
     }
 }
 
-fn given_up(ctx: &Context, hangs: Option<Access>) -> StepError {
+fn given_up(ctx: &Context, hangs: Option<PendingIo>) -> StepError {
     let why = hangs.map_or_else(
         || "see whether every volume of this host answers".to_owned(),
         |access| format!("the volume of `{}` did not answer", access.path.display()),
@@ -136,33 +136,33 @@ mod tests {
         sync::{Arc, mpsc},
     };
 
-    use grayfin_types::host_sequence::{Happened, Step};
+    use grayfin_types::host_sequence::{ReportKind, Step};
 
     use super::*;
     use crate::{
-        step_context::Seen,
-        testing::{ForgetfulFile, PlayedSurroundings, work},
+        step_context::StepSummary,
+        testing::{FakeEnvironment, LossyFile, work},
     };
 
     const LIMIT: Duration = Duration::from_secs(100);
 
     fn ledger() -> Ledger {
-        let file = Box::new(ForgetfulFile::default());
+        let file = Box::new(LossyFile::default());
         Ledger::open_on(file, Path::new("/s/ledger"), &"h".parse().unwrap()).unwrap()
     }
 
-    fn context() -> (Context, Stop) {
-        let stop = Stop::default();
-        let whole = Arc::new(PlayedSurroundings::default()).context(work(), Step::Stop);
+    fn context() -> (Context, Canceller) {
+        let stop = Canceller::default();
+        let whole = Arc::new(FakeEnvironment::default()).context(work(), Step::Stop);
         (whole.for_step(Step::Stop, false, LIMIT, stop.clone()), stop)
     }
 
-    async fn act<F: Future<Output = Result<Seen, StepError>> + Send + 'static>(
+    async fn act<F: Future<Output = Result<StepSummary, StepError>> + Send + 'static>(
         ctx: &Context,
-        stop: &Stop,
+        stop: &Canceller,
         turned: bool,
         call: impl FnOnce(Context) -> F,
-    ) -> Result<Seen, Code> {
+    ) -> Result<StepSummary, Code> {
         run(&ledger(), ctx, stop, |_| turned, call).await.map_err(|e| e.code)
     }
 
@@ -170,7 +170,9 @@ mod tests {
     async fn a_step_is_told_to_stop_at_its_limit_and_given_up_after_the_grace() {
         let begun = Instant::now();
         let (ctx, stop) = context();
-        let obeys = |mine: Context| async move { mine.until(std::future::pending::<Seen>()).await };
+        let obeys = |mine: Context| async move {
+            mine.with_deadline(std::future::pending::<StepSummary>()).await
+        };
         assert_eq!(act(&ctx, &stop, false, obeys).await, Err(Code::StepTimeout));
         assert_eq!(begun.elapsed().as_secs(), LIMIT.as_secs());
 
@@ -185,13 +187,15 @@ mod tests {
     async fn a_step_that_is_not_wanted_any_more_ends_at_once() {
         let begun = Instant::now();
         let (ctx, stop) = context();
-        let obeys = |mine: Context| async move { mine.until(std::future::pending::<Seen>()).await };
+        let obeys = |mine: Context| async move {
+            mine.with_deadline(std::future::pending::<StepSummary>()).await
+        };
         assert_eq!(act(&ctx, &stop, true, obeys).await, Err(Code::Aborted));
         assert!(begun.elapsed() < Duration::from_secs(1));
         // But its undoing is not turned round again.
-        let undo = ctx.for_step(Step::Stop, true, LIMIT, Stop::default());
-        let done = |_| async { Ok(Seen::default()) };
-        assert_eq!(act(&undo, &Stop::default(), true, done).await, Ok(Seen::default()));
+        let undo = ctx.for_step(Step::Stop, true, LIMIT, Canceller::default());
+        let done = |_| async { Ok(StepSummary::default()) };
+        assert_eq!(act(&undo, &Canceller::default(), true, done).await, Ok(StepSummary::default()));
     }
 
     #[tokio::test]
@@ -218,7 +222,7 @@ mod tests {
             });
             drop(has_begun.await);
             drop(working);
-            Ok(Seen::default())
+            Ok(StepSummary::default())
         };
         let acting = act(&ctx, &stop, false, leaves);
         tokio::pin!(acting);
@@ -246,7 +250,7 @@ mod tests {
             begin.send(()).unwrap();
             goes_on.recv().unwrap();
             let (ctx, stop) = context();
-            let done = |_| async { Ok(Seen::default()) };
+            let done = |_| async { Ok(StepSummary::default()) };
             say.send(act(&ctx, &stop, false, done).await).unwrap();
         });
         let (alive, dropped) = mpsc::channel::<()>();
@@ -262,7 +266,7 @@ mod tests {
         assert_eq!(said.recv().ok(), None, "a step that never ran was judged");
     }
 
-    type Never = std::future::Pending<Result<Seen, StepError>>;
+    type Never = std::future::Pending<Result<StepSummary, StepError>>;
 
     /// A call whose thread hangs in an access until the sender is dropped, and then says whether it may go on.
     fn hanging(
@@ -297,12 +301,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nothing_follows_a_change_that_hangs_until_it_has_returned() {
-        let (double, stop) = (Arc::new(PlayedSurroundings::default()), Stop::default());
+        let (double, stop) = (Arc::new(FakeEnvironment::default()), Canceller::default());
         let ctx = double.context(work(), Step::Upgrade);
         let (call, end, goes_on) = hanging(true);
         let mut acting = Box::pin(act(&ctx, &stop, false, call));
         assert!(timeout(Duration::from_hours(2), &mut acting).await.is_err());
-        let Some((_, _, Happened::Failed { code, message })) = double.passing().pop() else {
+        let Some((_, _, ReportKind::Failed { code, message })) = double.passing().pop() else {
             panic!("nobody was told");
         };
         assert_eq!(code, Code::VolumeSilent);
@@ -323,7 +327,7 @@ mod tests {
         let (end, ended) = mpsc::channel::<()>();
         let blocks = |_| async move {
             ended.recv().unwrap_err();
-            Ok(Seen::default())
+            Ok(StepSummary::default())
         };
         let done = timeout(Duration::from_secs(60), act(&ctx, &stop, false, blocks)).await;
         drop(end);

@@ -5,13 +5,13 @@ use std::time::Duration;
 use grayfin_agent_core::{
     State,
     entries::Authority,
-    fence::{self, Readmission},
+    fence::{self, ReadmissionVerdict},
 };
 use grayfin_types::{Code, lost_state::Readmit};
 use tokio::sync::watch;
 
 use crate::{
-    host_sequence::{Fatal, Runner},
+    host_sequence::{FatalError, Runner},
     ledger,
     steps::Executor,
     threads::may_block_in,
@@ -39,7 +39,8 @@ impl<E: Executor> Runner<E> {
     pub(super) async fn wished(&self) {
         let mut wish = self.parts.wish.clone();
         let can_be = |wish: &Option<ReadmissionRequest>| {
-            wish.as_ref().is_some_and(|wish| matches!(self.evaluate(wish), Readmission::Record(_)))
+            wish.as_ref()
+                .is_some_and(|wish| matches!(self.evaluate(wish), ReadmissionVerdict::Record(_)))
         };
         if wish.wait_for(can_be).await.is_err() {
             // The link is gone for good: so is this process, in a moment.
@@ -47,19 +48,19 @@ impl<E: Executor> Runner<E> {
         }
     }
 
-    fn evaluate(&self, wish: &ReadmissionRequest) -> Readmission {
+    fn evaluate(&self, wish: &ReadmissionRequest) -> ReadmissionVerdict {
         self.parts.ledger.state(|state| self.evaluate_in(state, wish))
     }
 
-    fn evaluate_in(&self, state: &State, wish: &ReadmissionRequest) -> Readmission {
+    fn evaluate_in(&self, state: &State, wish: &ReadmissionRequest) -> ReadmissionVerdict {
         fence::readmission(state, &wish.by, &wish.readmit, wish.stale_ledger, &self.parts.boot_id)
     }
 
     /// Takes a readmission in, if there is one: no step runs now and none begins, and what helpers of
     /// earlier steps have left is ended first.
-    pub(super) async fn readmit(&self) -> Result<(), Fatal> {
+    pub(super) async fn readmit(&self) -> Result<(), FatalError> {
         let Some(wish) = self.parts.wish.borrow().clone() else { return Ok(()) };
-        if !matches!(self.evaluate(&wish), Readmission::Record(_)) {
+        if !matches!(self.evaluate(&wish), ReadmissionVerdict::Record(_)) {
             return Ok(());
         }
         let mut turns = Vec::new();
@@ -76,8 +77,8 @@ impl<E: Executor> Runner<E> {
             }
         }
         let taken = self.parts.ledger.decide(|state| match self.evaluate_in(state, &wish) {
-            Readmission::Record(body) => (Some(*body), true),
-            Readmission::Already | Readmission::Refuse(_) => (None, false),
+            ReadmissionVerdict::Record(body) => (Some(*body), true),
+            ReadmissionVerdict::Already | ReadmissionVerdict::Refuse(_) => (None, false),
         });
         match taken {
             Ok((position, true)) => {
@@ -104,9 +105,9 @@ impl<E: Executor> Runner<E> {
 /// the host is brought up.
 const RESUME_WAIT: Duration = Duration::from_secs(6);
 
-/// What the coordinators say about this ledger (S8).
+/// Whether the coordinators have confirmed that this ledger is current (S8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust {
+pub enum LedgerTrust {
     /// Nobody was reached yet in this life.
     Unknown,
     /// No newer position of it was ever seen.
@@ -116,25 +117,25 @@ pub enum Trust {
 }
 
 /// Gives the coordinators a moment to say that this ledger is an old copy.
-pub(crate) async fn settled(trust: &watch::Receiver<Trust>) {
+pub(crate) async fn settled(trust: &watch::Receiver<LedgerTrust>) {
     let mut trust = trust.clone();
-    let known = trust.wait_for(|trust| *trust != Trust::Unknown);
+    let known = trust.wait_for(|trust| *trust != LedgerTrust::Unknown);
     if tokio::time::timeout(RESUME_WAIT, known).await.is_err() {
         tracing::warn!("no coordinator answers: the host agent finishes alone what it has begun");
     }
 }
 
 /// Waits as long as the ledger is known to be an old copy.
-pub(crate) async fn trusted(trust: &watch::Receiver<Trust>) {
+pub(crate) async fn trusted(trust: &watch::Receiver<LedgerTrust>) {
     let mut trust = trust.clone();
-    if *trust.borrow() != Trust::StaleLedger {
+    if *trust.borrow() != LedgerTrust::StaleLedger {
         return;
     }
     tracing::error!(
         code = %Code::StaleLedger,
         "this host's ledger was lost or replaced by an older copy: the host agent changes nothing until you readmit the host with `grayfin host readmit CLUSTER/HOST`"
     );
-    if trust.wait_for(|trust| *trust != Trust::StaleLedger).await.is_err() {
+    if trust.wait_for(|trust| *trust != LedgerTrust::StaleLedger).await.is_err() {
         // The link is gone for good: so is this process, in a moment.
         std::future::pending::<()>().await;
     }
@@ -148,11 +149,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nobody_is_waited_for_for_long_and_an_answer_not_at_all() {
-        let (sender, receiver) = watch::channel(Trust::Unknown);
+        let (sender, receiver) = watch::channel(LedgerTrust::Unknown);
         let begun = Instant::now();
         settled(&receiver).await;
         assert_eq!(begun.elapsed().as_secs(), RESUME_WAIT.as_secs());
-        sender.send_replace(Trust::Confirmed);
+        sender.send_replace(LedgerTrust::Confirmed);
         let begun = Instant::now();
         settled(&receiver).await;
         trusted(&receiver).await;
@@ -161,12 +162,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_old_copy_waits_until_it_is_readmitted() {
-        let (sender, receiver) = watch::channel(Trust::StaleLedger);
+        let (sender, receiver) = watch::channel(LedgerTrust::StaleLedger);
         let waiting = trusted(&receiver);
         tokio::pin!(waiting);
         let day = Duration::from_secs(86_400);
         assert!(tokio::time::timeout(day, &mut waiting).await.is_err());
-        sender.send_replace(Trust::Confirmed);
+        sender.send_replace(LedgerTrust::Confirmed);
         waiting.await;
     }
 }

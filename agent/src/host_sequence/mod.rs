@@ -17,17 +17,19 @@ use std::{
 };
 
 use grayfin_agent_core::{
-    Body, HostLock, State,
+    EntryBody, HostLock, State,
     entries::Event,
     fence,
-    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome, Success},
+    host_sequence::{
+        self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure, Success,
+    },
 };
-use grayfin_proto::running;
+use grayfin_proto::{clock, failpoint};
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
     plan::Plan,
-    rule::broken,
+    rule::mutant_active,
     text::millis,
 };
 use serde_json::Value;
@@ -38,20 +40,21 @@ use tokio::{
 };
 
 use crate::{
-    config::{Installation, Settings},
-    file_work::FileWork,
+    config::{AgentConfig, Installation},
+    io_tracker::IoTracker,
     ledger::{self, Ledger, Locks},
     step_context::{
-        Context, Coordination, Records, Reporting, Seen as Words, StepError, Stop, Work,
+        Canceller, Context, Coordination, Records, Reporting, StepError, StepInput,
+        StepSummary as Words,
     },
     steps::{Executor, Precheck},
 };
 
-pub use lost_state::{ReadmissionRequest, Trust};
+pub use lost_state::{LedgerTrust, ReadmissionRequest};
 
-/// Why the host agent cannot go on and must be started again.
+/// An error after which the host agent must restart.
 #[derive(Debug, thiserror::Error)]
-pub enum Fatal {
+pub enum FatalError {
     /// The ledger takes no more.
     #[error("cannot write the ledger")]
     Ledger(#[from] ledger::Error),
@@ -79,9 +82,9 @@ pub enum Fatal {
     Panic(#[source] JoinError),
 }
 
-/// What all loops share.
+/// State shared by the runner's loops.
 #[derive(Debug)]
-pub struct Parts<E> {
+pub struct RunnerContext<E> {
     /// Carries out steps.
     pub executor: Arc<E>,
     /// Keep every other host agent away.
@@ -89,20 +92,20 @@ pub struct Parts<E> {
     /// What this host agent has promised, begun and done.
     pub ledger: Arc<Ledger>,
     /// This host's configuration.
-    pub settings: Arc<Settings>,
-    /// Which life of the machine it is; see [`grayfin_proto::running::machine_life`].
+    pub settings: Arc<AgentConfig>,
+    /// Which life of the machine it is; see [`grayfin_proto::boot::boot_id`].
     pub boot_id: String,
     /// Takes passing reports.
     pub passing: mpsc::Sender<Report>,
     /// What the coordinators say about the ledger.
-    pub trust: watch::Receiver<Trust>,
+    pub trust: watch::Receiver<LedgerTrust>,
     /// A readmission that is to be taken in.
     pub wish: watch::Receiver<Option<ReadmissionRequest>>,
 }
 
 /// The loops.
 pub struct Runner<E> {
-    parts: Arc<Parts<E>>,
+    parts: Arc<RunnerContext<E>>,
     coordination: Arc<dyn Coordination>,
     /// Staging and the sequence of one installation take turns.
     turns: BTreeMap<ClusterId, Arc<Mutex<()>>>,
@@ -114,13 +117,13 @@ impl<E> std::fmt::Debug for Runner<E> {
     }
 }
 
-/// How a turn of the loop ended.
-enum Turn {
-    Went(Option<Outcome>),
+/// Whether an iteration of the loop made progress.
+enum LoopOutcome {
+    Went(Option<ActionOutcome>),
     Rests,
 }
 
-impl<E> Parts<E> {
+impl<E> RunnerContext<E> {
     /// Makes what the steps of a lock are given, or those of a staging, which has token 0. None if the plan has no part
     /// for this host.
     fn context(
@@ -130,7 +133,7 @@ impl<E> Parts<E> {
         rollout: &RolloutId,
         token: Token,
         plan: &Arc<Plan>,
-    ) -> Result<Option<Context>, Fatal> {
+    ) -> Result<Option<Context>, FatalError> {
         let settings = &self.settings;
         let Some(host_plan) = plan.host(&settings.host).cloned() else { return Ok(None) };
         let staged = (token == Token(0)).then(|| installation.cluster.clone());
@@ -139,7 +142,7 @@ impl<E> Parts<E> {
             None => staging::folder_of_lock(token),
         };
         let others = settings.installations.iter().filter(|it| it.cluster != installation.cluster);
-        let work = Work {
+        let work = StepInput {
             beside: others.cloned().collect(),
             host: settings.host.clone(),
             installation: Arc::clone(installation),
@@ -151,21 +154,25 @@ impl<E> Parts<E> {
             work_dir: staging::make_folder(settings, &folder)?,
         };
         let records = LockRecords { ledger: Arc::clone(&self.ledger), token };
-        let passing = Passing::new(settings.host.clone(), token, staged, self.passing.clone());
+        let passing =
+            ProgressReporter::new(settings.host.clone(), token, staged, self.passing.clone());
         let coordination = Arc::clone(coordination);
         let ctx = Context::new(Arc::new(work), Arc::new(records), coordination, Arc::new(passing));
-        Ok(Some(ctx.for_call(&FileWork::under(&self.locks))))
+        Ok(Some(ctx.for_call(&IoTracker::under(&self.locks))))
     }
 }
 
 impl<E: Executor> Runner<E> {
     /// Makes the loops. Fails if an open lock cannot be worked on with this configuration.
-    pub fn new(parts: Parts<E>, coordination: Arc<dyn Coordination>) -> Result<Self, Fatal> {
+    pub fn new(
+        parts: RunnerContext<E>,
+        coordination: Arc<dyn Coordination>,
+    ) -> Result<Self, FatalError> {
         let open = parts.ledger.state(|s| s.lock.as_ref().map(|h| (h.token, h.cluster.clone())));
         if let Some((token, cluster)) = open
             && parts.settings.installation(&cluster).is_none()
         {
-            return Err(Fatal::Unconfigured { token, cluster });
+            return Err(FatalError::Unconfigured { token, cluster });
         }
         let clusters = parts.settings.installations.iter().map(|i| i.cluster.clone());
         let turns = clusters.map(|cluster| (cluster, Arc::default())).collect();
@@ -173,10 +180,10 @@ impl<E: Executor> Runner<E> {
     }
 
     /// Runs all loops until one cannot go on.
-    pub async fn run(self) -> Result<(), Fatal> {
+    pub async fn run(self) -> Result<(), FatalError> {
         let mut loops = JoinSet::new();
         for installation in &self.parts.settings.installations {
-            let staging = staging::Staging {
+            let staging = staging::StagingLoop {
                 parts: Arc::clone(&self.parts),
                 coordination: Arc::clone(&self.coordination),
                 installation: Arc::clone(installation),
@@ -196,7 +203,7 @@ impl<E: Executor> Runner<E> {
         self.turns.get(cluster).map(Arc::clone).unwrap_or_default()
     }
 
-    async fn sequence(self) -> Result<(), Fatal> {
+    async fn sequence(self) -> Result<(), FatalError> {
         let mut changed = self.parts.ledger.watch();
         let mut running: Option<Context> = None;
         let mut outcome = None;
@@ -225,8 +232,8 @@ impl<E: Executor> Runner<E> {
             let turn = self.turn_of(&now.installation().cluster);
             let taken = turn.lock_owned().await;
             match self.turn(now, outcome.take()).await? {
-                Turn::Went(next) => outcome = next,
-                Turn::Rests => {
+                LoopOutcome::Went(next) => outcome = next,
+                LoopOutcome::Rests => {
                     drop(taken);
                     self.wait(&mut changed).await;
                 }
@@ -251,7 +258,10 @@ impl<E: Executor> Runner<E> {
         running.take_if(|now| Some(now.token()) != open)
     }
 
-    fn open<'a>(&self, running: &'a mut Option<Context>) -> Result<Option<&'a Context>, Fatal> {
+    fn open<'a>(
+        &self,
+        running: &'a mut Option<Context>,
+    ) -> Result<Option<&'a Context>, FatalError> {
         if running.is_none() {
             let Some(lock) = self.parts.ledger.state(|state| state.lock.clone()) else {
                 return Ok(None);
@@ -261,9 +271,9 @@ impl<E: Executor> Runner<E> {
         Ok(running.as_ref())
     }
 
-    fn begin(&self, lock: &HostLock) -> Result<Context, Fatal> {
+    fn begin(&self, lock: &HostLock) -> Result<Context, FatalError> {
         let unconfigured =
-            || Fatal::Unconfigured { token: lock.token, cluster: lock.cluster.clone() };
+            || FatalError::Unconfigured { token: lock.token, cluster: lock.cluster.clone() };
         let installation = self.parts.settings.installation(&lock.cluster);
         let installation = installation.ok_or_else(unconfigured)?;
         let (rollout, coordination) = (&lock.rollout, &self.coordination);
@@ -272,45 +282,49 @@ impl<E: Executor> Runner<E> {
         begun.ok_or_else(unconfigured)
     }
 
-    async fn turn(&self, now: &Context, outcome: Option<Outcome>) -> Result<Turn, Fatal> {
+    async fn turn(
+        &self,
+        now: &Context,
+        outcome: Option<ActionOutcome>,
+    ) -> Result<LoopOutcome, FatalError> {
         let seen = Circumstances { boot_id: &self.parts.boot_id, outcome };
         let action = self.parts.ledger.state(|state| {
             let lock = state.lock.as_ref().filter(|lock| lock.token == now.token());
-            lock.map_or(Action::Rest, |lock| host_sequence::next(lock, &seen))
+            lock.map_or(NextAction::Rest, |lock| host_sequence::next(lock, &seen))
         });
         let outcome = match action {
-            Action::Rest => return Ok(Turn::Rests),
-            Action::Write(event) => {
+            NextAction::Rest => return Ok(LoopOutcome::Rests),
+            NextAction::Write(event) => {
                 self.write(now, event)?;
                 None
             }
-            Action::Check(step) => {
+            NextAction::Check(step) => {
                 let checked = self.check(now, step).await;
-                Some(Outcome::Checked(step, checked))
+                Some(ActionOutcome::Checked(step, checked))
             }
-            Action::Run { intents, step, already, attempt } => {
+            NextAction::Run { intents, step, already, attempt } => {
                 for intent in intents {
                     if !self.write(now, intent)? {
-                        return Ok(Turn::Went(None));
+                        return Ok(LoopOutcome::Went(None));
                     }
                 }
-                Some(Outcome::Ran(step, self.run_step(now, step, already, attempt).await))
+                Some(ActionOutcome::Ran(step, self.run_step(now, step, already, attempt).await))
             }
-            Action::Undo { intent, step, attempt } => {
+            NextAction::Undo { intent, step, attempt } => {
                 if !self.write(now, intent)? {
-                    return Ok(Turn::Went(None));
+                    return Ok(LoopOutcome::Went(None));
                 }
-                Some(Outcome::Undid(step, self.undo_step(now, step, attempt).await))
+                Some(ActionOutcome::Undid(step, self.undo_step(now, step, attempt).await))
             }
         };
-        Ok(Turn::Went(outcome))
+        Ok(LoopOutcome::Went(outcome))
     }
 
     /// Writes an entry. False if the state changed under us and it does not fit any more: an order
     /// came, and the core is asked again.
-    fn write(&self, now: &Context, event: Event) -> Result<bool, Fatal> {
+    fn write(&self, now: &Context, event: Event) -> Result<bool, FatalError> {
         log_change(now.token(), &event);
-        match self.parts.ledger.append(Body::Sequence { token: now.token(), event }) {
+        match self.parts.ledger.append(EntryBody::Sequence { token: now.token(), event }) {
             Ok(_) => Ok(true),
             Err(ledger::Error::Illegal(why)) => {
                 tracing::info!(token = %now.token(), %why, "an order came in between");
@@ -320,18 +334,18 @@ impl<E: Executor> Runner<E> {
         }
     }
 
-    async fn check(&self, now: &Context, step: Step) -> Checked {
+    async fn check(&self, now: &Context, step: Step) -> PrecheckResult {
         let (ctx, stop) = step_context(now, step, false, 1);
         if let Err(e) = self.settle(&ctx, &stop).await {
-            return Checked::Refused(failure(step, e));
+            return PrecheckResult::Refused(failure(step, e));
         }
         let found = self.act("check", &ctx, &stop, move |executor, ctx| async move {
             Ok(executor.precheck(step, &ctx).await)
         });
         match found.await {
-            Ok(Precheck::AlreadyDone) => Checked::AlreadyDone,
-            Ok(Precheck::Ready) => Checked::Ready,
-            Ok(Precheck::Refused(e)) | Err(e) => Checked::Refused(failure(step, e)),
+            Ok(Precheck::AlreadyDone) => PrecheckResult::AlreadyDone,
+            Ok(Precheck::Ready) => PrecheckResult::Ready,
+            Ok(Precheck::Refused(e)) | Err(e) => PrecheckResult::Refused(failure(step, e)),
         }
     }
 
@@ -341,13 +355,13 @@ impl<E: Executor> Runner<E> {
         step: Step,
         already: bool,
         attempt: u32,
-    ) -> Result<Success, Failure> {
+    ) -> Result<Success, StepFailure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, false, attempt);
         let mut words = Words::default();
         if !already {
             let done = self.act("execute", &ctx, &stop, move |executor, ctx| async move {
-                if step == Step::Start && broken("no-leave-to-start") {
+                if step == Step::Start && mutant_active("no-leave-to-start") {
                     ctx.ask_permit(&[]).await?;
                 }
                 executor.execute(step, &ctx).await
@@ -364,7 +378,12 @@ impl<E: Executor> Runner<E> {
         Ok(success(&[&words.0, &proof.0], begun))
     }
 
-    async fn undo_step(&self, now: &Context, step: Step, attempt: u32) -> Result<Success, Failure> {
+    async fn undo_step(
+        &self,
+        now: &Context,
+        step: Step,
+        attempt: u32,
+    ) -> Result<Success, StepFailure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, true, attempt);
         self.settle(&ctx, &stop).await.map_err(|e| failure(step, e))?;
@@ -375,7 +394,7 @@ impl<E: Executor> Runner<E> {
         Ok(success(&[&seen.0], begun))
     }
 
-    async fn settle(&self, ctx: &Context, stop: &Stop) -> Result<(), StepError> {
+    async fn settle(&self, ctx: &Context, stop: &Canceller) -> Result<(), StepError> {
         let settled = self.act("settle", ctx, stop, |executor, ctx| async move {
             executor.settle(&ctx.work().state_dir, ctx.installation()).await
         });
@@ -387,29 +406,29 @@ impl<E: Executor> Runner<E> {
         &self,
         what: &str,
         ctx: &Context,
-        stop: &Stop,
+        stop: &Canceller,
         call: impl FnOnce(Arc<E>, Context) -> F,
     ) -> Result<T, StepError> {
         let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_turn_round);
         let call = |ctx| call(Arc::clone(&self.parts.executor), ctx);
-        running::pass_fail_point(&["act", what, ctx.step().name(), "before"]);
+        failpoint::pass_fail_point(&["act", what, ctx.step().name(), "before"]);
         let done = call::run(&self.parts.ledger, ctx, stop, wanted, call).await;
-        running::pass_fail_point(&["act", what, ctx.step().name(), "after"]);
+        failpoint::pass_fail_point(&["act", what, ctx.step().name(), "after"]);
         done
     }
 
     /// While the lock is open, so that no other host is down: a service that watches the installation's
     /// folder may restart nodes for it. Where nothing was upgraded, the next upgrade tidies up.
     async fn tidy(&self, now: &Context) {
-        running::pass_fail_point(&["act.tidy.before"]);
+        failpoint::pass_fail_point(&["act.tidy.before"]);
         staging::tidy(&self.parts, now).await;
-        running::pass_fail_point(&["act.tidy.after"]);
+        failpoint::pass_fail_point(&["act.tidy.after"]);
     }
 }
 
 /// Derives the context for one call about a step, and what tells it to stop.
-fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Stop) {
-    let (limit, stop) = (Duration::from_millis(limit_ms(now, step, undo)), Stop::default());
+fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Canceller) {
+    let (limit, stop) = (Duration::from_millis(limit_ms(now, step, undo)), Canceller::default());
     (now.for_step(step, undo, limit, stop.clone()).with_attempt(attempt), stop)
 }
 
@@ -422,8 +441,8 @@ fn limit_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
     if backs_up { own_ms.saturating_add(policy.backup_timeout_ms) } else { own_ms }
 }
 
-fn failure(step: Step, error: StepError) -> Failure {
-    Failure { step, code: error.code, message: error.message }
+fn failure(step: Step, error: StepError) -> StepFailure {
+    StepFailure { step, code: error.code, message: error.message }
 }
 
 fn success(words: &[&str], begun: std::time::Instant) -> Success {
@@ -440,7 +459,7 @@ fn passing_report(
     token: Token,
     step: Step,
     undo: bool,
-    happened: Happened,
+    happened: ReportKind,
 ) -> Report {
     Report {
         host: host.clone(),
@@ -452,7 +471,7 @@ fn passing_report(
         seen: String::new(),
         position: 0,
         chain: String::new(),
-        at_ms: running::wall_ms(),
+        at_ms: clock::wall_ms(),
     }
 }
 
@@ -480,7 +499,7 @@ impl Records for LockRecords {
     fn append(&self, event: Event) -> Result<(), StepError> {
         let turned = matches!(event, Event::GoingDown { .. })
             && self.lock(HostLock::must_turn_round).unwrap_or(true);
-        match self.ledger.append(Body::Sequence { token: self.token, event }) {
+        match self.ledger.append(EntryBody::Sequence { token: self.token, event }) {
             Ok(_) => Ok(()),
             Err(ledger::Error::Illegal(_)) if turned => {
                 let message =
@@ -516,9 +535,9 @@ impl Records for LockRecords {
     }
 }
 
-/// Hands passing reports to the link, thinned out; what does not fit is dropped.
+/// Forwards transient reports to the coordinator client, rate-limited. It drops them when the queue is full.
 #[derive(Debug)]
-struct Passing {
+struct ProgressReporter {
     host: HostId,
     token: Token,
     cluster: Option<ClusterId>,
@@ -526,7 +545,7 @@ struct Passing {
     last: std::sync::Mutex<Option<(Step, Instant)>>,
 }
 
-impl Passing {
+impl ProgressReporter {
     /// Makes one for a lock, or for the staging of a cluster.
     fn new(
         host: HostId,
@@ -537,8 +556,8 @@ impl Passing {
         Self { host, token, cluster, to, last: std::sync::Mutex::new(None) }
     }
 
-    fn too_soon(&self, step: Step, happened: &Happened) -> bool {
-        let Happened::Progress { done, total, .. } = happened else { return false };
+    fn too_soon(&self, step: Step, happened: &ReportKind) -> bool {
+        let ReportKind::Progress { done, total, .. } = happened else { return false };
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let soon = last.is_some_and(|(of, at)| of == step && at.elapsed() < PROGRESS_INTERVAL);
         if soon && done != total {
@@ -549,8 +568,8 @@ impl Passing {
     }
 }
 
-impl Reporting for Passing {
-    fn passing(&self, step: Step, undo: bool, happened: Happened) {
+impl Reporting for ProgressReporter {
+    fn passing(&self, step: Step, undo: bool, happened: ReportKind) {
         if !self.too_soon(step, &happened) {
             // A full queue means a slow or missing link; passing reports may be lost.
             let report = passing_report(&self.host, self.token, step, undo, happened);
@@ -590,10 +609,10 @@ fn log_change(token: Token, event: &Event) {
             tracing::warn!(%token, boot_id, "the machine was restarted in the middle of a sequence");
         }
         Event::Ended { state: state @ SequenceState::Failed { .. } } => {
-            tracing::error!(%token, state = fence::words(state), "the sequence needs a person");
+            tracing::error!(%token, state = fence::describe_state(state), "the sequence needs a person");
         }
         Event::Ended { state } => {
-            tracing::info!(%token, state = fence::words(state), "the sequence ended");
+            tracing::info!(%token, state = fence::describe_state(state), "the sequence ended");
         }
         Event::Captured { .. } | Event::Journal { .. } | Event::GoingDown { .. } => {}
     }
@@ -602,11 +621,11 @@ fn log_change(token: Token, event: &Event) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{PlayedSurroundings, work};
+    use crate::testing::{FakeEnvironment, work};
 
     #[tokio::test]
     async fn an_upgrade_that_backs_up_first_has_the_time_for_both() {
-        let double = Arc::new(PlayedSurroundings::default());
+        let double = Arc::new(FakeEnvironment::default());
         let ctx = double.context(work(), Step::Upgrade);
         let both = || (limit_ms(&ctx, Step::Upgrade, false), limit_ms(&ctx, Step::Upgrade, true));
         let (there, back) = both();
@@ -617,12 +636,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn progress_is_thinned_but_its_end_and_nodes_are_not() {
         let (to, mut from) = mpsc::channel(16);
-        let passing = Passing::new("h".parse().unwrap(), Token(5), None, to);
-        let progress = |done| Happened::Progress { done, total: 3, unit: "files".to_owned() };
+        let passing = ProgressReporter::new("h".parse().unwrap(), Token(5), None, to);
+        let progress = |done| ReportKind::Progress { done, total: 3, unit: "files".to_owned() };
         for done in 1..=3 {
             passing.passing(Step::Backup, false, progress(done));
         }
-        let node = Happened::Node { alias: "n".parse().unwrap(), state: "stopped".to_owned() };
+        let node = ReportKind::Node { alias: "n".parse().unwrap(), state: "stopped".to_owned() };
         passing.passing(Step::Stop, false, node.clone());
         tokio::time::advance(PROGRESS_INTERVAL).await;
         passing.passing(Step::Backup, false, progress(1));

@@ -7,42 +7,42 @@ use std::{
 };
 
 use grayfin_agent_core::{
-    Body, State,
-    host_sequence::{Failure, Success},
-    staging::{self, Action},
+    EntryBody, State,
+    host_sequence::{StepFailure, Success},
+    staging::{self, StagingAction},
     state,
 };
-use grayfin_proto::running;
+use grayfin_proto::failpoint;
 use grayfin_types::{Code, OrderNumber, Token, host_sequence::Step, plan};
 use tokio::sync::{Mutex, watch};
 
 use crate::{
     backup::remove_early,
-    config::{Installation, Settings},
+    config::{AgentConfig, Installation},
     files::{RealDisk, create_dirs_durably},
-    host_sequence::{Fatal, Parts, call, failure, lost_state, success},
+    host_sequence::{FatalError, RunnerContext, call, failure, lost_state, success},
     ledger::{self, Ledger},
-    step_context::{Context, Coordination, Seen as Words, StepError, Stop},
+    step_context::{Canceller, Context, Coordination, StepError, StepSummary as Words},
     steps::{Executor, Precheck},
     threads::may_block,
 };
 
-/// The loop of one installation.
-pub(super) struct Staging<E> {
-    pub(super) parts: Arc<Parts<E>>,
+/// Stages packages for one installation.
+pub(super) struct StagingLoop<E> {
+    pub(super) parts: Arc<RunnerContext<E>>,
     pub(super) coordination: Arc<dyn Coordination>,
     pub(super) installation: Arc<Installation>,
     pub(super) turn: Arc<Mutex<()>>,
 }
 
-/// What was done, for which order.
-type Done = (OrderNumber, Result<Success, Failure>);
+/// The result of staging, with the order that it answers.
+type StagingResult = (OrderNumber, Result<Success, StepFailure>);
 
-impl<E: Executor> Staging<E> {
-    pub(super) async fn run(self) -> Result<(), Fatal> {
+impl<E: Executor> StagingLoop<E> {
+    pub(super) async fn run(self) -> Result<(), FatalError> {
         let mut changed = self.parts.ledger.watch();
-        let mut done: Option<Done> = None;
-        if self.next(None).is_some_and(|(_, action)| action != Action::Rest) {
+        let mut done: Option<StagingResult> = None;
+        if self.next(None).is_some_and(|(_, action)| action != StagingAction::Rest) {
             lost_state::settled(&self.parts.trust).await;
         }
         loop {
@@ -53,11 +53,11 @@ impl<E: Executor> Staging<E> {
                 continue;
             };
             match action {
-                Action::Rest => wait(&mut changed).await,
-                Action::Write(event) => {
+                StagingAction::Rest => wait(&mut changed).await,
+                StagingAction::Write(event) => {
                     self.write(now.number, event)?;
                 }
-                Action::Run { intent, attempt } => {
+                StagingAction::Run { intent, attempt } => {
                     let _turn = self.turn.lock().await;
                     if self.write(now.number, intent)? {
                         done = Some((now.number, self.stage(&now, attempt).await?));
@@ -67,7 +67,7 @@ impl<E: Executor> Staging<E> {
         }
     }
 
-    fn next(&self, done: Option<Done>) -> Option<(state::Staging, Action)> {
+    fn next(&self, done: Option<StagingResult>) -> Option<(state::Staging, StagingAction)> {
         let cluster = &self.installation.cluster;
         let now = self.parts.ledger.state(|s| s.cluster(cluster)?.staging.clone())?;
         // The outcome of an order that was replaced meanwhile says nothing.
@@ -80,10 +80,10 @@ impl<E: Executor> Staging<E> {
         &self,
         number: OrderNumber,
         event: grayfin_agent_core::entries::StagingEvent,
-    ) -> Result<bool, Fatal> {
+    ) -> Result<bool, FatalError> {
         let cluster = self.installation.cluster.clone();
         tracing::info!(%cluster, %number, ?event, "staging");
-        match self.parts.ledger.append(Body::Staging { cluster, number, event }) {
+        match self.parts.ledger.append(EntryBody::Staging { cluster, number, event }) {
             Ok(_) => Ok(true),
             Err(ledger::Error::Illegal(_)) => Ok(false),
             Err(other) => Err(other.into()),
@@ -94,7 +94,7 @@ impl<E: Executor> Staging<E> {
         &self,
         now: &state::Staging,
         attempt: u32,
-    ) -> Result<Result<Success, Failure>, Fatal> {
+    ) -> Result<Result<Success, StepFailure>, FatalError> {
         let begun = Instant::now();
         let (parts, installation) = (&self.parts, &self.installation);
         let whole =
@@ -105,7 +105,7 @@ impl<E: Executor> Staging<E> {
         };
         let nodes = whole.host_plan().nodes.len();
         let limit = plan::step_limit_ms(Step::Stage, false, &whole.plan().policy, nodes);
-        let stop = Stop::default();
+        let stop = Canceller::default();
         let limit = Duration::from_millis(limit);
         let ctx = whole.for_step(Step::Stage, false, limit, stop.clone()).with_attempt(attempt);
         let cluster = self.installation.cluster.clone();
@@ -116,9 +116,9 @@ impl<E: Executor> Staging<E> {
         };
         let executor = Arc::clone(&self.parts.executor);
         let all = |ctx| async move { stage_all(&*executor, &ctx).await };
-        running::pass_fail_point(&["act.execute.stage.before"]);
+        failpoint::pass_fail_point(&["act.execute.stage.before"]);
         let ended = call::run(&self.parts.ledger, &ctx, &stop, replaced, all).await;
-        running::pass_fail_point(&["act.execute.stage.after"]);
+        failpoint::pass_fail_point(&["act.execute.stage.after"]);
         Ok(match ended {
             Ok(words) => Ok(success(&[&words.0], begun)),
             Err(e) => {
@@ -160,8 +160,8 @@ const LOCK_FOLDER: &str = "hold-";
 const TIDY_MAX: Duration = Duration::from_secs(120);
 
 /// Cleans up after an upgrade, or a staging that failed; what fails is only logged.
-pub(super) async fn tidy<E: Executor>(parts: &Parts<E>, ctx: &Context) {
-    let (executor, stop) = (Arc::clone(&parts.executor), Stop::default());
+pub(super) async fn tidy<E: Executor>(parts: &RunnerContext<E>, ctx: &Context) {
+    let (executor, stop) = (Arc::clone(&parts.executor), Canceller::default());
     let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, stop.clone());
     let tidy = |ctx| async move { executor.tidy(&ctx).await };
     if let Err(error) = call::run(&parts.ledger, &ctx, &stop, |_| false, tidy).await {
@@ -182,17 +182,17 @@ pub(super) fn folder_of_lock(token: Token) -> String {
 }
 
 /// Makes a work folder, durably: it keeps what the nodes are started with again.
-pub(super) fn make_folder(settings: &Settings, name: &str) -> Result<PathBuf, Fatal> {
+pub(super) fn make_folder(settings: &AgentConfig, name: &str) -> Result<PathBuf, FatalError> {
     let folder = settings.state_dir.join(WORK).join(name);
     match may_block(|| create_dirs_durably(&RealDisk, &folder, 0o755)) {
         Ok(()) => Ok(folder),
-        Err(e) => Err(Fatal::Folder { folder, source: e.into() }),
+        Err(e) => Err(FatalError::Folder { folder, source: e.into() }),
     }
 }
 
 /// Removes what holds have left that were closed just before an earlier life ended: their folders, and what
 /// they had copied for a backup.
-pub(super) fn sweep_folders(settings: &Settings, ledger: &Ledger) {
+pub(super) fn sweep_folders(settings: &AgentConfig, ledger: &Ledger) {
     let open = ledger.state(State::open_lock);
     for installation in &settings.installations {
         let (host, installation) = (settings.host.clone(), Arc::clone(installation));

@@ -6,16 +6,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{ClusterId, HostId};
 use rustix::fs::{Access, access};
 use toml::Value;
 
 use crate::{
-    config::{Installation, Settings},
-    files::{RealDisk, Space, changeable_folder, create_dirs_durably, volume_root, write_durably},
-    joining::Chosen,
-    terminal::{Failure, OwnFolders},
+    config::{AgentConfig, Installation},
+    files::{
+        DiskSpace, RealDisk, changeable_folder, create_dirs_durably, volume_root, write_durably,
+    },
+    joining::SelectedInstallation,
+    terminal::{AgentFolders, CliError},
 };
 
 /// How a configuration begins that was made here, and that `leave` therefore removes.
@@ -39,9 +41,9 @@ pub(super) struct Storage {
 }
 
 /// Returns a path that means the same in every folder: the host agent does not run where somebody typed it.
-pub(crate) fn anywhere(path: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
+pub(crate) fn anywhere(path: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
     let path = path.map(std::path::absolute).transpose();
-    path.map_err(|e| Failure::usage(None, e.to_string()))
+    path.map_err(|e| CliError::usage(None, e.to_string()))
 }
 
 /// More than a certificate, its key and a configuration need.
@@ -49,8 +51,8 @@ const ROOM_BYTES: usize = 128 << 10;
 
 /// Takes room on the disk for what the coordinators will give; it is free again when this is dropped. They give it once,
 /// so a full disk has to be noticed before.
-pub(super) fn take_room(settings: &Settings) -> Result<Written, Failure> {
-    let mut room = Written::default();
+pub(super) fn take_room(settings: &AgentConfig) -> Result<FileTransaction, CliError> {
+    let mut room = FileTransaction::default();
     for file in [&settings.tls.cert, &settings.tls.key] {
         let file = file.with_extension("room");
         // An earlier life may have ended with it.
@@ -60,32 +62,32 @@ pub(super) fn take_room(settings: &Settings) -> Result<Written, Failure> {
     Ok(room)
 }
 
-/// Files that were written; they are as before again, unless they are [kept](Self::keep).
+/// Files that were written. They are rolled back on drop, unless they are [kept](Self::keep).
 #[derive(Debug, Default)]
-pub(crate) struct Written {
-    files: Vec<(PathBuf, Option<Before>)>,
+pub(crate) struct FileTransaction {
+    files: Vec<(PathBuf, Option<OriginalFile>)>,
 }
 
-/// What was in a file, and whose it was.
-type Before = (Vec<u8>, fs::Metadata);
+/// A file's previous content and metadata.
+type OriginalFile = (Vec<u8>, fs::Metadata);
 
-impl Written {
+impl FileTransaction {
     /// Writes a file that nobody else can read.
-    pub(crate) fn secret(&mut self, file: &Path, text: &str) -> Result<(), Failure> {
+    pub(crate) fn secret(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
         self.write(file, text, 0o600)
     }
 
     /// Writes a file that others read as well, unless it says the same already.
-    pub(super) fn public(&mut self, file: &Path, text: &str) -> Result<(), Failure> {
+    pub(super) fn public(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
         if fs::read_to_string(file).is_ok_and(|known| known == text) {
             return Ok(());
         }
         self.write(file, text, 0o644)
     }
 
-    fn write(&mut self, file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    fn write(&mut self, file: &Path, text: &str, mode: u32) -> Result<(), CliError> {
         let folder = file.parent().unwrap_or_else(|| Path::new("/"));
-        let failed = |e: crate::files::Error| Failure::usage(None, chain(&e));
+        let failed = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
         if !folder.is_dir() {
             create_dirs_durably(&RealDisk, folder, 0o700).map_err(failed)?;
         }
@@ -95,7 +97,8 @@ impl Written {
         }
         write_durably(&RealDisk, file, text.as_bytes(), mode).map_err(failed)?;
         let given = before.map_or(Ok(()), |before| give_back(file, &before));
-        given.map_err(|e| Failure::internal(format!("give `{}` to its owner: {e}", file.display())))
+        given
+            .map_err(|e| CliError::internal(format!("give `{}` to its owner: {e}", file.display())))
     }
 
     /// They stay.
@@ -104,7 +107,7 @@ impl Written {
     }
 }
 
-impl Drop for Written {
+impl Drop for FileTransaction {
     fn drop(&mut self) {
         for (file, before) in &self.files {
             // What cannot be put back now is replaced by the next try.
@@ -130,10 +133,10 @@ fn give_back(file: &Path, before: &fs::Metadata) -> io::Result<()> {
 
 /// Writes `agent.toml`.
 pub(super) fn configuration(
-    places: &OwnFolders,
+    places: &AgentFolders,
     host: &HostId,
     coordinators: &[String],
-    chosen: &[Chosen],
+    chosen: &[SelectedInstallation],
     storage: &Storage,
 ) -> String {
     let path = |path: &Path| Value::from(path.display().to_string());
@@ -147,7 +150,7 @@ pub(super) fn configuration(
     for (key, name) in [("ca", "ca.pem"), ("cert", "agent.pem"), ("key", "agent.key")] {
         text.push_str(&format!("{key} = {}\n", path(&places.certificate(name))));
     }
-    for Chosen { found, cluster } in chosen {
+    for SelectedInstallation { found, cluster } in chosen {
         text.push_str("\n[[installation]]\n");
         let mut line = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
         line("cluster", Value::from(cluster.as_str()));
@@ -185,9 +188,9 @@ pub(super) fn configuration(
 
 /// Where backups go: to the volume with more room, of ours and that of the installation.
 fn backups(
-    places: &OwnFolders,
+    places: &AgentFolders,
     installations: usize,
-    found: &crate::joining::find::Found,
+    found: &crate::joining::discovery::DiscoveredInstallation,
     cluster: &ClusterId,
     storage: &Storage,
 ) -> PathBuf {
@@ -207,7 +210,7 @@ pub(crate) fn roomiest(data: &Path, server_dir: &Path) -> PathBuf {
 
 fn room(path: &Path) -> u64 {
     let above = volume_root(path);
-    let space = access(&above, Access::WRITE_OK).ok().and_then(|()| Space::of(&above).ok());
+    let space = access(&above, Access::WRITE_OK).ok().and_then(|()| DiskSpace::of(&above).ok());
     space.map_or(0, |space| space.free_bytes)
 }
 
@@ -222,7 +225,7 @@ fn beside(server_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Says that there would be more room for backups where DolphinDB is, if nobody but root could change them there.
-pub(super) fn more_room(places: &OwnFolders, one: &Installation) -> Option<String> {
+pub(super) fn more_room(places: &AgentFolders, one: &Installation) -> Option<String> {
     // Otherwise somebody has chosen the folder.
     let is_ours = one.backup_dir.starts_with(&places.data);
     let is_less = || room(&one.server_dir) > room(&one.backup_dir);
@@ -235,8 +238,8 @@ pub(super) fn more_room(places: &OwnFolders, one: &Installation) -> Option<Strin
 }
 
 /// Makes the folders for packages and backups.
-pub(super) fn make_folders(settings: &Settings) -> Result<(), Failure> {
-    let failed = |e: crate::files::Error| Failure::usage(None, chain(&e));
+pub(super) fn make_folders(settings: &AgentConfig) -> Result<(), CliError> {
+    let failed = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
     for one in &settings.installations {
         create_dirs_durably(&RealDisk, &one.package_dir, 0o755).map_err(failed)?;
         create_dirs_durably(&RealDisk, &one.backup_dir, 0o700).map_err(failed)?;

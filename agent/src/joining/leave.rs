@@ -7,27 +7,27 @@ use std::{
 };
 
 use clap::Args;
-use grayfin_proto::{calling::chain, command_line};
+use grayfin_proto::{client::error_chain, command_line};
 use grayfin_types::Code;
 
 use crate::{
     canary::own_databases,
-    config::{Installation, Settings},
+    config::{AgentConfig, Installation},
     files::{RealDisk, remove_tree},
     joining::{
         BACKUPS, MADE_BY,
-        request::{self, Caller},
+        request::{self, AgentClient},
         start_again,
     },
     packages::is_stage,
-    terminal::{Config, Failure, Person, SERVICE, Terminal, agrees, load, print, runtime},
+    terminal::{CliError, ConfigArg, Prompter, SERVICE, Terminal, agrees, load, print, runtime},
 };
 
 /// How a host leaves.
 #[derive(Debug, Args)]
-pub(crate) struct Leave {
+pub(crate) struct LeaveArgs {
     #[command(flatten)]
-    config: Config,
+    config: ConfigArg,
     /// Leave without telling the coordinators, because none answers
     #[arg(long)]
     alone: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Leave {
 }
 
 /// Takes the host out, and removes what `join` has made.
-pub(crate) fn run(asked: &Leave) -> Result<(), Failure> {
+pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     let file = &asked.config.file();
     if !file.exists() {
         return print(|out| {
@@ -54,15 +54,15 @@ pub(crate) fn run(asked: &Leave) -> Result<(), Failure> {
     if !asked.yes {
         if !person.is_there() {
             let words = "nobody can be asked here: add `--yes` if you mean it".to_owned();
-            return Err(Failure::usage(None, words));
+            return Err(CliError::usage(None, words));
         }
         let question =
             format!("Take `{}` out of Grayfin? DolphinDB goes on as it is", settings.host);
         if !agrees(&mut person, &question)? {
-            return Err(Failure { exit: 1, code: None, words: "nothing was changed".to_owned() });
+            return Err(CliError { exit: 1, code: None, words: "nothing was changed".to_owned() });
         }
     }
-    let failed = |e: grayfin_proto::service::Error| Failure::internal(chain(&e));
+    let failed = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
     // Before the coordinators hear of it: otherwise it would call them again, and be refused.
     if let Some(service) = running {
         service.stop().map_err(|e| start_again(running, failed(e)))?;
@@ -89,15 +89,15 @@ fn is_standard(file: &Path) -> bool {
     file == Path::new(crate::terminal::CONFIG)
 }
 
-fn tell_coordinators(settings: &Settings) -> Result<(), Failure> {
+fn tell_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
     let runtime = runtime()?;
     let unreachable = |why: String| {
         let words = format!(
             "cannot reach the leading coordinator: {why}. `--alone` leaves without telling it"
         );
-        Failure { exit: 1, code: Some(Code::Unreachable), words }
+        CliError { exit: 1, code: Some(Code::Unreachable), words }
     };
-    let caller = Caller::new(settings);
+    let caller = AgentClient::new(settings);
     let leader = runtime.block_on(caller.leader(&settings.coordinators));
     let leader = leader.map_err(|troubles| unreachable(troubles.join("; ")))?;
     let answer = runtime.block_on(caller.leave(&leader));
@@ -107,12 +107,12 @@ fn tell_coordinators(settings: &Settings) -> Result<(), Failure> {
     if answer.accepted || code == Some(Code::NoSuchObject) {
         return Ok(());
     }
-    Err(Failure { exit: 1, code, words: answer.why })
+    Err(CliError { exit: 1, code, words: answer.why })
 }
 
 /// Removes what is of no use to anybody, and returns what a person may want to keep.
-fn remove(settings: &Settings) -> Result<Vec<PathBuf>, Failure> {
-    let failed = |e: crate::files::Error| Failure::internal(chain(&e));
+fn remove(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
+    let failed = |e: crate::files::Error| CliError::internal(error_chain(&e));
     for one in &settings.installations {
         for stage in stages(one) {
             remove_tree(&RealDisk, &stage).map_err(failed)?;
@@ -158,7 +158,7 @@ fn stages(one: &Installation) -> Vec<PathBuf> {
 /// Names what is still there, and who may remove it. `alone` says that the coordinators were not told.
 fn farewell(
     out: &mut impl Write,
-    settings: &Settings,
+    settings: &AgentConfig,
     kept: &[PathBuf],
     alone: bool,
 ) -> io::Result<()> {
@@ -195,7 +195,7 @@ fn farewell(
 mod tests {
     use super::*;
 
-    fn settings(folder: &Path, begins: &str) -> Settings {
+    fn settings(folder: &Path, begins: &str) -> AgentConfig {
         let text = format!(
             "{begins}\nhost = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = [\"c:1\"]\n[tls]\nca = \"{0}/secrets/ca.pem\"\ncert = \"{0}/secrets/agent.pem\"\nkey = \"{0}/secrets/agent.key\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"{0}/ddb/server\"\npackage_dir = \"{0}/packages\"\nbackup_dir = \"{0}/backups\"\ncredentials_file = \"{0}/secrets/credentials.toml\"\n",
             folder.display()
@@ -211,7 +211,7 @@ mod tests {
         }
         let file = folder.join("agent.toml");
         fs::write(&file, text).unwrap();
-        Settings::load(&file).unwrap()
+        AgentConfig::load(&file).unwrap()
     }
 
     fn files(folder: &Path) -> Vec<String> {

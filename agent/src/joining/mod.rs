@@ -3,10 +3,10 @@
 //! It looks, asks what it cannot know, proves the account, and joins last: until then nothing is used up, and
 //! nothing is kept but empty folders. DolphinDB is neither changed nor restarted.
 
+pub mod discovery;
 mod files;
-pub mod find;
 pub(crate) mod leave;
-mod questions;
+mod prompts;
 pub(crate) mod request;
 
 use std::{
@@ -20,8 +20,9 @@ use std::{
 
 use clap::Args;
 use grayfin_proto::{
-    calling::{chain, host_of},
-    certificates, command_line,
+    certificates,
+    client::{error_chain, host_of},
+    command_line,
     joining::JoinToken,
     service::Service,
     v1::{JoinAnswer, KnownCluster},
@@ -30,31 +31,31 @@ use grayfin_types::{ClusterId, Code, HostId, host::Problem};
 use tokio::runtime::Runtime;
 
 use self::{
+    discovery::{DiscoveredInstallation, Machine},
     files::Storage,
-    find::{Found, Machine},
-    questions::NamedOnCommandLine,
-    request::{Asker, Caller},
+    prompts::NamedOnCommandLine,
+    request::{AgentClient, JoinClient},
 };
 use crate::{
-    config::{Appearance, Error, Settings},
+    config::{AgentConfig, Error, PsIdentity},
     terminal::{
-        CONFIG, Failure, OwnFolders, Person, Terminal, insists, load, misfit, print, prober,
+        AgentFolders, CONFIG, CliError, Prompter, Terminal, insists, load, misfit, print, prober,
     },
 };
 
 use files::{BACKUPS, MADE_BY};
-pub(crate) use files::{Written, anywhere, roomiest};
+pub(crate) use files::{FileTransaction, anywhere, roomiest};
 
-/// An installation that joins.
+/// An installation chosen to join, with its cluster name.
 #[derive(Debug, Clone)]
-struct Chosen {
-    found: Found,
+struct SelectedInstallation {
+    found: DiscoveredInstallation,
     cluster: ClusterId,
 }
 
 /// How a server joins.
 #[derive(Debug, Args)]
-pub(crate) struct Join {
+pub(crate) struct JoinArgs {
     /// A coordinator, as `grayfin setup` has printed it; without one, those that the token names are called
     #[arg(value_name = "HOST:PORT")]
     coordinator: Option<String>,
@@ -95,7 +96,7 @@ pub(crate) struct Join {
     dir: Option<PathBuf>,
 }
 
-impl Join {
+impl JoinArgs {
     /// Names the options that were given and say something about a host that is not configured yet.
     fn about_a_new_host(&self) -> Vec<&'static str> {
         let given = [
@@ -111,24 +112,24 @@ impl Join {
     }
 }
 
-/// What is to join.
+/// The configuration and installations with which a host is about to join.
 #[derive(Debug)]
-struct Site {
-    settings: Settings,
+struct JoinPlan {
+    settings: AgentConfig,
     /// The text of the configuration.
     text: String,
-    chosen: Vec<Chosen>,
+    chosen: Vec<SelectedInstallation>,
 }
 
 /// Joins, or says that it has.
-pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
-    let bad = |e: Error| Failure::usage(Some(e.code()), chain(&e));
+pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
+    let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     // What runs for long has other arguments.
-    Appearance { arguments: Vec::new(), ..Appearance::own() }.check().map_err(bad)?;
+    PsIdentity { arguments: Vec::new(), ..PsIdentity::own() }.check().map_err(bad)?;
     let first = asked.coordinator.as_deref().map(address).transpose()?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let places = OwnFolders::of(asked.dir.as_deref())?;
+    let places = AgentFolders::of(asked.dir.as_deref())?;
     if places.config.exists() && !asked.replace {
         return report(&places);
     }
@@ -139,9 +140,9 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
     let mut person = Terminal { asks: !asked.yes && command_line::is_somebody_there() };
     without_root(is_root, &mut person)?;
     let token = command_line::read_token(token_file);
-    let token = token.map_err(|e| Failure::usage(None, e.to_string()))?;
+    let token = token.map_err(|e| CliError::usage(None, e.to_string()))?;
     let runtime = crate::terminal::runtime()?;
-    let asker = Asker { runtime: &runtime, token: &token, first: first.as_deref() };
+    let asker = JoinClient { runtime: &runtime, token: &token, first: first.as_deref() };
     if places.config.exists() {
         let without_effect = asked.about_a_new_host();
         if !without_effect.is_empty() {
@@ -158,21 +159,21 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
         person.tell(&format!("This host will be called `{}`, as its token says.", known.host));
     }
     let named = asked.server_dir.as_slice();
-    let discovered = find::look(&Machine::own(), named);
+    let discovered = discovery::discover(&Machine::own(), named);
     let wanted = NamedOnCommandLine { clusters: &asked.cluster, folders: named };
-    let chosen = questions::installations(discovered, &wanted, &known.clusters, &mut person)?;
-    let host = questions::host(asked.host.as_ref(), &known.host, &machine_name(), &mut person)?;
+    let chosen = prompts::installations(discovered, &wanted, &known.clusters, &mut person)?;
+    let host = prompts::host(asked.host.as_ref(), &known.host, &machine_name(), &mut person)?;
     asker.ensure_welcome(&host, asked.replace)?;
     let coordinators = files::first_and(first.as_deref(), &known.coordinators);
     let site = site(asked, &places, &host, &coordinators, chosen)?;
     request::ensure_nobody_works(&site.settings)?;
     request::ensure_nothing_open(&site.settings)
         .map_err(|refusal| request::with_way_out(&site.settings, refusal))?;
-    let mut written = Written::default();
-    questions::settle(&site.settings, &asked.credentials, &runtime, &mut written, &mut person)?;
+    let mut written = FileTransaction::default();
+    prompts::settle(&site.settings, &asked.credentials, &runtime, &mut written, &mut person)?;
     files::make_folders(&site.settings)?;
 
-    let asking = certificates::ask().map_err(|e| Failure::internal(chain(&e)))?;
+    let asking = certificates::ask().map_err(|e| CliError::internal(error_chain(&e)))?;
     let room = files::take_room(&site.settings)?;
     let answer = asker.join(&site.settings, own_addresses(&site.chosen), asked.replace, &asking)?;
     drop(room);
@@ -189,12 +190,12 @@ pub(crate) fn run(asked: &Join) -> Result<(), Failure> {
 /// Writes down what the coordinators have given, with the key for it, and begins a new ledger. Nobody can ask for the
 /// certificate again, so it stays whatever comes next. The configuration comes last: it says that the host has joined.
 fn take_in(
-    settings: &Settings,
-    mut written: Written,
+    settings: &AgentConfig,
+    mut written: FileTransaction,
     (answer, key): (&JoinAnswer, &str),
     config: Option<&str>,
-    person: &mut impl Person,
-) -> Result<(), Failure> {
+    person: &mut impl Prompter,
+) -> Result<(), CliError> {
     let tls = &settings.tls;
     written.public(&tls.ca, &answer.ca)?;
     written.secret(&tls.cert, &answer.certificate)?;
@@ -216,25 +217,25 @@ fn take_in(
 }
 
 /// Reads where a coordinator is.
-fn address(typed: &str) -> Result<String, Failure> {
+fn address(typed: &str) -> Result<String, CliError> {
     ensure_no_token(typed)?;
-    grayfin_proto::calling::read_address(typed).map_err(|e| Failure::usage(None, e.to_string()))
+    grayfin_proto::client::read_address(typed).map_err(|e| CliError::usage(None, e.to_string()))
 }
 
 /// Somebody may have typed the token itself into the command line. Then it is no secret any more.
-fn ensure_no_token(typed: &str) -> Result<(), Failure> {
+fn ensure_no_token(typed: &str) -> Result<(), CliError> {
     let Ok(token) = typed.parse::<JoinToken>() else { return Ok(()) };
     let words = format!(
         "this is a token, and other users of this machine can read command lines. `grayfin token revoke {}`, and type \
          the next one when you are asked for it",
         token.id
     );
-    Err(Failure::usage(None, words))
+    Err(CliError::usage(None, words))
 }
 
 /// Refuses a second host agent beside the one of root, which has this configuration: whoever types `join` once more has
 /// only forgotten `sudo`.
-fn ensure_first(of_root: &Path) -> Result<(), Failure> {
+fn ensure_first(of_root: &Path) -> Result<(), CliError> {
     if !of_root.exists() {
         return Ok(());
     }
@@ -242,18 +243,18 @@ fn ensure_first(of_root: &Path) -> Result<(), Failure> {
         "this host has joined already, as root: {}. `sudo grayfin-agent join` says how it stands. Nothing was changed",
         of_root.display()
     );
-    Err(Failure { exit: 1, code: None, words })
+    Err(CliError { exit: 1, code: None, words })
 }
 
 /// Says what is reduced where this is not root.
-fn without_root(is_root: bool, person: &mut impl Person) -> Result<(), Failure> {
+fn without_root(is_root: bool, person: &mut impl Prompter) -> Result<(), CliError> {
     if is_root {
         return Ok(());
     }
     person.tell(REDUCED);
     if person.is_there() && !insists(person, "Go on without root?")? {
         let words = "nothing was changed: `sudo grayfin-agent join` does it as root".to_owned();
-        return Err(Failure { exit: 1, code: None, words });
+        return Err(CliError { exit: 1, code: None, words });
     }
     Ok(())
 }
@@ -265,25 +266,25 @@ const REDUCED: &str = "This is not root: the host agent will run as your account
 
 /// Makes the configuration, and reads it as the host agent will.
 fn site(
-    asked: &Join,
-    places: &OwnFolders,
+    asked: &JoinArgs,
+    places: &AgentFolders,
     host: &HostId,
     coordinators: &[String],
-    chosen: Vec<Chosen>,
-) -> Result<Site, Failure> {
+    chosen: Vec<SelectedInstallation>,
+) -> Result<JoinPlan, CliError> {
     let storage = Storage {
         packages: anywhere(asked.package_dir.as_deref())?,
         backups: anywhere(asked.backup_dir.as_deref())?,
         database_ca: anywhere(asked.database_ca.as_deref())?,
     };
     let text = files::configuration(places, host, coordinators, &chosen, &storage);
-    let settings = Settings::parse(&places.config, &text);
-    let settings = settings.map_err(|e| Failure::usage(Some(e.code()), chain(&e)))?;
-    Ok(Site { settings, text, chosen })
+    let settings = AgentConfig::parse(&places.config, &text);
+    let settings = settings.map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
+    Ok(JoinPlan { settings, text, chosen })
 }
 
 /// Where this host's nodes are, as `cluster.nodes` has it.
-fn own_addresses(chosen: &[Chosen]) -> BTreeSet<String> {
+fn own_addresses(chosen: &[SelectedInstallation]) -> BTreeSet<String> {
     let own = chosen.iter().flat_map(|it| &it.found.own);
     own.map(|node| node.address.clone()).collect()
 }
@@ -306,7 +307,7 @@ fn machine_id(places: &[&str]) -> String {
 }
 
 /// Other machines of the clusters, which have not joined.
-fn missing(chosen: &[Chosen], known: &[KnownCluster]) -> BTreeSet<String> {
+fn missing(chosen: &[SelectedInstallation], known: &[KnownCluster]) -> BTreeSet<String> {
     let joined = |cluster: &str, address: &str| {
         let known = known.iter().find(|it| it.name == cluster);
         known.is_some_and(|it| it.joined.iter().any(|one| one == address))
@@ -318,9 +319,9 @@ fn missing(chosen: &[Chosen], known: &[KnownCluster]) -> BTreeSet<String> {
     all.map(str::to_owned).collect()
 }
 
-fn refused(code: &str, why: String) -> Failure {
+fn refused(code: &str, why: String) -> CliError {
     let code = Code::from_text(code).unwrap_or(Code::JoinRefused);
-    Failure { exit: 1, code: Some(code), words: why }
+    CliError { exit: 1, code: Some(code), words: why }
 }
 
 // ----
@@ -346,10 +347,10 @@ enum Membership {
 
 /// Starts the service, and waits until the coordinators know this host. Elsewhere somebody else starts it.
 fn start_service(
-    places: &OwnFolders,
-    settings: &Settings,
+    places: &AgentFolders,
+    settings: &AgentConfig,
     runtime: &Runtime,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let Some(service) = places.service else { return Ok(()) };
     install(service)?;
     // The coordinators remember for some minutes that an earlier certificate was refused.
@@ -357,10 +358,10 @@ fn start_service(
     service.start().map_err(|e| {
         let words = format!(
             "this host has joined, and its agent could not be started: {}. Once that is fixed: `{}`",
-            chain(&e),
+            error_chain(&e),
             service.how_to_start()
         );
-        Failure { exit: 1, code: None, words }
+        CliError { exit: 1, code: None, words }
     })?;
     let end = Instant::now() + CONNECTED_WITHIN;
     loop {
@@ -376,33 +377,33 @@ fn start_service(
             Membership::Away(why) => format!("{why}; {} says more", service.log()),
         };
         let words = format!("this host has joined, and its agent does not get through: {why}");
-        return Err(Failure { exit: 1, code: Some(Code::Unreachable), words });
+        return Err(CliError { exit: 1, code: Some(Code::Unreachable), words });
     }
 }
 
 /// Makes the service, unless it is there. Tells whether it was made.
-fn install(service: Service) -> Result<bool, Failure> {
+fn install(service: Service) -> Result<bool, CliError> {
     let failed = |why: String| {
         let words = format!(
             "this host has joined, and its service could not be made: {why}. Once that is fixed, type \
              `sudo grayfin-agent join` again"
         );
-        Failure { exit: 1, code: None, words }
+        CliError { exit: 1, code: None, words }
     };
     let before = service.file();
     let program = env::current_exe().map_err(|e| failed(e.to_string()))?;
-    service.install(&program).map_err(|e| failed(chain(&e)))?;
+    service.install(&program).map_err(|e| failed(error_chain(&e)))?;
     Ok(service.file() != before)
 }
 
 /// Starts the service again that was stopped for something that then failed. If it stays down, that is told, too.
-pub(crate) fn start_again(stopped: Option<Service>, mut failure: Failure) -> Failure {
+pub(crate) fn start_again(stopped: Option<Service>, mut failure: CliError) -> CliError {
     if let Some(service) = stopped
         && let Err(error) = service.start()
     {
         failure.words.push_str(&format!(
             ". The host agent was stopped, and could not be started again: {}. Once that is fixed: `{}`",
-            chain(&error),
+            error_chain(&error),
             service.how_to_start()
         ));
     }
@@ -410,8 +411,8 @@ pub(crate) fn start_again(stopped: Option<Service>, mut failure: Failure) -> Fai
 }
 
 /// Asks the coordinators about this host's agent.
-fn standing(settings: &Settings, runtime: &Runtime) -> Membership {
-    let caller = Caller::new(settings);
+fn standing(settings: &AgentConfig, runtime: &Runtime) -> Membership {
+    let caller = AgentClient::new(settings);
     let leader = runtime.block_on(caller.leader(&settings.coordinators));
     let leader = match leader {
         Ok(leader) => leader,
@@ -427,7 +428,7 @@ fn standing(settings: &Settings, runtime: &Runtime) -> Membership {
 
 /// Says how things stand on a host that has joined. Changes nothing, except that it makes the service if an earlier
 /// `join` ended before it could.
-fn report(places: &OwnFolders) -> Result<(), Failure> {
+fn report(places: &AgentFolders) -> Result<(), CliError> {
     let settings = load(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
     print(|out| writeln!(out, "This host has joined as `{host}`: {config}"))?;
@@ -453,14 +454,14 @@ fn report(places: &OwnFolders) -> Result<(), Failure> {
             None => format!("{why}; its agent is started with: {}", places.by_hand()),
         },
     };
-    Err(Failure { exit: 1, code: None, words: format!("{why}. {changed}") })
+    Err(CliError { exit: 1, code: None, words: format!("{why}. {changed}") })
 }
 
 /// Says what has come of it, and what comes next.
 fn welcome(
     out: &mut impl Write,
-    places: &OwnFolders,
-    site: &Site,
+    places: &AgentFolders,
+    site: &JoinPlan,
     known: &[KnownCluster],
     coordinator: Option<&str>,
 ) -> io::Result<()> {
@@ -522,7 +523,7 @@ fn welcome(
 
 /// Looks for what would keep nodes from starting again. A host joins all the same: nothing is stopped before that is
 /// mended.
-fn may_not_restart(settings: &Settings, runtime: &Runtime) -> Result<Vec<Problem>, Failure> {
+fn may_not_restart(settings: &AgentConfig, runtime: &Runtime) -> Result<Vec<Problem>, CliError> {
     let mut found = Vec::new();
     for installation in &settings.installations {
         let prober = prober(settings, installation)?;

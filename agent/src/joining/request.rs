@@ -11,9 +11,10 @@ use std::{
 
 use grayfin_proto::{
     WIRE,
-    calling::{Trouble, Why, chain},
-    certificate_files::{Files, Revoked},
-    certificates, documents,
+    certificate_files::{RevocationFile, TlsFiles},
+    certificates,
+    client::{CertRejection, ConnectError, error_chain},
+    documents,
     joining::{self, JoinToken},
     v1::{
         ControlAnswer, Empty, Greeting, HostJoins, JoinAnswer, JoinRequest,
@@ -27,18 +28,18 @@ use toml::{Spanned, Value};
 use tonic::{Response, Status, transport::Channel};
 
 use crate::{
-    config::Settings,
-    coordinators,
-    files::{LookAt, RealDisk, remove_tree},
+    config::AgentConfig,
+    coordinator_client,
+    files::{PathExt, RealDisk, remove_tree},
     joining::{
-        Membership, Written,
+        FileTransaction, Membership,
+        discovery::{self, Machine},
         files::{first_and, take_room},
-        find::{self, Machine},
         machine_id, refused, start_again, take_in,
     },
     ledger::{self, Locks},
     process::installation::HELD,
-    terminal::{Failure, OwnFolders, Person, load, print},
+    terminal::{AgentFolders, CliError, Prompter, load, print},
 };
 
 /// Where a machine keeps what tells it from others.
@@ -50,17 +51,17 @@ const SEEN_WITHIN: Duration = Duration::from_secs(8);
 /// Between two tries.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Speaks to the coordinators with a token.
+/// Calls the coordinators with a join token, before this host has a certificate.
 #[derive(Debug)]
-pub(crate) struct Asker<'a> {
+pub(crate) struct JoinClient<'a> {
     pub(super) runtime: &'a Runtime,
     pub(super) token: &'a JoinToken,
     pub(super) first: Option<&'a str>,
 }
 
-impl Asker<'_> {
+impl JoinClient<'_> {
     /// Finds out whether the token is good, and what the coordinators know. Nothing is used up.
-    fn try_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, Failure> {
+    fn try_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, CliError> {
         let name = host.map(ToString::to_string).unwrap_or_default();
         self.send(true, HostJoins { name, ..HostJoins::default() })
     }
@@ -70,8 +71,8 @@ impl Asker<'_> {
     pub(super) fn try_token_and_wait(
         &self,
         host: Option<&HostId>,
-        person: &mut impl Person,
-    ) -> Result<JoinAnswer, Failure> {
+        person: &mut impl Prompter,
+    ) -> Result<JoinAnswer, CliError> {
         let (end, mut told) = (Instant::now() + SEEN_WITHIN, false);
         loop {
             let answer = self.try_token(host)?;
@@ -89,7 +90,7 @@ impl Asker<'_> {
     }
 
     /// Finds out whether this machine can join under a name, before anybody types a password. Nothing is used up.
-    pub(super) fn ensure_welcome(&self, host: &HostId, replace: bool) -> Result<(), Failure> {
+    pub(super) fn ensure_welcome(&self, host: &HostId, replace: bool) -> Result<(), CliError> {
         let (name, machine) = (host.to_string(), machine_id(&MACHINE_IDS));
         self.send(true, HostJoins { name, machine, replace, ..HostJoins::default() }).map(drop)
     }
@@ -97,11 +98,11 @@ impl Asker<'_> {
     /// Asks a coordinator to let this host join.
     pub(crate) fn join(
         &self,
-        settings: &Settings,
+        settings: &AgentConfig,
         addresses: BTreeSet<String>,
         replace: bool,
-        asking: &certificates::Asking,
-    ) -> Result<JoinAnswer, Failure> {
+        asking: &certificates::KeyAndCsr,
+    ) -> Result<JoinAnswer, CliError> {
         let clusters = settings.installations.iter().map(|one| one.cluster.to_string());
         self.send(
             false,
@@ -116,7 +117,7 @@ impl Asker<'_> {
         )
     }
 
-    fn send(&self, trial: bool, host: HostJoins) -> Result<JoinAnswer, Failure> {
+    fn send(&self, trial: bool, host: HostJoins) -> Result<JoinAnswer, CliError> {
         let request = JoinRequest {
             wire: WIRE,
             token: self.token.id.clone(),
@@ -128,7 +129,7 @@ impl Asker<'_> {
         let answer = answer.map_err(|e| {
             let way = hidden_port(&e.0).map(firewall).unwrap_or_default();
             let words = format!("cannot reach the leading coordinator: {e}{way}");
-            Failure { exit: 1, code: Some(Code::Unreachable), words }
+            CliError { exit: 1, code: Some(Code::Unreachable), words }
         })?;
         if answer.accepted { Ok(answer) } else { Err(refused(&answer.code, answer.why)) }
     }
@@ -159,16 +160,16 @@ fn firewall(port: &str) -> String {
 
 /// Gets a certificate for the host that the configuration names.
 pub(super) fn renew(
-    places: &OwnFolders,
-    asker: &Asker<'_>,
-    person: &mut impl Person,
-) -> Result<(), Failure> {
+    places: &AgentFolders,
+    asker: &JoinClient<'_>,
+    person: &mut impl Prompter,
+) -> Result<(), CliError> {
     let settings = load(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
     let known = asker.try_token(Some(host))?;
     if known.host != host.as_str() {
         let words = format!("the token is for host `{}`, and `{config}` says `{host}`", known.host);
-        return Err(Failure::usage(None, words));
+        return Err(CliError::usage(None, words));
     }
     ensure_nothing_open(&settings).map_err(|refusal| with_way_out(&settings, refusal))?;
     let running = places.service.filter(grayfin_proto::service::Service::is_active);
@@ -178,15 +179,15 @@ pub(super) fn renew(
         let words = format!(
             "the agent of `{host}` is connected, so its certificate is good: nothing was changed. To replace it all the same, stop that agent first"
         );
-        return Err(Failure { exit: 1, code: None, words });
+        return Err(CliError { exit: 1, code: None, words });
     }
-    let asking = certificates::ask().map_err(|e| Failure::internal(chain(&e)))?;
+    let asking = certificates::ask().map_err(|e| CliError::internal(error_chain(&e)))?;
     let addresses = own_addresses(&settings);
     let room = take_room(&settings)?;
     // First, for a token works once: a certificate that could not be used after all would be lost.
     let stopped = running.map_or(Ok(()), |service| service.stop());
     let answer = stopped
-        .map_err(|e| Failure::internal(chain(&e)))
+        .map_err(|e| CliError::internal(error_chain(&e)))
         .and_then(|()| asker.join(&settings, addresses, true, &asking))
         .map_err(|failure| start_again(running, failure))?;
     drop(room);
@@ -194,7 +195,7 @@ pub(super) fn renew(
     let text = fs::read(&places.config).ok().map(|bytes| documents::decode(&bytes).text);
     let text = text.and_then(|text| with_coordinators(&text, &coordinators));
     let given = (&answer, asking.key.as_str());
-    take_in(&settings, Written::default(), given, text.as_deref(), person)
+    take_in(&settings, FileTransaction::default(), given, text.as_deref(), person)
         .map_err(|failure| start_again(running, failure))?;
     crate::joining::start_service(places, &load(&places.config)?, asker.runtime)?;
     print(|out| {
@@ -210,25 +211,27 @@ pub(super) fn renew(
 }
 
 /// Where this host's nodes are, as the files of its installations have it.
-fn own_addresses(settings: &Settings) -> BTreeSet<String> {
+fn own_addresses(settings: &AgentConfig) -> BTreeSet<String> {
     let folders: Vec<PathBuf> =
         settings.installations.iter().map(|one| one.server_dir.clone()).collect();
-    let found = find::look(&Machine { disk: Vec::new(), ..Machine::own() }, &folders);
+    let found = discovery::discover(&Machine { disk: Vec::new(), ..Machine::own() }, &folders);
     let real = |folder: &PathBuf| folder.real().unwrap_or_else(|_| folder.clone());
-    let ours = |it: &find::Found| folders.iter().any(|folder| real(folder) == it.server_dir);
+    let ours = |it: &discovery::DiscoveredInstallation| {
+        folders.iter().any(|folder| real(folder) == it.server_dir)
+    };
     let own = found.installations.into_iter().filter(ours).flat_map(|it| it.own);
     own.map(|node| node.address).collect()
 }
 
 #[derive(Debug, Deserialize)]
-struct Named {
+struct CoordinatorList {
     coordinators: Spanned<Vec<String>>,
 }
 
 /// Names other coordinators in a configuration, and leaves the rest as somebody wrote it; none if they are the
 /// same.
 fn with_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
-    let named: Named = toml::from_str(text).ok()?;
+    let named: CoordinatorList = toml::from_str(text).ok()?;
     if named.coordinators.get_ref().iter().any(|known| coordinators.contains(known)) {
         return None;
     }
@@ -247,21 +250,21 @@ const GREETING_MAX: Duration = Duration::from_secs(8);
 /// For one that a majority has to write down.
 const CHANGE_MAX: Duration = Duration::from_secs(12);
 
-/// Why there is no greeting.
+/// Why no coordinator answered the first call of a join.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Unheard {
+pub(crate) struct GreetingError {
     pub(crate) why: String,
     /// They found each other, and one side refuses the other one.
     pub(crate) refusal: bool,
 }
 
-impl Unheard {
+impl GreetingError {
     fn passing(why: String) -> Self {
         Self { why, refusal: false }
     }
 
     fn of(address: &str, status: &Status) -> Self {
-        let Some(trouble) = Trouble::find(status) else {
+        let Some(trouble) = ConnectError::find(status) else {
             return Self::passing(format!("`{address}`: {}", status.message()));
         };
         let mut why = trouble.to_string();
@@ -283,36 +286,39 @@ pub(crate) fn new_certificate() -> &'static str {
 }
 
 /// Tells whether another certificate mends it.
-const fn is_for_the_certificate(trouble: &Trouble) -> bool {
+const fn is_for_the_certificate(trouble: &ConnectError) -> bool {
     matches!(
         trouble,
-        Trouble::OtherCa { .. }
-            | Trouble::Refused { why: Why::Ended(_) | Why::Revoked | Why::OtherCa, .. }
+        ConnectError::OtherCa { .. }
+            | ConnectError::Refused {
+                why: CertRejection::Ended(_) | CertRejection::Revoked | CertRejection::OtherCa,
+                ..
+            }
     )
 }
 
-/// Calls coordinators as this host.
+/// Calls the coordinators with this host's certificate.
 #[derive(Debug)]
-pub(crate) struct Caller<'a> {
+pub(crate) struct AgentClient<'a> {
     /// This host's certificate.
-    pub(crate) files: &'a Files,
+    pub(crate) files: &'a TlsFiles,
     /// Certificates that were revoked: whoever has one is no coordinator any more.
-    pub(crate) revoked: Revoked,
+    pub(crate) revoked: RevocationFile,
 }
 
-impl<'a> Caller<'a> {
-    pub(crate) fn new(settings: &'a Settings) -> Self {
-        Self { files: &settings.tls, revoked: coordinators::revoked(&settings.state_dir) }
+impl<'a> AgentClient<'a> {
+    pub(crate) fn new(settings: &'a AgentConfig) -> Self {
+        Self { files: &settings.tls, revoked: coordinator_client::revoked(&settings.state_dir) }
     }
 
-    fn client(&self, address: &str) -> Result<AdmissionClient<Channel>, Unheard> {
-        let revoked = self.revoked.names().map_err(|e| Unheard::passing(e.to_string()))?;
+    fn client(&self, address: &str) -> Result<AdmissionClient<Channel>, GreetingError> {
+        let revoked = self.revoked.names().map_err(|e| GreetingError::passing(e.to_string()))?;
         let channel = self.files.channel_without(address, revoked);
-        channel.map(AdmissionClient::new).map_err(|e| Unheard::passing(e.to_string()))
+        channel.map(AdmissionClient::new).map_err(|e| GreetingError::passing(e.to_string()))
     }
 
     /// Asks one coordinator what it thinks of this host.
-    pub(crate) async fn greet(&self, address: &str) -> Result<Greeting, Unheard> {
+    pub(crate) async fn greet(&self, address: &str) -> Result<Greeting, GreetingError> {
         let mut client = self.client(address)?;
         match timeout(GREETING_MAX, client.greet(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
@@ -320,8 +326,8 @@ impl<'a> Caller<'a> {
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 Ok(Greeting::default())
             }
-            Ok(Err(status)) => Err(Unheard::of(address, &status)),
-            Err(_) => Err(Unheard::passing(format!("`{address}` does not answer"))),
+            Ok(Err(status)) => Err(GreetingError::of(address, &status)),
+            Err(_) => Err(GreetingError::passing(format!("`{address}` does not answer"))),
         }
     }
 
@@ -349,13 +355,13 @@ impl<'a> Caller<'a> {
     }
 
     /// Has the coordinators take this host out.
-    pub(super) async fn leave(&self, leader: &str) -> Result<ControlAnswer, Unheard> {
+    pub(super) async fn leave(&self, leader: &str) -> Result<ControlAnswer, GreetingError> {
         let mut client = self.client(leader)?;
         match timeout(CHANGE_MAX, client.leave(Empty {})).await {
-            Ok(answer) => {
-                answer.map(Response::into_inner).map_err(|status| Unheard::of(leader, &status))
-            }
-            Err(_) => Err(Unheard::passing(format!("`{leader}` does not answer"))),
+            Ok(answer) => answer
+                .map(Response::into_inner)
+                .map_err(|status| GreetingError::of(leader, &status)),
+            Err(_) => Err(GreetingError::passing(format!("`{leader}` does not answer"))),
         }
     }
 }
@@ -365,20 +371,20 @@ impl<'a> Caller<'a> {
 // removed.
 
 /// Refuses while another host agent works with these files.
-pub(super) fn ensure_nobody_works(settings: &Settings) -> Result<(), Failure> {
+pub(super) fn ensure_nobody_works(settings: &AgentConfig) -> Result<(), CliError> {
     if !settings.state_dir.is_dir() {
         return Ok(());
     }
     let taken = Locks::take(&settings.state_dir, []);
     taken.map(drop).map_err(|e| {
-        let words = format!("{}: stop that host agent first", chain(&e));
-        Failure { exit: 1, code: Some(e.code()), words }
+        let words = format!("{}: stop that host agent first", error_chain(&e));
+        CliError { exit: 1, code: Some(e.code()), words }
     })
 }
 
 /// Refuses while a rollout works on this host, or a setting of its cluster is still to be restored: without the
 /// host agent nobody would bring that to its end.
-pub(crate) fn ensure_nothing_open(settings: &Settings) -> Result<(), Failure> {
+pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError> {
     let host = &settings.host;
     // One that is damaged says nothing; then what the disk shows and the coordinators know has to do.
     let known = ledger::peek(&settings.state_dir).unwrap_or_default();
@@ -411,12 +417,12 @@ pub(crate) fn ensure_nothing_open(settings: &Settings) -> Result<(), Failure> {
         ),
         (None, None, None) => return Ok(()),
     };
-    Err(Failure { exit: 1, code: Some(code), words })
+    Err(CliError { exit: 1, code: Some(code), words })
 }
 
 /// Adds the way out for a host that joins because all coordinators were lost: those that it asks now know nothing of
 /// what is open here, and would never bring it to its end.
-pub(super) fn with_way_out(settings: &Settings, mut refusal: Failure) -> Failure {
+pub(super) fn with_way_out(settings: &AgentConfig, mut refusal: CliError) -> CliError {
     let known = ledger::peek(&settings.state_dir).unwrap_or_default();
     let changed = known.unrestored().map(|cluster| known.temporary(cluster).changed);
     let undone = changed.unwrap_or_default();
@@ -434,7 +440,7 @@ pub(super) fn with_way_out(settings: &Settings, mut refusal: Failure) -> Failure
 }
 
 /// `grayfin-agent idle`: refuses where Grayfin may not be removed now. A host that was never set up is idle.
-pub(crate) fn ensure_idle(config: &Path) -> Result<(), Failure> {
+pub(crate) fn ensure_idle(config: &Path) -> Result<(), CliError> {
     if !config.exists() {
         return Ok(());
     }
@@ -443,14 +449,14 @@ pub(crate) fn ensure_idle(config: &Path) -> Result<(), Failure> {
         bad
     })?;
     // What it has open is not known if it cannot be read.
-    ledger::peek(&settings.state_dir).map_err(|e| Failure::refused(e.code(), &e))?;
+    ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
     ensure_nothing_open(&settings)
 }
 
 /// Renames the ledger of an earlier life, if there is one: what it promised is over. Returns where it is.
-pub(super) fn set_aside(settings: &Settings) -> Result<Option<PathBuf>, Failure> {
+pub(super) fn set_aside(settings: &AgentConfig) -> Result<Option<PathBuf>, CliError> {
     let failed = |e: std::io::Error| {
-        Failure::internal(format!("rename `{}`: {e}", settings.state_dir.display()))
+        CliError::internal(format!("rename `{}`: {e}", settings.state_dir.display()))
     };
     let folders = settings.installations.iter().map(|one| one.backup_dir.as_path());
     ledger::set_marks_aside(&settings.host, folders).map_err(failed)?;
@@ -465,13 +471,13 @@ pub(super) fn set_aside(settings: &Settings) -> Result<Option<PathBuf>, Failure>
 }
 
 /// How ledgers are called that were set aside.
-fn prefix(settings: &Settings) -> String {
+fn prefix(settings: &AgentConfig) -> String {
     let name = settings.state_dir.file_name().unwrap_or_default();
     format!("{}-before-", name.to_string_lossy())
 }
 
 /// Returns the ledgers that were set aside.
-pub(super) fn set_aside_before(settings: &Settings) -> Vec<PathBuf> {
+pub(super) fn set_aside_before(settings: &AgentConfig) -> Vec<PathBuf> {
     let (prefix, folder) = (prefix(settings), settings.state_dir.parent());
     let entries =
         folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
@@ -480,8 +486,8 @@ pub(super) fn set_aside_before(settings: &Settings) -> Vec<PathBuf> {
 }
 
 /// Removes the ledger and its marks: the host has left.
-pub(super) fn forget(settings: &Settings) -> Result<(), Failure> {
-    let failed = |e: crate::files::Error| Failure::internal(chain(&e));
+pub(super) fn forget(settings: &AgentConfig) -> Result<(), CliError> {
+    let failed = |e: crate::files::Error| CliError::internal(error_chain(&e));
     for one in &settings.installations {
         for mark in ledger::marks_of(&settings.host, &one.backup_dir) {
             remove_tree(&RealDisk, &mark).map_err(failed)?;
@@ -494,8 +500,8 @@ pub(super) fn forget(settings: &Settings) -> Result<(), Failure> {
 mod tests {
     use std::io;
 
-    use grayfin_agent_core::Body;
-    use grayfin_types::temporary_settings::{Effect, TemporarySettings};
+    use grayfin_agent_core::EntryBody;
+    use grayfin_types::temporary_settings::{TemporarySetting, TemporarySettings};
 
     use super::*;
     use crate::{cli::tests::configuration, ledger::Ledger};
@@ -504,7 +510,7 @@ mod tests {
     fn a_coordinator_behind_a_closed_firewall_is_told_from_one_that_does_not_run() {
         let silent = |why: &str| {
             let (address, why) = ("db1:7431".to_owned(), why.to_owned());
-            [Trouble::Silent { address, why }.to_string()]
+            [ConnectError::Silent { address, why }.to_string()]
         };
         let system = |number| io::Error::from_raw_os_error(number).to_string();
         // EHOSTUNREACH and ECONNREFUSED.
@@ -532,13 +538,14 @@ mod tests {
     fn whoever_has_lost_all_coordinators_reads_how_to_join_new_ones() {
         let folder = tempfile::tempdir().unwrap();
         let text = configuration(folder.path());
-        let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
+        let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
         ensure_nothing_open(&settings).unwrap();
         fs::create_dir(&settings.state_dir).unwrap();
         let ledger = Ledger::open(&settings.state_dir, &settings.host).unwrap();
         let cluster = "trade".parse().unwrap();
-        let (asked, changed) = (TemporarySettings::default(), vec![Effect::SuspendedRecovery]);
-        ledger.append(Body::Temporary { cluster, asked, changed }).unwrap();
+        let (asked, changed) =
+            (TemporarySettings::default(), vec![TemporarySetting::SuspendedRecovery]);
+        ledger.append(EntryBody::Temporary { cluster, asked, changed }).unwrap();
         drop(ledger);
         let refusal = ensure_nothing_open(&settings).unwrap_err();
         assert_eq!(refusal.code, Some(Code::DebtOpen));

@@ -10,10 +10,10 @@ use super::*;
 use crate::{
     cli::Cli,
     joining::{
+        discovery::DiscoveredNode,
         files::{configuration, first_and, take_room},
-        find::Running,
     },
-    terminal::played::Played,
+    terminal::scripted::ScriptedPrompter,
 };
 
 /// Pages that a newcomer follows.
@@ -63,30 +63,30 @@ const KNOWN_TO_219: [&str; 22] = [
 /// What it passes over. Both services do without: packages make the state folders, and nothing limits tasks there.
 const NEWER: [&str; 4] = ["ReadWritePaths", "StateDirectory", "StateDirectoryMode", "TasksMax"];
 
-fn found(folder: &str) -> Found {
-    Found {
+fn found(folder: &str) -> DiscoveredInstallation {
+    DiscoveredInstallation {
         executable: "ddb".to_owned(),
         work_dir: format!("{folder}/run \"x\"").into(),
         start_controller: Some(vec!["bash".to_owned(), "up.sh".to_owned()]),
         units: [("controller".to_owned(), "ctl.service".to_owned())].into(),
-        ..questions::tests::found(folder, false)
+        ..prompts::tests::found(folder, false)
     }
 }
 
 #[test]
 fn what_is_written_is_a_configuration_that_says_what_was_found() {
     let folder = tempfile::tempdir().unwrap();
-    let places = OwnFolders::of(Some(folder.path())).unwrap();
-    let one = |cluster: &str, folder: &str| Chosen {
+    let places = AgentFolders::of(Some(folder.path())).unwrap();
+    let one = |cluster: &str, folder: &str| SelectedInstallation {
         found: found(folder),
         cluster: cluster.parse().unwrap(),
     };
     let chosen = [one("trade", "/a/server"), one("risk", "/b/server")];
     let coordinators = ["c1:7430".to_owned(), "c2:7430".to_owned()];
     let host = "db1".parse().unwrap();
-    let read = |storage: &Storage, chosen: &[Chosen]| {
+    let read = |storage: &Storage, chosen: &[SelectedInstallation]| {
         let text = configuration(&places, &host, &coordinators, chosen, storage);
-        Settings::parse(Path::new("agent.toml"), &text).unwrap()
+        AgentConfig::parse(Path::new("agent.toml"), &text).unwrap()
     };
     let settings = read(&Storage::default(), &chosen);
     assert_eq!((settings.host.as_str(), &settings.coordinators[..]), ("db1", &coordinators[..]));
@@ -102,7 +102,7 @@ fn what_is_written_is_a_configuration_that_says_what_was_found() {
     assert_ne!(trade.credentials_file, risk.credentials_file);
 
     let mut as_root = one("trade", "/a/server");
-    let node = |uid| Running { pid: 7, role: None, alias: None, unit: String::new(), uid };
+    let node = |uid| DiscoveredNode { pid: 7, role: None, alias: None, unit: String::new(), uid };
     for (running, user) in
         [(vec![], None), (vec![node(0), node(0)], Some("root")), (vec![node(0), node(4321)], None)]
     {
@@ -137,7 +137,7 @@ fn files_that_are_not_kept_are_as_before() {
     let (ca, key) = (folder.path().join("ca.pem"), folder.path().join("agent.key"));
     fs::write(&ca, "old").unwrap();
     fs::set_permissions(&ca, fs::Permissions::from_mode(0o644)).unwrap();
-    let mut written = Written::default();
+    let mut written = FileTransaction::default();
     written.public(&ca, "new").unwrap();
     written.secret(&key, "secret").unwrap();
     drop(written);
@@ -161,11 +161,12 @@ fn a_strict_umask_does_not_close_them_either() {
 #[test]
 fn nobody_is_asked_for_what_could_not_be_written() {
     let folder = tempfile::tempdir().unwrap();
-    let places = OwnFolders::of(Some(folder.path())).unwrap();
-    let chosen = [Chosen { found: found("/a/server"), cluster: "trade".parse().unwrap() }];
+    let places = AgentFolders::of(Some(folder.path())).unwrap();
+    let chosen =
+        [SelectedInstallation { found: found("/a/server"), cluster: "trade".parse().unwrap() }];
     let (host, coordinators) = ("db1".parse().unwrap(), ["c1:7430".to_owned()]);
     let text = configuration(&places, &host, &coordinators, &chosen, &Storage::default());
-    let settings = Settings::parse(&places.config, &text).unwrap();
+    let settings = AgentConfig::parse(&places.config, &text).unwrap();
     let files = || fs::read_dir(&places.secrets).unwrap().count();
     let room = take_room(&settings).unwrap();
     assert_eq!(files(), 1);
@@ -283,14 +284,14 @@ fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
 fn without_root_one_reads_what_is_reduced_and_may_say_no() {
     // An empty answer means no: most of the time `sudo` was only forgotten.
     for answer in ["no", ""] {
-        let mut person = Played::with(&[answer]);
+        let mut person = ScriptedPrompter::with(&[answer]);
         let refused = without_root(false, &mut person).unwrap_err();
         assert!(refused.words.contains("nothing was changed"), "{}", refused.words);
         assert_eq!(person.heard[0], REDUCED);
     }
-    without_root(false, &mut Played::with(&["yes"])).unwrap();
+    without_root(false, &mut ScriptedPrompter::with(&["yes"])).unwrap();
     // Without a terminal it goes on, and has said so.
-    let mut nobody = Played::default();
+    let mut nobody = ScriptedPrompter::default();
     without_root(false, &mut nobody).unwrap();
     assert_eq!(nobody.heard, [REDUCED]);
     without_root(true, &mut nobody).unwrap();
@@ -310,18 +311,21 @@ fn node(alias: &str, address: &str) -> NodeSpec {
 #[test]
 fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     let folder = tempfile::tempdir().unwrap();
-    let places = OwnFolders::of(Some(folder.path())).unwrap();
+    let places = AgentFolders::of(Some(folder.path())).unwrap();
     let (one, two, three) = (node("a", "10.0.0.1"), node("b", "10.0.0.2"), node("c", "10.0.0.3"));
     let nodes = vec![one.clone(), two, three];
-    let found =
-        Found { nodes, own: vec![one], ..questions::tests::found("/opt/ddb/server", false) };
-    let chosen = vec![Chosen { found, cluster: "trade".parse().unwrap() }];
+    let found = DiscoveredInstallation {
+        nodes,
+        own: vec![one],
+        ..prompts::tests::found("/opt/ddb/server", false)
+    };
+    let chosen = vec![SelectedInstallation { found, cluster: "trade".parse().unwrap() }];
     let coordinators = ["c1:7430".to_owned()];
     let host = "db1".parse().unwrap();
     let storage = Storage::default();
     let text = configuration(&places, &host, &coordinators, &chosen, &storage);
-    let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
-    let site = Site { settings, text, chosen };
+    let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
+    let site = JoinPlan { settings, text, chosen };
     let joined = |address: &str| KnownCluster {
         name: "trade".to_owned(),
         controllers: Vec::new(),

@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 
 use grayfin_agent_core::{
-    Body, Entry, Illegal, State,
+    EntryBody, IllegalTransition, LedgerEntry, State,
     entries::{self, Event},
     fold_from,
 };
 use grayfin_types::{HostId, host_sequence::Report};
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::log::Chain;
+use crate::ledger::log::HashChain;
 
 /// Reports that a checkpoint keeps: those of several locks. Coordinators have all reports of a lock before they close
 /// it, and ask again only if their state was restored.
@@ -25,7 +25,7 @@ pub(super) struct Checkpoint {
     pub(super) state: State,
     /// The running hash at every one of them (S8). Coordinators that were restored from a backup, however old, ask for
     /// the one that they knew last.
-    pub(super) chain: Chain,
+    pub(super) chain: HashChain,
     /// The digests that steps have noted, which tell this host's own backups from others.
     digests: BTreeSet<String>,
     /// Their newest reports.
@@ -38,17 +38,18 @@ pub(super) struct Contents {
     /// The default if it was never compacted.
     pub(super) checkpoint: Checkpoint,
     /// Those after the checkpoint.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<LedgerEntry>,
 }
 
 impl Contents {
-    pub(super) fn state(&self) -> Result<State, Illegal> {
+    pub(super) fn state(&self) -> Result<State, IllegalTransition> {
         fold_from(self.checkpoint.state.clone(), &self.entries)
     }
 
     pub(super) fn digests(&self) -> impl Iterator<Item = &str> {
         let noted = self.entries.iter().filter_map(|entry| {
-            let Body::Sequence { event: Event::Journal { value, .. }, .. } = &entry.body else {
+            let EntryBody::Sequence { event: Event::Journal { value, .. }, .. } = &entry.body
+            else {
                 return None;
             };
             value.get("digest")?.as_str()
@@ -57,7 +58,7 @@ impl Contents {
     }
 
     /// Lists the reports, oldest first.
-    pub(super) fn reports(&self, host: &HostId, chain: &Chain) -> impl Iterator<Item = Report> {
+    pub(super) fn reports(&self, host: &HostId, chain: &HashChain) -> impl Iterator<Item = Report> {
         let positions = self.checkpoint.state.position.saturating_add(1)..;
         let report = |(at, entry)| entries::report_of(host, at, &chain.at(at), entry);
         self.checkpoint
@@ -68,7 +69,7 @@ impl Contents {
     }
 
     /// Makes the checkpoint of it all. `state` and `chain` are those after the last entry.
-    pub(super) fn compacted(&self, host: &HostId, state: &State, chain: &Chain) -> Checkpoint {
+    pub(super) fn compacted(&self, host: &HostId, state: &State, chain: &HashChain) -> Checkpoint {
         let mut reports: Vec<Report> = self.reports(host, chain).collect();
         reports.drain(..reports.len().saturating_sub(REPORTS_KEPT));
         let digests = self.digests().map(str::to_owned).collect();

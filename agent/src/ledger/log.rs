@@ -24,7 +24,7 @@ use std::{
 };
 
 use data_encoding::{BASE64, HEXLOWER};
-use grayfin_agent_core::{Entry, entries};
+use grayfin_agent_core::{LedgerEntry, entries};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 
@@ -59,21 +59,21 @@ const PAYLOAD_MAX: usize = 80 << 20;
 /// about 10 KiB, and a sequence with it about 60 KiB.
 const AHEAD: u64 = 1 << 20;
 
-/// The running hash over all payloads up to one.
-type Sum = [u8; 16];
+/// The running hash over all payloads up to a position.
+type ChainHash = [u8; 16];
 
-/// The running hash at each record; they are as many as the ledger is long.
+/// The running hash at each position of the ledger.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub(super) struct Chain(Vec<Sum>);
+pub(super) struct HashChain(Vec<ChainHash>);
 
-impl From<Chain> for String {
-    fn from(chain: Chain) -> Self {
+impl From<HashChain> for String {
+    fn from(chain: HashChain) -> Self {
         BASE64.encode(chain.0.as_flattened())
     }
 }
 
-impl TryFrom<String> for Chain {
+impl TryFrom<String> for HashChain {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -84,7 +84,7 @@ impl TryFrom<String> for Chain {
     }
 }
 
-impl Chain {
+impl HashChain {
     /// Returns the one at a position in hex; empty where there is none.
     pub(super) fn at(&self, position: u64) -> String {
         let at = usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
@@ -97,9 +97,9 @@ impl Chain {
     }
 }
 
-/// What opening found.
+/// An open log with its replayed contents.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenedLog {
     pub(super) log: Log,
     pub(super) contents: Contents,
     /// An incomplete last record was cut off, here.
@@ -117,14 +117,14 @@ pub(super) struct Log {
     allocated: u64,
     /// Where the records ended when compaction was last tried.
     compacted_at: u64,
-    pub(super) chain: Chain,
+    pub(super) chain: HashChain,
     /// A sync failed: what is on the disk is unknown until it is read again.
     poisoned: bool,
 }
 
 impl Log {
     /// Opens a log, making it if it is empty. `file` is only named in errors.
-    pub(super) fn open(mut storage: Box<dyn Storage>, file: &Path) -> Result<Opened, Error> {
+    pub(super) fn open(mut storage: Box<dyn Storage>, file: &Path) -> Result<OpenedLog, Error> {
         let io = |what| move |source| Error::Io { what, file: file.to_owned(), source };
         let bytes = storage.read().map_err(io("read"))?;
         if all_zero(&bytes) {
@@ -132,7 +132,7 @@ impl Log {
             storage.truncate(0).map_err(io("truncate"))?;
             storage.write_at(0, &file_header(FORMAT)).map_err(io("write"))?;
             storage.sync().map_err(io("sync"))?;
-            return Ok(Self::opened(storage, file, Read::default(), ALIGN as u64));
+            return Ok(Self::opened(storage, file, ScanResult::default(), ALIGN as u64));
         }
         let read = scan(file, &bytes)?;
         if read.torn {
@@ -146,11 +146,16 @@ impl Log {
         Ok(Self::opened(storage, file, read, allocated))
     }
 
-    fn opened(storage: Box<dyn Storage>, file: &Path, read: Read, allocated: u64) -> Opened {
+    fn opened(
+        storage: Box<dyn Storage>,
+        file: &Path,
+        read: ScanResult,
+        allocated: u64,
+    ) -> OpenedLog {
         let (file, end, compacted_at) = (file.to_owned(), read.end as u64, read.first as u64);
-        let chain = Chain(read.chain);
+        let chain = HashChain(read.chain);
         let log = Self { storage, file, end, allocated, compacted_at, chain, poisoned: false };
-        Opened { log, contents: read.contents, healed_at: read.torn.then_some(end) }
+        OpenedLog { log, contents: read.contents, healed_at: read.torn.then_some(end) }
     }
 
     /// Returns the number of records that count.
@@ -177,7 +182,7 @@ impl Log {
     /// nothing has changed, or the log takes no more until it is opened again.
     pub(super) fn compact(
         &mut self,
-        make: impl FnOnce(&Contents, &Chain) -> Checkpoint,
+        make: impl FnOnce(&Contents, &HashChain) -> Checkpoint,
     ) -> Result<(), Error> {
         if self.poisoned {
             return Err(Error::Poisoned { file: self.file.clone() });
@@ -217,7 +222,7 @@ impl Log {
 
     /// Appends durably and returns the position. On an error nothing was appended, or the log
     /// takes no more until it is opened again.
-    pub(super) fn append(&mut self, entry: &Entry) -> Result<u64, Error> {
+    pub(super) fn append(&mut self, entry: &LedgerEntry) -> Result<u64, Error> {
         if self.poisoned {
             return Err(Error::Poisoned { file: self.file.clone() });
         }
@@ -238,7 +243,7 @@ impl Log {
     }
 
     /// Writes half of a record and does not sync it, as a power loss may: for fail points.
-    pub(super) fn append_torn(&mut self, entry: &Entry) {
+    pub(super) fn append_torn(&mut self, entry: &LedgerEntry) {
         let position = self.position().saturating_add(1);
         if let Some((record, _)) = encode(entry.body.version(), entry, position, None) {
             let half = record.get(..record.len() / 2).unwrap_or_default();
@@ -273,8 +278,8 @@ fn encode(
     version: u8,
     content: &impl Serialize,
     position: u64,
-    before: Option<&Sum>,
-) -> Option<(Vec<u8>, Sum)> {
+    before: Option<&ChainHash>,
+) -> Option<(Vec<u8>, ChainHash)> {
     let mut payload = vec![version];
     serde_json::to_writer(&mut payload, content).ok()?;
     if payload.len() > PAYLOAD_MAX {
@@ -291,20 +296,20 @@ fn encode(
 }
 
 /// Returns the running hash after one more payload.
-fn follow(before: Option<&Sum>, payload: &[u8]) -> Sum {
+fn follow(before: Option<&ChainHash>, payload: &[u8]) -> ChainHash {
     let mut hash = Sha256::new();
     hash.update(before.copied().unwrap_or_default());
     hash.update(payload);
-    let mut sum = Sum::default();
+    let mut sum = ChainHash::default();
     sum.iter_mut().zip(hash.finalize()).for_each(|(to, from)| *to = from);
     sum
 }
 
-/// What a file holds.
+/// The valid records of a ledger file, and whether its tail is torn.
 #[derive(Debug)]
-struct Read {
+struct ScanResult {
     contents: Contents,
-    chain: Vec<Sum>,
+    chain: Vec<ChainHash>,
     /// Where the first entry begins.
     first: usize,
     /// Where the last record begins.
@@ -315,21 +320,20 @@ struct Read {
     torn: bool,
 }
 
-impl Default for Read {
+impl Default for ScanResult {
     fn default() -> Self {
         let contents = Contents::default();
         Self { contents, chain: Vec::new(), first: ALIGN, last: 0, end: ALIGN, torn: false }
     }
 }
 
-/// The parts of a record's header.
-struct Header {
+struct RecordHeader {
     length: usize,
     crc: u32,
     position: u32,
 }
 
-fn scan(file: &Path, bytes: &[u8]) -> Result<Read, Error> {
+fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
     let damaged = |offset: usize, entry: usize, why: &str| Error::Damaged {
         file: file.to_owned(),
         offset: offset as u64,
@@ -340,7 +344,7 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<Read, Error> {
         return Err(damaged(0, 0, "it does not begin as a ledger does"));
     }
     let mut read = match number(bytes, 8) {
-        Some(FORMAT) => Read::default(),
+        Some(FORMAT) => ScanResult::default(),
         Some(FORMAT_COMPACTED) => read_checkpoint(file, bytes)
             .map_err(|e| e.unwrap_or_else(|| damaged(ALIGN, 0, "its checkpoint is damaged")))?,
         Some(found) if found > FORMAT_COMPACTED => {
@@ -348,7 +352,7 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<Read, Error> {
         }
         Some(_) | None => return Err(damaged(8, 0, "its format number is not one")),
     };
-    let torn = |read: Read| Ok(Read { torn: true, ..read });
+    let torn = |read: ScanResult| Ok(ScanResult { torn: true, ..read });
     loop {
         let (end, at) = (read.end, read.chain.len() + 1);
         let rest = bytes.get(end..).unwrap_or_default();
@@ -388,7 +392,7 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<Read, Error> {
 }
 
 /// Reads the beginning of a compacted file. `Err(None)` is plain damage.
-fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<Read, Option<Error>> {
+fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error>> {
     let rest = bytes.get(ALIGN..).ok_or(None)?;
     let header = header(rest).ok_or(None)?;
     let payload = rest.get(ALIGN..ALIGN.saturating_add(header.length));
@@ -401,7 +405,7 @@ fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<Read, Option<Error>> {
     let end = (2 * ALIGN + header.length).next_multiple_of(ALIGN);
     let contents = Contents { checkpoint, entries: Vec::new() };
     // It was durable before it got its name, and needs no second write.
-    Ok(Read { contents, chain, first: end, last: end, end, torn: false })
+    Ok(ScanResult { contents, chain, first: end, last: end, end, torn: false })
 }
 
 /// The room behind the last record is a mebibyte and more: compared in blocks, not byte by byte.
@@ -414,12 +418,12 @@ fn number(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 
-fn header(rest: &[u8]) -> Option<Header> {
+fn header(rest: &[u8]) -> Option<RecordHeader> {
     let (length, crc) = (number(rest, 0)?, number(rest, 4)?);
     let (position, own) = (number(rest, 8)?, number(rest, 12)?);
     let length = usize::try_from(length).ok()?;
     let whole = crc32fast::hash(rest.get(..12)?) == own && (1..=PAYLOAD_MAX).contains(&length);
-    whole.then_some(Header { length, crc, position })
+    whole.then_some(RecordHeader { length, crc, position })
 }
 
 /// Tells whether the sector with the record's header, which begins at `start` of the file, was not

@@ -1,4 +1,4 @@
-//! The host agent's memory: a durable list of [`Entry`] and its fold.
+//! The host agent's memory: a durable list of [`LedgerEntry`] and its fold.
 //!
 //! One ledger for all installations of a host, in `STATE_DIR/ledger`. An entry that [`Ledger::append`]
 //! returned `Ok` for survives a power loss. Entries that the core calls illegal are never written.
@@ -8,8 +8,8 @@
 //! When it has grown and no lock is open, it is compacted (`checkpoint`).
 
 mod checkpoint;
+mod high_water_mark;
 mod log;
-mod outside_copy;
 mod storage;
 
 use std::{
@@ -22,28 +22,28 @@ use std::{
 };
 
 use grayfin_agent_core::{
-    Body, Entry, Illegal, State,
+    EntryBody, IllegalTransition, LedgerEntry, State,
     entries::{self, Event, StagingEvent, Task},
     host_sequence::UNDOABLE,
 };
-use grayfin_proto::running;
+use grayfin_proto::{clock, failpoint};
 use grayfin_types::{
     Code, Generation, HostId, LedgerId,
     host_sequence::{Report, SequenceState, Step},
     lost_state::LedgerMark,
-    rule::broken,
+    rule::mutant_active,
 };
 use rustix::fs::FlockOperation;
 use tokio::sync::watch;
 
 use self::{
     checkpoint::Contents,
-    log::{Chain, Log},
-    outside_copy::Marks,
+    high_water_mark::HighWaterMarks,
+    log::{HashChain, Log},
 };
 use crate::threads::may_block;
 
-pub use outside_copy::{marks_of, set_marks_aside};
+pub use high_water_mark::{marks_of, set_marks_aside};
 pub use storage::{RealFile, Storage};
 
 /// File name of the ledger in the state folder.
@@ -93,7 +93,7 @@ pub enum Error {
         file: PathBuf,
         /// What is wrong, and where.
         #[source]
-        source: Illegal,
+        source: IllegalTransition,
     },
     /// A newer host agent wrote it.
     #[error(
@@ -127,7 +127,7 @@ pub enum Error {
     },
     /// The entry cannot follow; nothing was written.
     #[error(transparent)]
-    Illegal(#[from] Illegal),
+    Illegal(#[from] IllegalTransition),
     /// An earlier write failed in a way that leaves the file's content open.
     #[error(
         "an earlier write to the ledger `{file}` failed: repair the disk and start the host agent again"
@@ -175,7 +175,7 @@ impl Error {
 /// The open ledger. Shared by everything that runs in a host agent.
 pub struct Ledger {
     writer: Mutex<Writer>,
-    written: Mutex<Written>,
+    written: Mutex<DurableState>,
     position: watch::Sender<u64>,
     host: HostId,
     id: LedgerId,
@@ -184,15 +184,15 @@ pub struct Ledger {
 /// Held for as long as the disks take.
 struct Writer {
     log: Log,
-    marks: Marks,
+    marks: HighWaterMarks,
     /// With the entry that is being written.
     state: State,
 }
 
-/// What is durable. Never held while a disk is asked.
-struct Written {
+/// The state as of the last fsync. Its lock is never held during disk IO.
+struct DurableState {
     state: State,
-    chain: Chain,
+    chain: HashChain,
     /// Why a mark says that this is an old ledger.
     lost: Option<String>,
     recent: VecDeque<Report>,
@@ -230,8 +230,8 @@ impl Ledger {
         if opened.log.position() == 0 {
             let id = LedgerId::new(uuid::Uuid::new_v4().to_string())
                 .expect("a UUID has only letters, digits and dashes");
-            let body = Body::Made { ledger: id, host: host.clone() };
-            let entry = Entry { at_ms: running::wall_ms(), body };
+            let body = EntryBody::Made { ledger: id, host: host.clone() };
+            let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
             append(&mut opened.log, &entry)?;
             opened.contents.entries.push(entry);
         }
@@ -239,13 +239,13 @@ impl Ledger {
         let state = opened.contents.state().map_err(contradicts)?;
         let (Some(id), Some(found)) = (state.ledger.clone(), state.host.clone()) else {
             let why = "it does not say whose it is".to_owned();
-            return Err(contradicts(Illegal { position: 1, why }));
+            return Err(contradicts(IllegalTransition { position: 1, why }));
         };
         if found != *host {
             let (file, found) = (file.to_owned(), found.to_string());
             return Err(Error::Stranger { file, found, own: host.clone() });
         }
-        let mut written = Written {
+        let mut written = DurableState {
             state: state.clone(),
             chain: opened.log.chain.clone(),
             lost: None,
@@ -255,7 +255,7 @@ impl Ledger {
         opened.contents.reports(host, &opened.log.chain).for_each(|it| written.remember(it));
         Ok(Self {
             position: watch::Sender::new(state.position),
-            writer: Mutex::new(Writer { log: opened.log, marks: Marks::default(), state }),
+            writer: Mutex::new(Writer { log: opened.log, marks: HighWaterMarks::default(), state }),
             written: Mutex::new(written),
             host: host.clone(),
             id,
@@ -270,7 +270,8 @@ impl Ledger {
         generation: Generation,
     ) -> Self {
         let chain_at = |position| self.written().chain.at(position);
-        let marks = Marks::open(&self.host, folders, generation, self.id.as_str(), chain_at);
+        let marks =
+            HighWaterMarks::open(&self.host, folders, generation, self.id.as_str(), chain_at);
         self.written().lost.clone_from(&marks.lost);
         self.writer().marks = marks;
         self
@@ -314,7 +315,7 @@ impl Ledger {
     }
 
     /// Appends durably and returns the position. Blocks for the time of an fsync.
-    pub fn append(&self, body: Body) -> Result<u64, Error> {
+    pub fn append(&self, body: EntryBody) -> Result<u64, Error> {
         self.decide(|_| (Some(body), ())).map(|(position, ())| position)
     }
 
@@ -322,19 +323,19 @@ impl Ledger {
     /// of the last entry afterwards, whether or not there is a new one.
     pub fn decide<T>(
         &self,
-        decide: impl FnOnce(&State) -> (Option<Body>, T),
+        decide: impl FnOnce(&State) -> (Option<EntryBody>, T),
     ) -> Result<(u64, T), Error> {
         may_block(|| self.decide_and_write(decide))
     }
 
     fn decide_and_write<T>(
         &self,
-        decide: impl FnOnce(&State) -> (Option<Body>, T),
+        decide: impl FnOnce(&State) -> (Option<EntryBody>, T),
     ) -> Result<(u64, T), Error> {
         let mut writer = self.writer();
         let (body, result) = decide(&writer.state);
         let Some(body) = body else { return Ok((writer.state.position, result)) };
-        let entry = Entry { at_ms: running::wall_ms(), body };
+        let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
         writer.state.apply(&entry)?;
         // Copying the state before each write instead would make long journals slow.
         let position = append(&mut writer.log, &entry)
@@ -355,7 +356,7 @@ impl Ledger {
             match writer.compact(&self.host) {
                 Ok(()) => tracing::info!(position, "compacted the ledger"),
                 Err(error) => {
-                    let reason = grayfin_proto::calling::chain(&error);
+                    let reason = grayfin_proto::client::error_chain(&error);
                     tracing::warn!(reason, "the ledger is not compacted");
                 }
             }
@@ -392,7 +393,7 @@ impl Ledger {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn written(&self) -> MutexGuard<'_, Written> {
+    fn written(&self) -> MutexGuard<'_, DurableState> {
         // Nothing panics while it is held; if something does, the state is still that of the disk.
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -413,7 +414,7 @@ impl Writer {
     }
 }
 
-impl Written {
+impl DurableState {
     fn remember(&mut self, report: Report) {
         self.recent.push_back(report);
         if self.recent.len() > RECENT
@@ -425,15 +426,15 @@ impl Written {
 }
 
 /// Appends, with fail points around it.
-fn append(log: &mut Log, entry: &Entry) -> Result<u64, Error> {
+fn append(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Error> {
     let name = name_of(&entry.body);
-    running::pass_fail_point(&["ledger", &name, "before"]);
-    if running::is_fail_point(&["ledger", &name, "torn"]) {
+    failpoint::pass_fail_point(&["ledger", &name, "before"]);
+    if failpoint::is_fail_point(&["ledger", &name, "torn"]) {
         log.append_torn(entry);
-        running::end_at_fail_point(&format!("ledger.{name}.torn"));
+        failpoint::end_at_fail_point(&format!("ledger.{name}.torn"));
     }
     let position = log.append(entry)?;
-    running::pass_fail_point(&["ledger", &name, "after"]);
+    failpoint::pass_fail_point(&["ledger", &name, "after"]);
     Ok(position)
 }
 
@@ -504,7 +505,7 @@ impl Drop for Locks {
 /// closed in every program that we start, so that no helper keeps the lock.
 fn lock(folder: &Path) -> io::Result<File> {
     let file = File::open(folder)?;
-    if !broken("one-host-agent") {
+    if !mutant_active("one-host-agent") {
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
     }
     Ok(file)
@@ -519,7 +520,7 @@ fn refused(folder: &Path, source: io::Error) -> Error {
 
 // ----
 // Fail points: the named places of the host agent. What can be done at them, and how, is in
-// `grayfin_proto::running`.
+// `grayfin_proto::failpoint`.
 //
 // There is one before and after each durable write and each action, and `.torn` places in the
 // middle of a write. `all` makes the list from the core's own list of steps, so that a new step
@@ -529,22 +530,22 @@ fn refused(folder: &Path, source: io::Error) -> Error {
 const ACTS: [&str; 4] = ["settle", "check", "execute", "verify"];
 
 /// Names the kind of a ledger entry.
-pub fn name_of(body: &Body) -> String {
+pub fn name_of(body: &EntryBody) -> String {
     match body {
-        Body::Made { .. } => "made".to_owned(),
-        Body::Raised { .. } => "raised".to_owned(),
-        Body::Welcomed { .. } => "welcomed".to_owned(),
-        Body::Promised { .. } => "promised".to_owned(),
-        Body::Readmitted { .. } => "readmitted".to_owned(),
-        Body::Ordered { order, .. } => format!("ordered.{}", task_name(&order.task)),
-        Body::Staging { event, .. } => match event {
+        EntryBody::Made { .. } => "made".to_owned(),
+        EntryBody::Raised { .. } => "raised".to_owned(),
+        EntryBody::Welcomed { .. } => "welcomed".to_owned(),
+        EntryBody::Promised { .. } => "promised".to_owned(),
+        EntryBody::Readmitted { .. } => "readmitted".to_owned(),
+        EntryBody::Ordered { order, .. } => format!("ordered.{}", task_name(&order.task)),
+        EntryBody::Staging { event, .. } => match event {
             StagingEvent::Started { .. } => "staging.started".to_owned(),
             StagingEvent::Finished { .. } => "staging.finished".to_owned(),
             StagingEvent::Failed { .. } => "staging.failed".to_owned(),
         },
-        Body::CanaryAnswered { .. } => "canary_answered".to_owned(),
-        Body::Temporary { .. } | Body::Effect { .. } => "temporary".to_owned(),
-        Body::Sequence { event, .. } => event_name(event),
+        EntryBody::CanaryAnswered { .. } => "canary_answered".to_owned(),
+        EntryBody::Temporary { .. } | EntryBody::Effect { .. } => "temporary".to_owned(),
+        EntryBody::Sequence { event, .. } => event_name(event),
     }
 }
 

@@ -8,24 +8,24 @@ use grayfin_agent_core::entries::Authority;
 use grayfin_types::{ClusterId, Incarnation, Term, Token};
 
 use super::*;
-use crate::testing::ForgetfulFile;
+use crate::testing::LossyFile;
 
-fn open(file: &ForgetfulFile) -> Result<Ledger, Error> {
+fn open(file: &LossyFile) -> Result<Ledger, Error> {
     Ledger::open_on(Box::new(file.clone()), Path::new("/s/ledger"), &"host43".parse().unwrap())
 }
 
-fn promised(token: u64) -> Body {
+fn promised(token: u64) -> EntryBody {
     let cluster: ClusterId = "trade".parse().unwrap();
     let authority =
         Authority { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(token) };
-    Body::Promised { cluster, token: Token(token), authority, held: None }
+    EntryBody::Promised { cluster, token: Token(token), authority, held: None }
 }
 
 /// A promise for a cluster with a long name: several sectors.
-fn long(token: u64) -> Body {
-    let Body::Promised { cluster, authority, .. } = promised(token) else { unreachable!() };
+fn long(token: u64) -> EntryBody {
+    let EntryBody::Promised { cluster, authority, .. } = promised(token) else { unreachable!() };
     let authority = Authority { group: "g".repeat(2000), ..authority };
-    Body::Promised { cluster, token: Token(token), authority, held: None }
+    EntryBody::Promised { cluster, token: Token(token), authority, held: None }
 }
 
 fn floor(ledger: &Ledger) -> u64 {
@@ -34,7 +34,7 @@ fn floor(ledger: &Ledger) -> u64 {
 
 #[test]
 fn what_was_appended_survives_and_the_id_stays() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     let id = ledger.id().clone();
     for token in 1..=5 {
@@ -43,12 +43,12 @@ fn what_was_appended_survives_and_the_id_stays() {
         let again = open(&file).unwrap();
         assert_eq!((again.id(), floor(&again), again.position()), (&id, token, token + 1));
     }
-    assert_ne!(open(&ForgetfulFile::default()).unwrap().id(), &id, "ids are random");
+    assert_ne!(open(&LossyFile::default()).unwrap().id(), &id, "ids are random");
 }
 
 #[test]
 fn an_incomplete_last_entry_is_cut_off_wherever_it_was_cut() {
-    let base = ForgetfulFile::default();
+    let base = LossyFile::default();
     let ledger = open(&base).unwrap();
     ledger.append(long(1)).unwrap();
     // A megabyte of preallocated zeros tells no more than a page of them.
@@ -92,7 +92,7 @@ fn an_incomplete_last_entry_is_cut_off_wherever_it_was_cut() {
     broken.extend((first..last).map(|end| whole[..end].to_vec()));
     for (n, bytes) in broken.into_iter().enumerate() {
         let hurt = bytes != whole;
-        let file = ForgetfulFile::of(bytes);
+        let file = LossyFile::of(bytes);
         let healed = open(&file).unwrap();
         if hurt {
             assert_eq!((floor(&healed), healed.position()), (1, 2));
@@ -108,7 +108,7 @@ fn an_incomplete_last_entry_is_cut_off_wherever_it_was_cut() {
 
 #[test]
 fn any_flipped_bit_is_found_and_named() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     for token in 1..=3 {
         ledger.append(promised(token)).unwrap();
@@ -119,7 +119,7 @@ fn any_flipped_bit_is_found_and_named() {
         for bit in 0..8 {
             let mut bytes = good.clone();
             bytes[at] ^= 1 << bit;
-            let opened = open(&ForgetfulFile::of(bytes));
+            let opened = open(&LossyFile::of(bytes));
             // Bytes that nobody reads: the header's reserve and the padding between records.
             let unread = (12..16).contains(&at) || good[at] == 0;
             match opened {
@@ -138,7 +138,7 @@ fn any_flipped_bit_is_found_and_named() {
 
 #[test]
 fn removed_doubled_and_swapped_entries_are_damage() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     let mut ends = vec![];
     for token in 1..=3 {
@@ -153,23 +153,23 @@ fn removed_doubled_and_swapped_entries_are_damage() {
     let doubled = [&good[..b], &good[a..b], &good[b..]].concat();
     let swapped = [&good[..a], &good[b..c], &good[a..b], &good[c..]].concat();
     for bytes in [removed, doubled, swapped] {
-        let error = open(&ForgetfulFile::of(bytes)).unwrap_err();
+        let error = open(&LossyFile::of(bytes)).unwrap_err();
         assert!(matches!(error, Error::Damaged { entry: 3 | 4, .. }), "{error}");
     }
     // A cut at the border of two entries cannot be seen here: the coordinator knows the position.
-    assert_eq!(floor(&open(&ForgetfulFile::of(good[..b].to_vec())).unwrap()), 2);
+    assert_eq!(floor(&open(&LossyFile::of(good[..b].to_vec())).unwrap()), 2);
 }
 
 #[test]
 fn a_full_disk_refuses_and_room_that_was_reserved_is_there() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     ledger.reserve(LOCK_ROOM).unwrap();
     file.set_room(Some(0));
     ledger.append(long(1)).unwrap();
     assert_eq!(ledger.reserve(2 * LOCK_ROOM).unwrap_err().code(), Code::DiskTooSmall);
 
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     file.set_room(Some(0));
     let mut token = 0;
@@ -189,7 +189,7 @@ fn a_full_disk_refuses_and_room_that_was_reserved_is_there() {
 
 #[test]
 fn after_a_failed_sync_nothing_is_believed_until_it_is_read_again() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     file.fail_sync();
     assert!(ledger.append(promised(1)).is_err());
@@ -201,7 +201,7 @@ fn after_a_failed_sync_nothing_is_believed_until_it_is_read_again() {
 
 #[test]
 fn an_entry_whose_sync_failed_is_on_the_disk_before_the_next_life_believes_it() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     file.fail_sync();
     assert!(ledger.append(long(1)).is_err());
@@ -214,7 +214,7 @@ fn an_entry_whose_sync_failed_is_on_the_disk_before_the_next_life_believes_it() 
 
 #[test]
 fn nobody_sees_an_entry_that_was_not_written() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     file.fail_sync();
     file.set_unreadable(true);
@@ -225,7 +225,7 @@ fn nobody_sees_an_entry_that_was_not_written() {
 
 #[test]
 fn nobody_who_reads_waits_for_the_disk() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     let (hangs, end) = file.hang_sync();
     std::thread::scope(|scope| {
@@ -246,15 +246,15 @@ fn nobody_who_reads_waits_for_the_disk() {
 
 #[test]
 fn illegal_entries_are_not_written_and_strangers_ledgers_not_used() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    let second = Body::Made { ledger: "x".parse().unwrap(), host: "host43".parse().unwrap() };
+    let second = EntryBody::Made { ledger: "x".parse().unwrap(), host: "host43".parse().unwrap() };
     assert!(matches!(ledger.append(second).unwrap_err(), Error::Illegal(_)));
     assert_eq!(ledger.position(), 1);
-    let Body::Promised { authority, .. } = promised(1) else { unreachable!() };
-    ledger.append(Body::Welcomed { authority, membership: 5 }).unwrap();
-    let Body::Promised { authority, .. } = promised(2) else { unreachable!() };
-    assert!(ledger.append(Body::Welcomed { authority, membership: 4 }).is_err());
+    let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
+    ledger.append(EntryBody::Welcomed { authority, membership: 5 }).unwrap();
+    let EntryBody::Promised { authority, .. } = promised(2) else { unreachable!() };
+    assert!(ledger.append(EntryBody::Welcomed { authority, membership: 4 }).is_err());
     let term = ledger.decide(|state| (None, state.authority.as_ref().map(|it| it.term)));
     assert_eq!(term.unwrap().1, Some(Term(1)), "half of it was taken");
     let other = "host44".parse().unwrap();
@@ -264,11 +264,11 @@ fn illegal_entries_are_not_written_and_strangers_ledgers_not_used() {
 
 #[test]
 fn newer_forms_are_refused_with_their_number() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     drop(open(&file).unwrap());
     let mut bytes = file.bytes();
     bytes[8] = 3;
-    let error = open(&ForgetfulFile::of(bytes)).unwrap_err();
+    let error = open(&LossyFile::of(bytes)).unwrap_err();
     assert!(matches!(error, Error::Newer { found: 3, known: 2, .. }), "{error}");
 }
 
@@ -308,8 +308,8 @@ fn a_real_file_is_written_and_read_again() {
 
 #[test]
 fn reports_are_given_again_from_any_position() {
-    use grayfin_agent_core::entries::{Answer, Order};
-    let file = ForgetfulFile::default();
+    use grayfin_agent_core::entries::{Order, OrderResponse};
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     let state = SequenceState::Closed;
     let total = RECENT as u64 + 20;
@@ -326,8 +326,8 @@ fn reports_are_given_again_from_any_position() {
             rollout: "r".parse().unwrap(),
             task: Task::Close,
         });
-        let answer = Answer::yes(Some(state.clone()));
-        ledger.append(Body::Ordered { order, answer, boot_id: "b".to_owned() }).unwrap();
+        let answer = OrderResponse::yes(Some(state.clone()));
+        ledger.append(EntryBody::Ordered { order, answer, boot_id: "b".to_owned() }).unwrap();
     }
     for ledger in [ledger, open(&file).unwrap()] {
         let (all, upto) = ledger.reports_after(0, usize::MAX).unwrap();
@@ -343,16 +343,16 @@ fn reports_are_given_again_from_any_position() {
 
 #[test]
 fn the_running_hash_tells_an_old_copy_that_grew_again_and_is_found_again() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     ledger.append(promised(1)).unwrap();
-    let copy = ForgetfulFile::of(file.bytes());
+    let copy = LossyFile::of(file.bytes());
     for token in 2..=5 {
         ledger.append(promised(token)).unwrap();
     }
     let known = ledger.mark(None);
     assert_eq!((known.position, known.chain.len()), (6, 32));
-    assert_eq!(open(&ForgetfulFile::of(file.bytes())).unwrap().mark(None), known);
+    assert_eq!(open(&LossyFile::of(file.bytes())).unwrap().mark(None), known);
     // The copy grows beyond the known length, with other promises.
     let old = open(&copy).unwrap();
     assert_eq!(old.mark(Some(2)), ledger.mark(Some(2)), "so far they are one");
@@ -368,16 +368,16 @@ fn the_running_hash_tells_an_old_copy_that_grew_again_and_is_found_again() {
 
 #[test]
 fn entries_are_written_in_the_oldest_form_that_has_them() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    let version = |file: &ForgetfulFile| {
+    let version = |file: &LossyFile| {
         let bytes = file.bytes();
         let last = (0..bytes.len()).rev().find(|at| bytes[*at] == b'{' && bytes[*at - 1] < 9);
         bytes[last.unwrap() - 1]
     };
     ledger.append(promised(1)).unwrap();
     assert_eq!(version(&file), 1, "an older host agent reads it");
-    let Body::Promised { authority, .. } = promised(1) else { unreachable!() };
+    let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
     let readmit = grayfin_types::lost_state::Readmit {
         act: "a".to_owned(),
         floor: Token(9),
@@ -385,7 +385,7 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
         orders: [].into(),
         forget: true,
     };
-    ledger.append(Body::Readmitted { readmit, authority }).unwrap();
+    ledger.append(EntryBody::Readmitted { readmit, authority }).unwrap();
     assert_eq!((version(&file), floor(&open(&file).unwrap())), (2, 9));
 }
 

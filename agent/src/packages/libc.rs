@@ -12,7 +12,7 @@ use std::{
 
 use crate::{
     files::{BLOCK, open_file},
-    packages::{BINARY, Staged, TOP},
+    packages::{BINARY, StagedPackage, TOP},
     process::launch::{c_library_in, leading_number, names_of},
 };
 
@@ -32,7 +32,7 @@ const DIGITS_MAX: usize = 8;
 
 /// Says what of a package needs a newer C library than this machine has: the program, or a library beside it that is
 /// loaded with it. None if nothing does, or if that cannot be told.
-pub fn too_old_for(staged: &Staged) -> Option<String> {
+pub fn too_old_for(staged: &StagedPackage) -> Option<String> {
     let has = PLACES.iter().find_map(|place| version_of(File::open(place).ok()?))?;
     let all = staged.entries.iter().filter_map(|entry| entry.relative());
     let beside = all.filter(|path| path.parent() == Some(Path::new(TOP)));

@@ -2,7 +2,7 @@
 //!
 //! `grayfin_proto::packages` validates the zip, for the command line as well.
 
-mod arriving;
+mod download;
 mod libc;
 mod plugins;
 mod repack;
@@ -14,19 +14,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::packages::{Archive, EntryKind, Invalid};
+use grayfin_proto::packages::{Archive, EntryKind, InvalidPackage};
 pub use grayfin_proto::packages::{BINARY, Plugin, TOP};
 use grayfin_types::{
     Code, DdbVersion,
     packages::{Platform, file_name, parse_name},
 };
 
-use crate::files::{self, Control, Disk, hash_file};
+use crate::files::{self, Disk, IoControl, hash_file};
 
-pub use arriving::{Fetched, PackageToFetch, Part, Trouble};
+pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
 pub use libc::too_old_for;
 pub use plugins::{described_in, installed_in};
-pub use unpacked::{STAGE_PREFIX, Staged, Unpack, is_stage, own_folder, stage_place};
+pub use unpacked::{STAGE_PREFIX, StagedPackage, UnpackOptions, is_stage, own_folder, stage_place};
 
 /// Why a package cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum Error {
     },
     /// It is damaged, unsafe, or not what its name says.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidPackage),
     /// It is not the one that the plan names.
     #[error(
         "the package `{}` has SHA-256 {found}, but the plan says {expected}: copy the same file to every host",
@@ -133,7 +133,7 @@ pub fn find(folder: &Path, version: &DdbVersion) -> Result<PackageFile, Error> {
         Ok(metadata) if metadata.is_file() => {
             Ok(PackageFile { path, version: version.clone(), platform, bytes: metadata.len() })
         }
-        Ok(_) => Err(Invalid::unusable(&path, "it is not a regular file").into()),
+        Ok(_) => Err(InvalidPackage::unusable(&path, "it is not a regular file").into()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             Err(Error::Missing { file, folder: folder.to_path_buf() })
         }
@@ -158,7 +158,7 @@ pub fn inspect(
     disk: &dyn Disk,
     path: &Path,
     claimed: &DdbVersion,
-    control: &Control,
+    control: &IoControl,
 ) -> Result<Inspection, Error> {
     let (sha256, _) = hash_file(disk, path, control)?;
     let mut archive = open_package(disk, path)?;

@@ -11,12 +11,12 @@ use grayfin_proto::{
     packages::{DESCRIPTION_BYTES, Plugin, TOP, may_describe},
 };
 
-use crate::{files::open_file, packages::Staged};
+use crate::{files::open_file, packages::StagedPackage};
 
 /// The folder in which each plugin has one of its own.
 const PLUGINS: &str = "plugins";
 
-impl Staged {
+impl StagedPackage {
     /// Leaves out each bundled plugin that was made for another release, where the installed one was made for this
     /// release. Returns their folders. Installing the rest does not change the answer.
     pub fn skip_outdated_plugins(&mut self, server_dir: &Path) -> Vec<PathBuf> {

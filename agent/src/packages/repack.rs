@@ -9,8 +9,10 @@ use std::{
 use zip::{ZipWriter, write::SimpleFileOptions};
 
 use crate::{
-    files::{Attributes, BLOCK, Control, Disk, Entry, Error, Kind, Owners, decode_path},
-    packages::Staged,
+    files::{
+        Attributes, BLOCK, Disk, Error, FileKind, IoControl, OwnerPolicy, TreeEntry, decode_path,
+    },
+    packages::StagedPackage,
 };
 
 /// The quickest compression: the host is down meanwhile.
@@ -19,13 +21,13 @@ const LEVEL: i64 = 1;
 /// Larger files need the zip64 format.
 const ZIP32_BYTES_MAX: u64 = 3 << 30;
 
-impl Staged {
+impl StagedPackage {
     /// Writes its entries into a zip that must not exist yet. The zip is not made durable: each run of the script gets a
     /// new one.
     pub fn repack(
         &self,
         disk: &dyn Disk,
-        control: &Control,
+        control: &IoControl,
         to: &Path,
         attributes: &Attributes,
     ) -> Result<(), Error> {
@@ -36,7 +38,7 @@ impl Staged {
         for entry in &self.entries {
             let Some(name) = entry.relative() else { continue };
             start_entry(&mut zip, entry, &name.to_string_lossy()).map_err(failed)?;
-            if !matches!(entry.kind, Kind::File { .. }) {
+            if !matches!(entry.kind, FileKind::File { .. }) {
                 continue;
             }
             let path = self.root.join(name);
@@ -50,23 +52,27 @@ impl Staged {
             }
         }
         zip.finish().map_err(io::Error::from).and_then(|mut rest| rest.flush()).map_err(failed)?;
-        disk.set_attributes_of(&file, to, attributes, Owners::WhereAllowed)
+        disk.set_attributes_of(&file, to, attributes, OwnerPolicy::WhereAllowed)
             .map_err(Error::at("set owner and mode of", to))
     }
 }
 
-fn start_entry(zip: &mut ZipWriter<BufWriter<&File>>, entry: &Entry, name: &str) -> io::Result<()> {
+fn start_entry(
+    zip: &mut ZipWriter<BufWriter<&File>>,
+    entry: &TreeEntry,
+    name: &str,
+) -> io::Result<()> {
     let options = SimpleFileOptions::default().unix_permissions(entry.attributes.mode);
     Ok(match &entry.kind {
-        Kind::Folder => zip.add_directory(name, options),
-        Kind::File { size, .. } => {
+        FileKind::Folder => zip.add_directory(name, options),
+        FileKind::File { size, .. } => {
             let options =
                 options.compression_level(Some(LEVEL)).large_file(*size > ZIP32_BYTES_MAX);
             zip.start_file(name, options)
         }
-        Kind::Link { target } => {
+        FileKind::Link { target } => {
             zip.add_symlink(name, decode_path(target).unwrap_or_default().display(), options)
         }
-        Kind::Special => Ok(()),
+        FileKind::Special => Ok(()),
     }?)
 }

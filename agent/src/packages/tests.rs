@@ -10,7 +10,7 @@ use super::{
     *,
 };
 use crate::{
-    files::{self, Attributes, BLOCK, Entry, Kind, RealDisk},
+    files::{self, Attributes, BLOCK, FileKind, RealDisk, TreeEntry},
     process::launch::tests::library,
     testing::{BESIDE_SERVER, Fault, FaultyDisk},
 };
@@ -78,15 +78,15 @@ impl Scratch {
     }
 
     fn inspect(&self) -> Result<Inspection, Error> {
-        inspect(&RealDisk, &self.package, &VERSION.parse().unwrap(), &Control::default())
+        inspect(&RealDisk, &self.package, &VERSION.parse().unwrap(), &IoControl::default())
     }
 
-    fn stage(&self, disk: &dyn Disk) -> Result<Staged, Error> {
-        let control = Control::default();
+    fn stage(&self, disk: &dyn Disk) -> Result<StagedPackage, Error> {
+        let control = IoControl::default();
         let owner = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        let how = Unpack { disk, control: &control, owner };
+        let how = UnpackOptions { disk, control: &control, owner };
         let place = self.place();
-        Staged::make(&how, &self.package, "ab12", &VERSION.parse().unwrap(), &place)
+        StagedPackage::make(&how, &self.package, "ab12", &VERSION.parse().unwrap(), &place)
     }
 
     /// Writes the package anew as Windows does: with names as bytes, and without Unix modes.
@@ -106,8 +106,12 @@ impl Scratch {
     fn unpacked(&self) -> BTreeSet<String> {
         self.inspect().unwrap();
         let staged = self.stage(&RealDisk).unwrap();
-        staged.verify(&RealDisk, &Control::default()).unwrap();
-        files::walk(&staged.root, &|_| false).unwrap().iter().map(files::Found::encoded).collect()
+        staged.verify(&RealDisk, &IoControl::default()).unwrap();
+        files::walk(&staged.root, &|_| false)
+            .unwrap()
+            .iter()
+            .map(files::WalkEntry::encoded)
+            .collect()
     }
 
     fn place(&self) -> PathBuf {
@@ -158,7 +162,7 @@ fn what_an_unpacked_package_says_of_itself_makes_nobody_root() {
     let header = serde_json::json!({ "sha256": "ab12", "version": VERSION });
     let contents = scratch.place().join("CONTENTS.jsonl");
     files::write_manifest(&RealDisk, &contents, &header, &entries).unwrap();
-    let read = Staged::open(&RealDisk, &scratch.place()).unwrap().unwrap();
+    let read = StagedPackage::open(&RealDisk, &scratch.place()).unwrap().unwrap();
     assert_eq!(read.entries, staged.entries);
 }
 
@@ -180,20 +184,20 @@ fn a_good_package_is_read_through_and_unpacked() {
     let seen = scratch.inspect().unwrap();
     assert_eq!(seen.plugins, [("zip".to_owned(), VERSION.to_owned())]);
 
-    assert!(Staged::open(&RealDisk, &scratch.place()).unwrap().is_none());
+    assert!(StagedPackage::open(&RealDisk, &scratch.place()).unwrap().is_none());
     let staged = scratch.stage(&RealDisk).unwrap();
     assert_eq!(staged.root, scratch.place());
-    staged.verify(&RealDisk, &Control::default()).unwrap();
+    staged.verify(&RealDisk, &IoControl::default()).unwrap();
     let mode = |name: &str| {
         fs::metadata(staged.root.join("server").join(name)).unwrap().permissions().mode() & 0o7777
     };
     assert_eq!(mode("dolphindb"), 0o755, "made executable");
     assert_eq!(mode("clusterDemo/startAgent.sh"), 0o755);
     assert_eq!(mode("web/index.html"), 0o600);
-    let again = Staged::open(&RealDisk, &scratch.place()).unwrap().unwrap();
+    let again = StagedPackage::open(&RealDisk, &scratch.place()).unwrap().unwrap();
     assert_eq!(again.entries, staged.entries);
     fs::write(staged.root.join("server/web/index.html"), b"<HTML>").unwrap();
-    let error = again.verify(&RealDisk, &Control::default()).unwrap_err();
+    let error = again.verify(&RealDisk, &IoControl::default()).unwrap_err();
     assert!(error.to_string().contains("index.html"), "{error}");
     assert_eq!(list_names(&RealDisk, &scratch.package).unwrap().len(), 5, "folders are not files");
     let read = |name, max| read_file(&RealDisk, &scratch.package, name, max).unwrap();
@@ -417,11 +421,11 @@ fn unpacking_fails_cleanly_at_every_operation_and_can_be_repeated() {
         let disk = FaultyDisk::new(&trash, Fault::Crash(at));
         assert!(scratch.stage(&disk).is_err());
         disk.lose_power().unwrap();
-        let found = Staged::open(&RealDisk, &scratch.place()).unwrap();
+        let found = StagedPackage::open(&RealDisk, &scratch.place()).unwrap();
         if let Some(found) = found {
-            found.verify(&RealDisk, &Control::default()).unwrap();
+            found.verify(&RealDisk, &IoControl::default()).unwrap();
         }
-        scratch.stage(&disk).unwrap().verify(&RealDisk, &Control::default()).unwrap();
+        scratch.stage(&disk).unwrap().verify(&RealDisk, &IoControl::default()).unwrap();
         files::remove_tree(&RealDisk, &scratch.place()).unwrap();
     }
     let full = FaultyDisk::new(&trash, Fault::Full(500));
@@ -505,17 +509,17 @@ fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("server/plugins")).unwrap();
     let files = ["server/dolphindb", "server/libMore.so.1", "server/plugins/libOwn.so"];
-    let entry = |path: &&str| Entry {
+    let entry = |path: &&str| TreeEntry {
         path: (*path).to_owned(),
-        kind: Kind::File { size: 0, sha256: String::new() },
+        kind: FileKind::File { size: 0, sha256: String::new() },
         attributes: Attributes::default(),
     };
-    let staged = Staged {
+    let staged = StagedPackage {
         root: dir.path().to_owned(),
         version: "2.00.8.12".parse().unwrap(),
         sha256: String::new(),
         entries: files.iter().map(entry).collect(),
-        quick: crate::files::QuickBySha256::new(),
+        quick: crate::files::Blake3BySha256::new(),
     };
     let write = |file: &str, needs: &[u8]| {
         fs::write(dir.path().join(file), library(needs)).unwrap();

@@ -6,16 +6,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::packages::{ArchiveEntry, EntryKind, Invalid};
+use grayfin_proto::packages::{ArchiveEntry, EntryKind, InvalidPackage};
 use grayfin_types::DdbVersion;
 use rustix::fs::{AtFlags, CWD, IFlags, Mode, OFlags, StatxFlags, ioctl_getflags};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{
-        Attributes, Compared, Comparison, Control, Digests, Disk, Entry, Error as FilesError, Kind,
-        ManifestError, New, Owners, QuickBySha256, below, create_dir_durably, encode_path,
-        read_manifest, remove_tree, rename_durably, volumes::mount_id, write_manifest,
+        Attributes, Blake3BySha256, CompareOptions, ComparisonResult, Digests, Disk,
+        Error as FilesError, FileKind, IoControl, ManifestError, NewEntry, OwnerPolicy, TreeEntry,
+        below, create_dir_durably, encode_path, read_manifest, remove_tree, rename_durably,
+        volumes::mount_id, write_manifest,
     },
     packages::{BINARY, Error, TOP, open_package},
 };
@@ -30,13 +31,12 @@ const FOLDER_MODE: u32 = 0o755;
 /// Mode of every link.
 const LINK_MODE: u32 = 0o777;
 
-/// How to unpack.
 #[derive(Debug)]
-pub struct Unpack<'a> {
+pub struct UnpackOptions<'a> {
     /// Where to.
     pub disk: &'a dyn Disk,
     /// Stop flag, progress and pace.
-    pub control: &'a Control,
+    pub control: &'a IoControl,
     /// User and group that the files get.
     pub owner: (u32, u32),
 }
@@ -45,10 +45,10 @@ pub struct Unpack<'a> {
 /// entries below `target`, parents first, and their quicker digests. Files are durable when this returns; a failure leaves
 /// what there is for the caller to remove.
 fn unpack(
-    how: &Unpack<'_>,
+    how: &UnpackOptions<'_>,
     package: &Path,
     target: &Path,
-) -> Result<(Vec<Entry>, QuickBySha256), Error> {
+) -> Result<(Vec<TreeEntry>, Blake3BySha256), Error> {
     let metadata = std::fs::metadata(package).map_err(FilesError::at("look at", package))?;
     let mut archive = open_package(how.disk, package)?;
     let safe = archive.entries().to_vec();
@@ -61,12 +61,12 @@ fn unpack(
         ..Attributes::default()
     };
     let top = target.join(TOP);
-    let (mut entries, mut quick) = (Vec::new(), QuickBySha256::new());
+    let (mut entries, mut quick) = (Vec::new(), Blake3BySha256::new());
     for (folder, mode) in folders(&safe) {
         let path = below(&top, &folder);
         how.disk.create_dir(&path, FOLDER_MODE).map_err(FilesError::at("create", &path))?;
         let path = encode_path(&below(Path::new(TOP), &folder));
-        entries.push(Entry { path, kind: Kind::Folder, attributes: attributes(mode) });
+        entries.push(TreeEntry { path, kind: FileKind::Folder, attributes: attributes(mode) });
     }
     for entry in safe.iter().filter(|entry| entry.kind != EntryKind::Folder) {
         let path = top.join(&entry.path);
@@ -74,10 +74,10 @@ fn unpack(
         if let EntryKind::Link(target) = &entry.kind {
             let attributes = attributes(LINK_MODE);
             how.disk
-                .make(New::Link(target), &path, &attributes, Owners::WhereAllowed)
+                .make(NewEntry::Link(target), &path, &attributes, OwnerPolicy::WhereAllowed)
                 .map_err(FilesError::at("create", &path))?;
-            let kind = Kind::Link { target: encode_path(target) };
-            entries.push(Entry { path: name, kind, attributes });
+            let kind = FileKind::Link { target: encode_path(target) };
+            entries.push(TreeEntry { path: name, kind, attributes });
             continue;
         }
         let file = how.disk.create_file(&path, 0o600).map_err(FilesError::at("create", &path))?;
@@ -92,10 +92,10 @@ fn unpack(
         how.disk.sync_file(&file, &path).map_err(FilesError::at("make durable", &path))?;
         let (sha256, quicker) = hasher.finish();
         quick.insert(sha256.clone(), quicker);
-        let kind = Kind::File { size: entry.bytes, sha256 };
-        entries.push(Entry { path: name, kind, attributes });
+        let kind = FileKind::File { size: entry.bytes, sha256 };
+        entries.push(TreeEntry { path: name, kind, attributes });
     }
-    for entry in entries.iter().rev().filter(|e| e.kind == Kind::Folder) {
+    for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
         let path = entry.relative().map_or_else(|| target.to_path_buf(), |p| target.join(p));
         set(how.disk, &path, &entry.attributes)?;
         how.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
@@ -129,7 +129,7 @@ fn folders(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
 }
 
 fn set(disk: &dyn Disk, path: &Path, attributes: &Attributes) -> Result<(), FilesError> {
-    disk.set_attributes(path, attributes, Owners::WhereAllowed)
+    disk.set_attributes(path, attributes, OwnerPolicy::WhereAllowed)
         .map_err(FilesError::at("set owner and mode of", path))
 }
 
@@ -158,19 +158,19 @@ const LABEL_MAX: usize = 4_096;
 /// The manifest's name.
 const CONTENTS: &str = "CONTENTS.jsonl";
 
-/// What is said about a staged package.
+/// The first line of a staged package's manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Header {
+struct StagedHeader {
     sha256: String,
     version: DdbVersion,
     /// Empty if an older host agent has unpacked it.
     #[serde(default)]
-    quick: QuickBySha256,
+    quick: Blake3BySha256,
 }
 
-/// A package that was unpacked as a whole.
+/// A package that is completely unpacked.
 #[derive(Debug, Clone)]
-pub struct Staged {
+pub struct StagedPackage {
     /// Its folder.
     pub root: PathBuf,
     /// The version that it claims.
@@ -178,9 +178,9 @@ pub struct Staged {
     /// SHA-256 of the zip.
     pub sha256: String,
     /// What was unpacked, as paths below the folder: `server/…`.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<TreeEntry>,
     /// The quicker digests of its files: they are read once more while the host is down.
-    pub quick: QuickBySha256,
+    pub quick: Blake3BySha256,
 }
 
 /// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own
@@ -243,14 +243,14 @@ pub fn own_folder(server_dir: &Path, prefix: &str, what: &str) -> PathBuf {
     }
 }
 
-impl Staged {
+impl StagedPackage {
     /// Opens a staged package; none if it is not there or not whole.
     pub fn open(disk: &dyn Disk, place: &Path) -> Result<Option<Self>, Error> {
         let path = place.join(CONTENTS);
         if !path.exists() {
             return Ok(None);
         }
-        match read_manifest::<Header, Entry>(disk, &path) {
+        match read_manifest::<StagedHeader, TreeEntry>(disk, &path) {
             Ok((header, mut entries, _)) => {
                 // Around an installation its owner can write all of this, and root gives files what it says: nobody
                 // gets more than a package may have.
@@ -258,7 +258,7 @@ impl Staged {
                     entry.attributes.mode &= 0o777;
                     entry.attributes.xattrs.clear();
                 }
-                let Header { version, sha256, quick } = header;
+                let StagedHeader { version, sha256, quick } = header;
                 Ok(Some(Self { root: place.to_path_buf(), version, sha256, entries, quick }))
             }
             Err(ManifestError::Files(e)) => Err(e.into()),
@@ -269,7 +269,7 @@ impl Staged {
 
     /// Unpacks a package whose SHA-256 was checked. What an interrupted attempt left is removed.
     pub fn make(
-        how: &Unpack<'_>,
+        how: &UnpackOptions<'_>,
         package: &Path,
         sha256: &str,
         version: &DdbVersion,
@@ -280,7 +280,7 @@ impl Staged {
         let partial = PathBuf::from(partial);
         remove_tree(how.disk, &partial)?;
         remove_tree(how.disk, place)?;
-        let (Header { sha256, version, quick }, entries) =
+        let (StagedHeader { sha256, version, quick }, entries) =
             Self::fill(how, package, sha256, version, &partial).inspect_err(|_| {
                 // Room is what is missing most often: give back at once what was used.
                 drop(remove_tree(how.disk, &partial));
@@ -290,33 +290,42 @@ impl Staged {
     }
 
     fn fill(
-        how: &Unpack<'_>,
+        how: &UnpackOptions<'_>,
         package: &Path,
         sha256: &str,
         version: &DdbVersion,
         partial: &Path,
-    ) -> Result<(Header, Vec<Entry>), Error> {
+    ) -> Result<(StagedHeader, Vec<TreeEntry>), Error> {
         create_dir_durably(how.disk, partial, 0o755)?;
         let (entries, quick) = unpack(how, package, partial)?;
-        let header = Header { sha256: sha256.to_owned(), version: version.clone(), quick };
+        let header = StagedHeader { sha256: sha256.to_owned(), version: version.clone(), quick };
         write_manifest(how.disk, &partial.join(CONTENTS), &header, &entries)?;
         Ok((header, entries))
     }
 
     /// Makes a comparison with the contents of its files.
-    pub fn comparison<'a>(&'a self, disk: &'a dyn Disk, control: &'a Control) -> Comparison<'a> {
-        Comparison { attributes: false, quick: Some(&self.quick), ..Comparison::new(disk, control) }
+    pub fn comparison<'a>(
+        &'a self,
+        disk: &'a dyn Disk,
+        control: &'a IoControl,
+    ) -> CompareOptions<'a> {
+        CompareOptions {
+            attributes: false,
+            quick: Some(&self.quick),
+            ..CompareOptions::new(disk, control)
+        }
     }
 
     /// Hashes everything again and fails at the first difference.
-    pub fn verify(&self, disk: &dyn Disk, control: &Control) -> Result<Compared, Error> {
+    pub fn verify(&self, disk: &dyn Disk, control: &IoControl) -> Result<ComparisonResult, Error> {
         let compared = self.comparison(disk, control).run(&self.root, &self.entries)?;
         match compared.differences.first() {
             None => Ok(compared),
-            Some(first) => {
-                Err(Invalid::unusable(&self.root, format!("unpacked, it is not whole: {first}"))
-                    .into())
-            }
+            Some(first) => Err(InvalidPackage::unusable(
+                &self.root,
+                format!("unpacked, it is not whole: {first}"),
+            )
+            .into()),
         }
     }
 }

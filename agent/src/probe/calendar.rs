@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_types::{host::NodeSpec, ids::NodeRole, why::Probe};
+use grayfin_types::{host::NodeSpec, ids::NodeRole, reason::Observed};
 use jiff::civil::{Date, date};
 
 use crate::{
     ddb::{
-        Call, Error, Value, Vector,
+        CallOptions, Error, Value, Vector,
         catalogue::{Account, GET_MARKET_CALENDAR},
-        pool::AskError,
+        pool::QueryError,
     },
     probe::Prober,
 };
@@ -19,7 +19,7 @@ const NODES_MAX: usize = 3;
 
 impl Prober {
     /// Asks the first data node that answers, this host's own before others. No upgrade depends on it.
-    pub async fn trading_days(&self, market: &str) -> Probe<BTreeSet<String>> {
+    pub async fn trading_days(&self, market: &str) -> Observed<BTreeSet<String>> {
         self.0.pool.credentials().refresh();
         let local = self.0.local().await;
         let topology = self.topology(&local).await;
@@ -27,7 +27,7 @@ impl Prober {
         let data_nodes = topology.all.iter().filter(|spec| spec.role == NodeRole::DataNode);
         let mut nodes: Vec<&NodeSpec> = data_nodes.collect();
         nodes.sort_by_key(|spec| !is_own(spec));
-        let (arguments, call) = ([Value::text(market)], Call::plain(self.0.options.probe));
+        let (arguments, call) = ([Value::text(market)], CallOptions::plain(self.0.options.probe));
         let mut why = "the cluster's data nodes are unknown".to_owned();
         for spec in nodes.into_iter().take(NODES_MAX) {
             let answer = self.0.pool.ask(spec, &GET_MARKET_CALENDAR, &arguments, &call).await;
@@ -35,13 +35,13 @@ impl Prober {
                 Ok(answer) => {
                     let days = answer.vector().map(|days| near(days, jiff::Zoned::now().date()));
                     return days.filter(|days| !days.is_empty()).map_or_else(
-                        || Probe::Unknown("it knows no trading day of this year".to_owned()),
-                        Probe::Known,
+                        || Observed::Unknown("it knows no trading day of this year".to_owned()),
+                        Observed::Known,
                     );
                 }
                 Err(error) => error,
             };
-            why = words(&error);
+            why = describe_error(&error);
             if error.call().is_some_and(Error::is_missing_right) {
                 // As a problem of this host it would stand against upgrades.
                 let credentials = self.0.pool.credentials();
@@ -51,11 +51,11 @@ impl Prober {
                 break;
             }
         }
-        Probe::Unknown(why)
+        Observed::Unknown(why)
     }
 }
 
-fn words(error: &AskError) -> String {
+fn describe_error(error: &QueryError) -> String {
     match error.call() {
         Some(error) if error.is_unknown_function() => {
             "this version has no trading calendars, 2.00.9 is the first one with them".to_owned()
@@ -63,7 +63,7 @@ fn words(error: &AskError) -> String {
         Some(error) if error.is_missing_right() => {
             format!("the account `probe` may not call `{GET_MARKET_CALENDAR}`: {error}")
         }
-        Some(_) | None => error.words(),
+        Some(_) | None => error.describe(),
     }
 }
 

@@ -6,31 +6,32 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{calling::chain, documents::Text};
+use grayfin_proto::{client::error_chain, documents::DecodedText};
 use grayfin_types::{
     NodeAlias,
     cluster::{
-        ChunkFacts, ClusterFacts, ClusterNode, DEFAULT_ELECTION_TICK, ListWanted, RaftGroup,
+        BaselineRequest, ChunkFacts, ClusterFacts, ClusterNode, DEFAULT_ELECTION_TICK, RaftGroup,
         ZoneFacts,
     },
     host::NodeSpec,
     ids::NodeRole,
     known_problems::SettingsFacts,
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::{
     ddb::{
-        Call, Error, Table, Value, Vector,
+        CallOptions, Error, Table, Value, Vector,
         catalogue::{
             self, Account, GET_CLUSTER_NODES_CFG, GET_CLUSTER_PERF, GET_DATANODE_RESTART_INTERVAL,
             GET_SETTING, LOAD_CLUSTER_NODES_CONFIGS,
         },
-        pool::{AskError, Lease, Pool},
+        pool::{Pool, PooledConnection, QueryError},
     },
-    host::config_files::{BadLine, Configured, Nodes, Properties},
+    host::config_files::{BadLine, ConfiguredNodes, DdbConfig, Properties},
     probe::{
-        Prober, chunks::ScanInput, fact, live_config::GROUP_KEYS, node::Answer, surroundings, uses,
+        Prober, chunks::ScanInput, environment, fact, features, live_config::GROUP_KEYS,
+        node::NodeResponse,
     },
 };
 
@@ -59,7 +60,11 @@ impl Prober {
     /// Looks at the whole cluster: every controller's word on the leader, the leader's view of all
     /// nodes, and a direct probe of each node from here. With `chunks` a scan is made where its
     /// ration allows one; its age tells. It compares the chunks with a list from before a rollout, if one is given.
-    pub async fn cluster_facts(&self, chunks: bool, list: Option<&ListWanted>) -> ClusterFacts {
+    pub async fn cluster_facts(
+        &self,
+        chunks: bool,
+        list: Option<&BaselineRequest>,
+    ) -> ClusterFacts {
         let facts = self.look_at_cluster(chunks, list, SCAN_WAIT, CFG_AGE_MAX).await;
         self.with_progress(facts).await
     }
@@ -67,7 +72,7 @@ impl Prober {
     pub(super) async fn look_at_cluster(
         &self,
         chunks: bool,
-        list: Option<&ListWanted>,
+        list: Option<&BaselineRequest>,
         scan_wait: Duration,
         cfg_age: Duration,
     ) -> ClusterFacts {
@@ -80,21 +85,21 @@ impl Prober {
         let mut from = self.ask_leader(&leader, &topology.all, &local.configured, cfg_age).await;
 
         // The live configuration may have more controllers than this host's file.
-        if let Probe::Known(listed) = &from.listed {
+        if let Observed::Known(listed) = &from.listed {
             let live = controllers_of(listed).len();
             if live > controllers.len() {
                 leader = votes.leader(live);
-                if let Probe::Unknown(why) = &leader {
+                if let Observed::Unknown(why) = &leader {
                     from = FromLeader::unknown(why);
                 }
             }
         }
         let nodes = match merged(&from) {
-            Probe::Known(nodes) => Probe::Known(self.probed(nodes).await),
-            Probe::Unknown(why) => Probe::Unknown(why),
+            Observed::Known(nodes) => Observed::Known(self.probed(nodes).await),
+            Observed::Unknown(why) => Observed::Unknown(why),
         };
         let chunks = match (&leader, &nodes) {
-            (Probe::Known(alias), Probe::Known(nodes)) if chunks => {
+            (Observed::Known(alias), Observed::Known(nodes)) if chunks => {
                 self.scan(alias, nodes, &from, list, scan_wait).await
             }
             _ => self.0.scanner.last(),
@@ -120,8 +125,8 @@ impl Prober {
             zones: from.zones,
             reliability_level: small(&from.reliability),
             recovery_wait_ms: match &from.recovery_wait {
-                Probe::Known(wait) => Probe::Known(floor(wait)),
-                Probe::Unknown(why) => Probe::Unknown(why.clone()),
+                Observed::Known(wait) => Observed::Known(floor(wait)),
+                Observed::Unknown(why) => Observed::Unknown(why.clone()),
             },
             restart_interval_s: from.restart_interval,
             election_tick: from.election_tick,
@@ -148,7 +153,7 @@ impl Prober {
             let answer = prober.answer_of(&spec).await;
             let answers = answers(&answer, up);
             // Versions before 2.00.7 list the leading controller alone: the others' own answers count.
-            let up = up.unwrap_or_else(|| answers == Probe::Known(true));
+            let up = up.unwrap_or_else(|| answers == Observed::Known(true));
             ClusterNode { up, answers, version: answer.version, spec }
         });
         asked.await
@@ -160,12 +165,12 @@ impl Prober {
         leader: &NodeAlias,
         nodes: &[ClusterNode],
         from: &FromLeader,
-        list: Option<&ListWanted>,
+        list: Option<&BaselineRequest>,
         wait: Duration,
-    ) -> Probe<ChunkFacts> {
+    ) -> Observed<ChunkFacts> {
         let Some(spec) = nodes.iter().map(|node| &node.spec).find(|spec| spec.alias == *leader)
         else {
-            return Probe::Unknown(format!(
+            return Observed::Unknown(format!(
                 "the leader `{leader}` is not in its own list of nodes"
             ));
         };
@@ -191,7 +196,7 @@ impl Prober {
 
 /// Tells whether replicas on a node count: it is a data node that can be counted on.
 fn keeps_replicas(node: &ClusterNode) -> bool {
-    node.spec.role == NodeRole::DataNode && node.up && node.answers == Probe::Known(true)
+    node.spec.role == NodeRole::DataNode && node.up && node.answers == Observed::Known(true)
 }
 
 fn place(node: &ClusterNode) -> (NodeAlias, String) {
@@ -214,18 +219,18 @@ fn short_of_memory(row: &PerfRow) -> Option<String> {
 
 /// Whether a node can be counted on: it answers, and does not say that it is not ready. If its own word on that cannot
 /// be read, it is enough that the leader counts it as `up`.
-fn answers(answer: &Answer, up: Option<bool>) -> Probe<bool> {
+fn answers(answer: &NodeResponse, up: Option<bool>) -> Observed<bool> {
     match &answer.ready {
-        Probe::Unknown(_) if answer.answered && up == Some(true) => Probe::Known(true),
-        ready @ (Probe::Known(_) | Probe::Unknown(_)) => ready.clone(),
+        Observed::Unknown(_) if answer.answered && up == Some(true) => Observed::Known(true),
+        ready @ (Observed::Known(_) | Observed::Unknown(_)) => ready.clone(),
     }
 }
 
-fn small(value: &Probe<u64>) -> Probe<u32> {
+fn small(value: &Observed<u64>) -> Observed<u32> {
     match value {
-        Probe::Known(number) => u32::try_from(*number)
-            .map_or_else(|_| Probe::Unknown(format!("{number} is too large")), Probe::Known),
-        Probe::Unknown(why) => Probe::Unknown(why.clone()),
+        Observed::Known(number) => u32::try_from(*number)
+            .map_or_else(|_| Observed::Unknown(format!("{number} is too large")), Observed::Known),
+        Observed::Unknown(why) => Observed::Unknown(why.clone()),
     }
 }
 
@@ -255,34 +260,41 @@ pub(super) struct PerfRow {
 }
 
 /// Asks for the nodes of the live configuration.
-async fn nodes(lease: &mut Lease<'_>, call: &Call) -> Result<Nodes, String> {
+async fn nodes(
+    lease: &mut PooledConnection<'_>,
+    call: &CallOptions,
+) -> Result<ConfiguredNodes, String> {
     let answer = lease.function(&GET_CLUSTER_NODES_CFG, &[], call).await;
-    listed(&answer.map_err(|e| chain(&e))?)
+    listed(&answer.map_err(|e| error_chain(&e))?)
 }
 
 /// The same on a connection that was kept: where a site has `enableAuditLog` on, each new one is three lines there.
-pub(super) async fn nodes_of(pool: &Pool, spec: &NodeSpec, call: &Call) -> Result<Nodes, String> {
+pub(super) async fn nodes_of(
+    pool: &Pool,
+    spec: &NodeSpec,
+    call: &CallOptions,
+) -> Result<ConfiguredNodes, String> {
     let answer = pool.ask(spec, &GET_CLUSTER_NODES_CFG, &[], call).await;
-    listed(&answer.map_err(|e| e.words())?)
+    listed(&answer.map_err(|e| e.describe())?)
 }
 
-fn listed(answer: &Value) -> Result<Nodes, String> {
-    let lines = answer.vector().map(Vector::words).unwrap_or_default();
+fn listed(answer: &Value) -> Result<ConfiguredNodes, String> {
+    let lines = answer.vector().map(Vector::to_strings).unwrap_or_default();
     let lines = lines.iter().map(String::as_str);
-    Nodes::from_lines("getClusterNodesCfg()", lines).map_err(|bad| bad.to_string())
+    ConfiguredNodes::from_lines("getClusterNodesCfg()", lines).map_err(|bad| bad.to_string())
 }
 
 /// Asks for the live `cluster.cfg`. The inner error says why the answer cannot be used.
 async fn cluster_cfg(
-    lease: &mut Lease<'_>,
-    call: &Call,
+    lease: &mut PooledConnection<'_>,
+    call: &CallOptions,
 ) -> Result<Result<Properties, String>, String> {
     let answer = match lease.function(&LOAD_CLUSTER_NODES_CONFIGS, &[], call).await {
         Ok(answer) => answer,
-        Err(error) if error.is_unreadable() => return Ok(Err(chain(&error))),
-        Err(error) => return Err(chain(&error)),
+        Err(error) if error.is_unreadable() => return Ok(Err(error_chain(&error))),
+        Err(error) => return Err(error_chain(&error)),
     };
-    let lines = answer.vector().map(Vector::words).unwrap_or_default();
+    let lines = answer.vector().map(Vector::to_strings).unwrap_or_default();
     let text: Vec<&str> =
         lines.iter().map(String::as_str).filter(|line| !line.trim().is_empty()).collect();
     Ok(understood(text.join("\n")))
@@ -291,7 +303,7 @@ async fn cluster_cfg(
 /// Reads what can be understood of it. The cluster runs with all of its lines, also with those that are no settings.
 /// Only one that may name a Raft group leaves open what must stay up, and then no host goes down.
 fn understood(text: String) -> Result<Properties, String> {
-    let text = Text { text, guessed: false };
+    let text = DecodedText { text, guessed: false };
     let (cfg, bad) = Properties::read("loadClusterNodesConfigs()", &text);
     let names_a_group = |bad: &&BadLine| {
         let line = bad.line.and_then(|line| text.text.lines().nth(line.checked_sub(1)?));
@@ -306,8 +318,8 @@ fn understood(text: String) -> Result<Properties, String> {
 /// Asks for every node's state. To be called on the leader alone, never on several controllers at
 /// the same time: versions before 3.00.3.3 can hang then. None if the answer cannot be read.
 async fn perf(
-    lease: &mut Lease<'_>,
-    call: &Call,
+    lease: &mut PooledConnection<'_>,
+    call: &CallOptions,
     known: &[NodeSpec],
 ) -> Result<Option<Vec<PerfRow>>, String> {
     let answer = match lease.function(&GET_CLUSTER_PERF, &[Value::bool(true)], call).await {
@@ -315,7 +327,7 @@ async fn perf(
         Err(error) if matches!(error, Error::Form { .. }) || error.is_unknown_function() => {
             return Ok(None);
         }
-        Err(error) => return Err(chain(&error)),
+        Err(error) => return Err(error_chain(&error)),
     };
     let table = answer.table().ok_or("`getClusterPerf` answered no table")?;
     // A row that cannot be read is a new kind of node, or a configured one that then counts as down.
@@ -360,42 +372,46 @@ fn perf_row(table: &Table, at: usize, known: &[NodeSpec]) -> Result<PerfRow, Str
 /// Asks the leader for a running value. Null means that the key is not set, or that the account may
 /// not see it: if the file on this host sets it, that is the second.
 async fn setting(
-    lease: &mut Lease<'_>,
-    call: &Call,
+    lease: &mut PooledConnection<'_>,
+    call: &CallOptions,
     key: &str,
     file: &Properties,
     default: u64,
-) -> Probe<u64> {
+) -> Observed<u64> {
     let answer = lease.function(&GET_SETTING, &[Value::text(key)], call).await;
-    number_of(answer.map_err(AskError::Call), key, file, default)
+    number_of(answer.map_err(QueryError::Call), key, file, default)
 }
 
 fn number_of(
-    answer: Result<Value, AskError>,
+    answer: Result<Value, QueryError>,
     key: &str,
     file: &Properties,
     default: u64,
-) -> Probe<u64> {
+) -> Observed<u64> {
     match answer {
         Ok(value) if value.is_null() => match file.get(key) {
-            None => Probe::Known(default),
-            Some(text) => Probe::Unknown(format!(
+            None => Observed::Known(default),
+            Some(text) => Observed::Unknown(format!(
                 "`controller.cfg` has `{key}={text}`, but the leading controller does not tell the running value"
             )),
         },
         Ok(value) => {
             let number = value.vector().and_then(|v| v.integer(0));
             number.and_then(|n| u64::try_from(n).ok()).map_or_else(
-                || Probe::Unknown(format!("the leading controller's `{key}` is not a number")),
-                Probe::Known,
+                || Observed::Unknown(format!("the leading controller's `{key}` is not a number")),
+                Observed::Known,
             )
         }
-        Err(error) => Probe::Unknown(error.words()),
+        Err(error) => Observed::Unknown(error.describe()),
     }
 }
 
 /// The election tick only stretches a wait. Where the leader does not tell it, this host's file or the default will do.
-async fn election_tick(lease: &mut Lease<'_>, call: &Call, file: &Properties) -> u64 {
+async fn election_tick(
+    lease: &mut PooledConnection<'_>,
+    call: &CallOptions,
+    file: &Properties,
+) -> u64 {
     let told = setting(lease, call, ELECTION_TICK, file, DEFAULT_ELECTION_TICK).await;
     let configured = || file.get(ELECTION_TICK)?.parse().ok();
     told.known().copied().or_else(configured).unwrap_or(DEFAULT_ELECTION_TICK)
@@ -404,8 +420,8 @@ async fn election_tick(lease: &mut Lease<'_>, call: &Call, file: &Properties) ->
 /// The zones of the cluster's data nodes, each with its own replication factor; none where no data node is in
 /// one. Every zone must have a factor, so one that has none in sight is unknown.
 async fn zones(
-    lease: &mut Lease<'_>,
-    call: &Call,
+    lease: &mut PooledConnection<'_>,
+    call: &CallOptions,
     rows: &[PerfRow],
     file: &Properties,
 ) -> Result<Vec<ZoneFacts>, String> {
@@ -421,11 +437,11 @@ async fn zones(
         let key = if name.is_empty() { FACTOR.to_owned() } else { format!("{name}.{FACTOR}") };
         // The manual does not say whether a zone's own key is told; this host's controller has the same.
         let factor = match setting(lease, call, &key, file, 0).await {
-            Probe::Known(0) => {
+            Observed::Known(0) => {
                 Err(format!("`{key}` is not set, though data nodes are in that zone"))
             }
-            Probe::Known(factor) => Ok(factor),
-            Probe::Unknown(why) => file.get(&key).and_then(|text| text.parse().ok()).ok_or(why),
+            Observed::Known(factor) => Ok(factor),
+            Observed::Unknown(why) => file.get(&key).and_then(|text| text.parse().ok()).ok_or(why),
         };
         let replicas = u32::try_from(factor?).map_err(|error| format!("`{key}`: {error}"))?;
         zones.push(ZoneFacts { name: name.to_owned(), replicas, data_nodes });
@@ -438,16 +454,16 @@ impl Prober {
     pub(super) async fn live_settings(&self) -> Result<LiveSettings, String> {
         let (leader, limit) = (self.leader().await?, self.0.options.probe);
         let lease = self.0.pool.take(&leader, Account::Probe, limit).await;
-        let mut lease = lease.map_err(|error| error.words())?;
-        let (cfg, _) = self.live_cfg(&mut lease, &Call::urgent(limit)).await?;
+        let mut lease = lease.map_err(|error| error.describe())?;
+        let (cfg, _) = self.live_cfg(&mut lease, &CallOptions::urgent(limit)).await?;
         Ok(LiveSettings { groups: raft_groups(&cfg)?, pairs: cfg.pairs() })
     }
 
     /// The live `cluster.cfg` or its fallback, and whether it can be taken for all settings and not just the Raft groups.
     async fn live_cfg(
         &self,
-        lease: &mut Lease<'_>,
-        call: &Call,
+        lease: &mut PooledConnection<'_>,
+        call: &CallOptions,
     ) -> Result<(Properties, bool), String> {
         let why = match cluster_cfg(lease, call).await? {
             Ok(cfg) => return Ok((cfg, true)),
@@ -468,11 +484,11 @@ impl Prober {
 /// There may be very many. So this is no urgent call: a controller has one worker for those, and if that is busy it
 /// can take nodes for dead.
 async fn recovery_tasks(
-    lease: &mut Lease<'_>,
+    lease: &mut PooledConnection<'_>,
     limit: Duration,
 ) -> Result<(u64, Vec<(NodeAlias, u64)>), String> {
-    let answer = lease.script(&catalogue::recovery_tasks(), &Call::plain(limit)).await;
-    let answer = answer.map_err(|e| chain(&e))?;
+    let answer = lease.script(&catalogue::recovery_tasks(), &CallOptions::plain(limit)).await;
+    let answer = answer.map_err(|e| error_chain(&e))?;
     let table = answer.table().ok_or("`getRecoveryTaskStatus` answered no table")?;
     let (mut open, mut to) = (0_u64, BTreeMap::new());
     for at in 0..table.rows {
@@ -541,42 +557,42 @@ pub(super) struct ClusterCfg {
 
 /// What only the leader knows.
 pub(super) struct FromLeader {
-    pub(crate) nodes: Probe<Vec<PerfRow>>,
+    pub(crate) nodes: Observed<Vec<PerfRow>>,
     /// The leader's table cannot be read, so `nodes` is empty: each node's own answer counts.
     lacks_table: bool,
     /// The live `cluster.nodes`.
-    pub(super) listed: Probe<Vec<NodeSpec>>,
-    pub(super) factor: Probe<u64>,
+    pub(super) listed: Observed<Vec<NodeSpec>>,
+    pub(super) factor: Observed<u64>,
     pub(super) zones: Vec<ZoneFacts>,
-    reliability: Probe<u64>,
-    recovery_wait: Probe<u64>,
-    restart_interval: Probe<u64>,
-    pub(super) election_tick: Probe<u64>,
-    pub(super) recovery_tasks: Probe<u64>,
+    reliability: Observed<u64>,
+    recovery_wait: Observed<u64>,
+    restart_interval: Observed<u64>,
+    pub(super) election_tick: Observed<u64>,
+    pub(super) recovery_tasks: Observed<u64>,
     pub(super) copies_to: Vec<(NodeAlias, u64)>,
-    pub(super) raft_groups: Probe<Vec<RaftGroup>>,
-    pub(super) settings: Probe<SettingsFacts>,
+    pub(super) raft_groups: Observed<Vec<RaftGroup>>,
+    pub(super) settings: Observed<SettingsFacts>,
     /// Data nodes replicate to or from another cluster.
-    replicates: Probe<bool>,
+    replicates: Observed<bool>,
 }
 
 impl FromLeader {
     pub(super) fn unknown(why: &str) -> Self {
         Self {
-            nodes: Probe::Unknown(why.to_owned()),
+            nodes: Observed::Unknown(why.to_owned()),
             lacks_table: false,
-            listed: Probe::Unknown(why.to_owned()),
-            factor: Probe::Unknown(why.to_owned()),
+            listed: Observed::Unknown(why.to_owned()),
+            factor: Observed::Unknown(why.to_owned()),
             zones: Vec::new(),
-            reliability: Probe::Unknown(why.to_owned()),
-            recovery_wait: Probe::Unknown(why.to_owned()),
-            restart_interval: Probe::Unknown(why.to_owned()),
-            election_tick: Probe::Unknown(why.to_owned()),
-            recovery_tasks: Probe::Unknown(why.to_owned()),
+            reliability: Observed::Unknown(why.to_owned()),
+            recovery_wait: Observed::Unknown(why.to_owned()),
+            restart_interval: Observed::Unknown(why.to_owned()),
+            election_tick: Observed::Unknown(why.to_owned()),
+            recovery_tasks: Observed::Unknown(why.to_owned()),
             copies_to: Vec::new(),
-            raft_groups: Probe::Unknown(why.to_owned()),
-            settings: Probe::Unknown(why.to_owned()),
-            replicates: Probe::Unknown(why.to_owned()),
+            raft_groups: Observed::Unknown(why.to_owned()),
+            settings: Observed::Unknown(why.to_owned()),
+            replicates: Observed::Unknown(why.to_owned()),
         }
     }
 }
@@ -593,7 +609,7 @@ impl Prober {
     }
 
     async fn recovery_wait_ms(&self) -> Option<u64> {
-        let (leader, call) = (self.leader().await.ok()?, Call::urgent(self.0.options.probe));
+        let (leader, call) = (self.leader().await.ok()?, CallOptions::urgent(self.0.options.probe));
         let key = [Value::text(RECOVERY_WAIT)];
         let answer = self.0.pool.ask(&leader, &GET_SETTING, &key, &call).await;
         let file = &self.0.local().await.configured.controller_cfg;
@@ -603,14 +619,14 @@ impl Prober {
     /// Asks the leader for what only it knows, one question after the other on one connection.
     async fn ask_leader(
         &self,
-        leader: &Probe<NodeAlias>,
+        leader: &Observed<NodeAlias>,
         nodes: &[NodeSpec],
-        configured: &Configured,
+        configured: &DdbConfig,
         cfg_age: Duration,
     ) -> FromLeader {
         let spec = match leader {
-            Probe::Known(alias) => nodes.iter().find(|node| &node.alias == alias),
-            Probe::Unknown(why) => return FromLeader::unknown(why),
+            Observed::Known(alias) => nodes.iter().find(|node| &node.alias == alias),
+            Observed::Unknown(why) => return FromLeader::unknown(why),
         };
         let Some(spec) = spec else {
             return FromLeader::unknown("the leader is not among the configured controllers");
@@ -619,9 +635,9 @@ impl Prober {
         let lease = self.0.pool.take(spec, Account::Probe, self.0.options.probe).await;
         let mut lease = match lease {
             Ok(lease) => lease,
-            Err(error) => return FromLeader::unknown(&error.words()),
+            Err(error) => return FromLeader::unknown(&error.describe()),
         };
-        let call = Call::urgent(self.0.options.probe);
+        let call = CallOptions::urgent(self.0.options.probe);
         let file = &configured.controller_cfg;
         let listed = self::nodes(&mut lease, &call).await;
         let known = listed.as_ref().map_or(nodes, |listed| &listed.nodes);
@@ -634,16 +650,18 @@ impl Prober {
         let (factor, zones) = match zones(&mut lease, &call, rows, file).await {
             // Only the table tells which nodes are in which zone.
             Ok(zones) if lacks_table && file.pairs().iter().any(|(key, _)| is_of_zone(key)) => {
-                (Probe::Unknown("`getClusterPerf` answered no table".to_owned()), zones)
+                (Observed::Unknown("`getClusterPerf` answered no table".to_owned()), zones)
             }
             Ok(zones) if zones.is_empty() => (plain, zones),
-            Ok(zones) => (Probe::Known(zones.iter().map(|it| u64::from(it.replicas)).sum()), zones),
-            Err(why) => (Probe::Unknown(why), Vec::new()),
+            Ok(zones) => {
+                (Observed::Known(zones.iter().map(|it| u64::from(it.replicas)).sum()), zones)
+            }
+            Err(why) => (Observed::Unknown(why), Vec::new()),
         };
         let reliability = setting(&mut lease, &call, "dfsReplicaReliabilityLevel", file, 0).await;
         let recovery_wait = setting(&mut lease, &call, RECOVERY_WAIT, file, 0).await;
         let (restart_interval, _) = self.restart_interval(spec, file).await;
-        let election_tick = Probe::Known(election_tick(&mut lease, &call, file).await);
+        let election_tick = Observed::Known(election_tick(&mut lease, &call, file).await);
         let digest = listed.as_ref().ok().and_then(|nodes| nodes.digest.known().cloned());
         let sign = (spec.alias.clone(), digest);
         let cfg = self.cluster_cfg(&mut lease, &call, sign, cfg_age).await;
@@ -651,18 +669,18 @@ impl Prober {
             let why = || format!("`{LOAD_CLUSTER_NODES_CONFIGS}` has no readable answer");
             is_whole.then_some(cfg).ok_or_else(why)
         });
-        let settings = whole.clone().map(|cfg| surroundings::cluster_settings(cfg, known));
-        let replicates = fact(whole.map(uses::replicates));
+        let settings = whole.clone().map(|cfg| environment::cluster_settings(cfg, known));
+        let replicates = fact(whole.map(features::replicates));
         // Last: if a busy leader answers late, the connection is lost for this question alone.
         let (recovery_tasks, copies_to) = match recovery_tasks(&mut lease, call.deadline).await {
-            Ok((open, to)) => (Probe::Known(open), to),
-            Err(why) => (Probe::Unknown(why), Vec::new()),
+            Ok((open, to)) => (Observed::Known(open), to),
+            Err(why) => (Observed::Unknown(why), Vec::new()),
         };
         FromLeader {
             nodes: fact(nodes),
             lacks_table,
             listed: match lacks_table {
-                true => Probe::Known(known.to_vec()),
+                true => Observed::Known(known.to_vec()),
                 false => fact(listed.map(|nodes| nodes.nodes)),
             },
             factor,
@@ -685,14 +703,14 @@ impl Prober {
         &self,
         controller: &NodeSpec,
         file: &Properties,
-    ) -> (Probe<u64>, bool) {
-        let (pool, call) = (&self.0.pool, Call::urgent(self.0.options.probe));
+    ) -> (Observed<u64>, bool) {
+        let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
         let is_missing = match pool
             .ask(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call)
             .await
         {
             Ok(value) => match value.integer().and_then(|seconds| u64::try_from(seconds).ok()) {
-                Some(seconds) => return (Probe::Known(seconds), true),
+                Some(seconds) => return (Observed::Known(seconds), true),
                 None => false,
             },
             Err(error) => error.call().is_some_and(Error::is_unknown_function),
@@ -706,8 +724,8 @@ impl Prober {
     /// The live `cluster.cfg`, as told lately or now.
     async fn cluster_cfg(
         &self,
-        lease: &mut Lease<'_>,
-        call: &Call,
+        lease: &mut PooledConnection<'_>,
+        call: &CallOptions,
         sign: (NodeAlias, Option<String>),
         age: Duration,
     ) -> Result<(Properties, bool), String> {
@@ -729,16 +747,18 @@ impl Prober {
 
 /// Every node of the live list with the leader's word on it; without a list the leader's table is
 /// the list.
-fn merged(from: &FromLeader) -> Probe<Vec<(NodeSpec, Option<bool>)>> {
+fn merged(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
     let rows = match &from.nodes {
-        Probe::Known(rows) => rows,
-        Probe::Unknown(why) => return Probe::Unknown(why.clone()),
+        Observed::Known(rows) => rows,
+        Observed::Unknown(why) => return Observed::Unknown(why.clone()),
     };
     let listed = match &from.listed {
-        Probe::Known(listed) => listed,
+        Observed::Known(listed) => listed,
         // A right may be missing for the list; the problem is reported by itself.
-        Probe::Unknown(_) => {
-            return Probe::Known(rows.iter().map(|row| (row.spec.clone(), Some(row.up))).collect());
+        Observed::Unknown(_) => {
+            return Observed::Known(
+                rows.iter().map(|row| (row.spec.clone(), Some(row.up))).collect(),
+            );
         }
     };
     let up = |spec: &NodeSpec| {
@@ -758,7 +778,7 @@ fn merged(from: &FromLeader) -> Probe<Vec<(NodeSpec, Option<bool>)>> {
             nodes.push((row.spec.clone(), Some(row.up)));
         }
     }
-    Probe::Known(nodes)
+    Observed::Known(nodes)
 }
 
 // ----
@@ -773,7 +793,7 @@ pub(super) struct Votes {
 
 impl Votes {
     /// The alias that a majority of the configured controllers names.
-    pub(super) fn leader(&self, configured: usize) -> Probe<NodeAlias> {
+    pub(super) fn leader(&self, configured: usize) -> Observed<NodeAlias> {
         let mut counts: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
         for (_, vote) in &self.all {
             if let Ok(alias) = vote {
@@ -784,7 +804,7 @@ impl Votes {
         if let Some((alias, count)) = best
             && *count * 2 > configured
         {
-            return Probe::Known((*alias).clone());
+            return Observed::Known((*alias).clone());
         }
         let said: Vec<String> = self
             .all
@@ -794,7 +814,7 @@ impl Votes {
                 Err(why) => format!("`{}`: {why}", spec.alias),
             })
             .collect();
-        Probe::Unknown(format!(
+        Observed::Unknown(format!(
             "no majority of the {configured} configured controllers names the same leader ({})",
             said.join("; ")
         ))
@@ -808,11 +828,11 @@ impl Prober {
         let controllers = controllers_of(&self.topology(&local).await.all);
         let votes = self.votes(&controllers).await;
         match votes.leader(controllers.len()) {
-            Probe::Known(alias) => {
+            Observed::Known(alias) => {
                 let found = controllers.into_iter().find(|spec| spec.alias == alias);
                 found.ok_or_else(|| format!("the leader `{alias}` is not configured here"))
             }
-            Probe::Unknown(why) => Err(why),
+            Observed::Unknown(why) => Err(why),
         }
     }
 

@@ -1,30 +1,30 @@
 //! What steps ask of DolphinDB: start data nodes, flush caches. Each is sent once, on a
 //! fresh connection; whether it took effect without an answer is said, never guessed.
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias,
     host::{NodeSpec, ProcessState},
     ids::NodeRole,
-    rule::broken,
-    temporary_settings::Effect,
-    why::Probe,
+    reason::Observed,
+    rule::mutant_active,
+    temporary_settings::TemporarySetting,
 };
 use tokio::time::Instant;
 
 use crate::{
     ddb::{
-        Call, Tag, Value, Vector,
+        CallOptions, RedirectTag, Value, Vector,
         catalogue::{
             self, Account, CHECKPOINT_HA_MVCC, FLUSH_COMPUTE_NODE_MEM_CACHE, FLUSH_OLAP_CACHE,
             FLUSH_PKEY_CACHE, FLUSH_TSDB_CACHE, Function, GET_HA_MVCC_RAFT_GROUPS, RESUME_RECOVERY,
             SET_DATANODE_RESTART_INTERVAL, START_DATA_NODE, SUSPEND_RECOVERY,
         },
-        pool::AskError,
+        pool::QueryError,
     },
     probe::{
-        Applied, OwnController, Prober,
-        memory::{self, Pending},
+        Applied, LocalController, Prober,
+        memory::{self, PendingTransactions},
     },
 };
 
@@ -114,8 +114,8 @@ impl Prober {
     pub async fn flush_caches(&self, spec: &NodeSpec) -> Result<Vec<String>, CommandError> {
         let version = self.version_of(spec).await;
         let has = |function: &Function| match &version {
-            Ok(Probe::Known(version)) => function.exists_in(version),
-            Ok(Probe::Unknown(_)) | Err(_) => function.since.is_none(),
+            Ok(Observed::Known(version)) => function.exists_in(version),
+            Ok(Observed::Unknown(_)) | Err(_) => function.since.is_none(),
         };
         let flushes = FLUSHES.into_iter().filter(|f| f.on.has(spec.role) && has(f));
         let mut commands: Vec<(&Function, Vec<Value>)> = flushes.map(|f| (f, vec![])).collect();
@@ -139,11 +139,11 @@ impl Prober {
     /// The Raft groups of MVCC tables that a node is in. Where it does not tell them, nothing is written out
     /// for them: its next start takes longer, and loses nothing.
     async fn mvcc_groups(&self, spec: &NodeSpec) -> Vec<i32> {
-        let call = Call::urgent(self.0.options.probe);
+        let call = CallOptions::urgent(self.0.options.probe);
         let answer = match self.0.pool.ask(spec, &GET_HA_MVCC_RAFT_GROUPS, &[], &call).await {
             Ok(answer) => answer,
             Err(error) => {
-                let (alias, reason) = (&spec.alias, error.words());
+                let (alias, reason) = (&spec.alias, error.describe());
                 tracing::warn!(%alias, %reason, "the Raft groups of MVCC tables are unknown");
                 return Vec::new();
             }
@@ -155,12 +155,17 @@ impl Prober {
 
     /// Looks for transactions of a data node that have not reached its files for good: what a stop
     /// waits for, or a start replays.
-    pub async fn pending_transactions(&self, spec: &NodeSpec) -> Result<Pending, String> {
-        let call = Call::urgent(self.0.options.probe);
+    pub async fn pending_transactions(
+        &self,
+        spec: &NodeSpec,
+    ) -> Result<PendingTransactions, String> {
+        let call = CallOptions::urgent(self.0.options.probe);
         match memory::pending_transactions(&self.0.pool, spec, &call).await {
             Ok(pending) => Ok(pending),
-            Err(AskError::Call(error)) if error.is_unknown_function() => Ok(Pending::default()),
-            Err(error) => Err(error.words()),
+            Err(QueryError::Call(error)) if error.is_unknown_function() => {
+                Ok(PendingTransactions::default())
+            }
+            Err(error) => Err(error.describe()),
         }
     }
 
@@ -174,18 +179,18 @@ impl Prober {
         self.0.pool.credentials().refresh();
         let opened = self.0.pool.open(spec, Account::Operate, self.0.options.probe).await;
         let mut lease =
-            opened.map_err(|error| CommandError::NotSent { command, why: error.words() })?;
-        let call = Call::plain(self.0.options.command);
+            opened.map_err(|error| CommandError::NotSent { command, why: error.describe() })?;
+        let call = CallOptions::plain(self.0.options.command);
         match lease.function(function, arguments, &call).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_server() => match error.tag() {
-                Some(Tag::NotLeader) => Err(CommandError::NoLeader(chain(&error))),
-                Some(_) | None => Err(CommandError::Refused { command, why: chain(&error) }),
+                Some(RedirectTag::NotLeader) => Err(CommandError::NoLeader(error_chain(&error))),
+                Some(_) | None => Err(CommandError::Refused { command, why: error_chain(&error) }),
             },
             Err(error) if error.outcome_unknown() => {
-                Err(CommandError::OutcomeUnknown { command, why: chain(&error) })
+                Err(CommandError::OutcomeUnknown { command, why: error_chain(&error) })
             }
-            Err(error) => Err(CommandError::NotSent { command, why: chain(&error) }),
+            Err(error) => Err(CommandError::NotSent { command, why: error_chain(&error) }),
         }
     }
 }
@@ -203,7 +208,7 @@ fn lacks(text: &str) -> bool {
 
 impl Prober {
     /// Looks at this host's controller. None on a host without one; an error where that is unknown.
-    pub async fn own_controller(&self) -> Result<Option<OwnController>, String> {
+    pub async fn own_controller(&self) -> Result<Option<LocalController>, String> {
         self.0.pool.credentials().refresh();
         let local = self.0.local().await;
         let own = self.topology(&local).await.own;
@@ -217,8 +222,8 @@ impl Prober {
         let process = match local.processes.state(&spec) {
             ProcessState::Running(id) => format!("{} {}", id.pid, id.start_ticks),
             ProcessState::Absent => {
-                let interval_s = Probe::Unknown(format!("`{alias}` does not run"));
-                return Ok(Some(OwnController { alias, process: None, interval_s }));
+                let interval_s = Observed::Unknown(format!("`{alias}` does not run"));
+                return Ok(Some(LocalController { alias, process: None, interval_s }));
             }
             ProcessState::Unknown(why) => {
                 return Err(format!("whether `{alias}` runs is unknown: {why}"));
@@ -227,12 +232,12 @@ impl Prober {
         let interval_s = match self.restart_interval(&spec, &local.configured.controller_cfg).await
         {
             // Then nobody asks for a change: the interlock alone keeps nodes from starting (S6).
-            (Probe::Known(seconds), false) if seconds > 0 => Probe::Unknown(format!(
+            (Observed::Known(seconds), false) if seconds > 0 => Observed::Unknown(format!(
                 "it is configured as {seconds} s, and this version cannot change it"
             )),
             (interval_s, _) => interval_s,
         };
-        Ok(Some(OwnController { alias, process: Some(process), interval_s }))
+        Ok(Some(LocalController { alias, process: Some(process), interval_s }))
     }
 
     /// Changes a setting of this host's controller, or restores it.
@@ -240,7 +245,11 @@ impl Prober {
     /// A call that nobody waits for any more may still wait in a controller that stood still, and there is no way
     /// to take it back. So it says itself until when it may begin, by the controller's own clock: half of the time
     /// in which it must have ended. When this returns, nothing of it can come any more.
-    pub async fn change_controller(&self, effect: Effect, undo: bool) -> Result<Applied, String> {
+    pub async fn change_controller(
+        &self,
+        effect: TemporarySetting,
+        undo: bool,
+    ) -> Result<Applied, String> {
         let local = self.0.local().await;
         let own = self.topology(&local).await.own;
         let spec = own.into_iter().find(|spec| spec.role == NodeRole::Controller);
@@ -249,9 +258,9 @@ impl Prober {
         let Err(error) = self.call_in_time(&spec, command, &arguments).await else {
             return Ok(Applied::Done);
         };
-        let why = format!("`{command}` on `{}`: {}", spec.alias, error.words());
+        let why = format!("`{command}` on `{}`: {}", spec.alias, error.describe());
         let Some(error) = error.call() else { return Err(why) };
-        if error.tag() == Some(Tag::NotLeader) {
+        if error.tag() == Some(RedirectTag::NotLeader) {
             return Ok(Applied::OnlyAsLeader(why));
         }
         let said = error.server_text().unwrap_or_default();
@@ -263,7 +272,10 @@ impl Prober {
         if !(error.is_unknown_function() || is_unparsed) {
             return Err(why);
         }
-        if effect == Effect::SuspendedRecovery && !undo && !self.never_copies_chunks().await {
+        if effect == TemporarySetting::SuspendedRecovery
+            && !undo
+            && !self.never_copies_chunks().await
+        {
             return Err(format!(
                 "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then start again with `--recovery allow`"
             ));
@@ -277,17 +289,17 @@ impl Prober {
         spec: &NodeSpec,
         command: &'static Function,
         arguments: &str,
-    ) -> Result<(), AskError> {
+    ) -> Result<(), QueryError> {
         let (pool, lives) = (&self.0.pool, self.0.options.effect);
         let mut lease = pool.open(spec, Account::Operate, self.0.options.probe).await?;
         let latest = catalogue::latest(command, lives / 2);
-        lease.script(&latest, &Call::plain(self.0.options.probe)).await?;
+        lease.script(&latest, &CallOptions::plain(self.0.options.probe)).await?;
         let ended = Instant::now() + lives;
-        let script = match broken("calls-expire") {
+        let script = match mutant_active("calls-expire") {
             false => catalogue::in_time(command, arguments),
             true => catalogue::whenever(command, arguments),
         };
-        let answer = lease.script(&script, &Call::plain(lives)).await;
+        let answer = lease.script(&script, &CallOptions::plain(lives)).await;
         if answer.as_ref().is_err_and(|error| !error.is_server()) {
             tokio::time::sleep_until(ended).await;
         }
@@ -295,12 +307,14 @@ impl Prober {
     }
 }
 
-fn call(effect: Effect, undo: bool) -> (&'static Function, String) {
+fn call(effect: TemporarySetting, undo: bool) -> (&'static Function, String) {
     match (effect, undo) {
-        (Effect::SuspendedRecovery, false) => (&SUSPEND_RECOVERY, String::new()),
-        (Effect::SuspendedRecovery, true) => (&RESUME_RECOVERY, String::new()),
-        (Effect::RestartInterval { .. }, false) => (&SET_DATANODE_RESTART_INTERVAL, "0".to_owned()),
-        (Effect::RestartInterval { original_s }, true) => {
+        (TemporarySetting::SuspendedRecovery, false) => (&SUSPEND_RECOVERY, String::new()),
+        (TemporarySetting::SuspendedRecovery, true) => (&RESUME_RECOVERY, String::new()),
+        (TemporarySetting::RestartInterval { .. }, false) => {
+            (&SET_DATANODE_RESTART_INTERVAL, "0".to_owned())
+        }
+        (TemporarySetting::RestartInterval { original_s }, true) => {
             let seconds = i32::try_from(original_s).unwrap_or(i32::MAX);
             (&SET_DATANODE_RESTART_INTERVAL, seconds.to_string())
         }

@@ -22,14 +22,14 @@ use tokio::{
     sync::watch,
 };
 
-use crate::host::config_files::Site;
+use crate::host::config_files::NodeAddress;
 
 /// The password that fake nodes take.
 pub(crate) const PASSWORD: &str = "right";
 
-/// What a function does.
+/// How a function of the fake node responds.
 #[derive(Debug, Clone)]
-pub(crate) enum Act {
+pub(crate) enum FakeBehaviour {
     /// Answers this.
     Value(Value),
     /// Answers this error.
@@ -55,9 +55,9 @@ pub(crate) enum Inserts {
     Hanging,
 }
 
-/// What nodes of one cluster share: the rows of all tables.
+/// The tables that the fake nodes of one cluster share.
 #[derive(Debug, Default)]
-pub(crate) struct Store {
+pub(crate) struct FakeStore {
     pub(crate) tables: Mutex<BTreeMap<String, Table>>,
     /// Databases with their engines.
     pub(crate) engines: Mutex<BTreeMap<String, String>>,
@@ -67,14 +67,14 @@ pub(crate) struct Store {
 }
 
 #[derive(Debug)]
-pub(crate) struct Fake {
+pub(crate) struct FakeNode {
     pub(crate) spec: NodeSpec,
-    acts: Mutex<BTreeMap<String, Act>>,
+    acts: Mutex<BTreeMap<String, FakeBehaviour>>,
     calls: Mutex<Vec<String>>,
     pub(crate) logins: AtomicUsize,
     pub(crate) unmodelled: Mutex<BTreeSet<String>>,
     inserts: Mutex<Inserts>,
-    pub(crate) store: Arc<Store>,
+    pub(crate) store: Arc<FakeStore>,
     /// Changed to cut every connection.
     cut: watch::Sender<u64>,
     down: watch::Sender<bool>,
@@ -98,12 +98,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap()
 }
 
-impl Fake {
+impl FakeNode {
     /// Starts a node on a free port.
-    pub(crate) async fn start(alias: &str, role: NodeRole, store: &Arc<Store>) -> Arc<Self> {
+    pub(crate) async fn start(alias: &str, role: NodeRole, store: &Arc<FakeStore>) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let spec = Site::parse(&format!("127.0.0.1:{port}:{alias}")).unwrap().spec(role);
+        let spec = NodeAddress::parse(&format!("127.0.0.1:{port}:{alias}")).unwrap().spec(role);
         let fake = Arc::new(Self {
             spec,
             acts: Mutex::default(),
@@ -139,11 +139,11 @@ impl Fake {
 
     /// Sets what a function answers; `name/1` is for calls with one argument.
     pub(crate) fn answer(&self, name: &str, value: Value) {
-        self.act(name, Act::Value(value));
+        self.act(name, FakeBehaviour::Value(value));
     }
 
     /// Sets what a function does.
-    pub(crate) fn act(&self, name: &str, act: Act) {
+    pub(crate) fn act(&self, name: &str, act: FakeBehaviour) {
         lock(&self.acts).insert(name.to_owned(), act);
     }
 
@@ -248,7 +248,7 @@ impl Fake {
     }
 }
 
-impl Host for Fake {
+impl Host for FakeNode {
     fn knows(&self, name: &str) -> bool {
         const TABLES: [&str; 8] = [
             "dropTable",
@@ -296,10 +296,10 @@ impl Host for Fake {
                 acts.get(&format!("{name}/{}", args.len())).or_else(|| acts.get(name)).cloned()
             };
             match act {
-                Some(Act::Value(value)) => return Ok(value),
-                Some(Act::Error(text)) => return Err(CallError::Error(text)),
-                Some(Act::Hang) => return std::future::pending().await,
-                Some(Act::Break) => return Err(CallError::text("BREAK")),
+                Some(FakeBehaviour::Value(value)) => return Ok(value),
+                Some(FakeBehaviour::Error(text)) => return Err(CallError::Error(text)),
+                Some(FakeBehaviour::Hang) => return std::future::pending().await,
+                Some(FakeBehaviour::Break) => return Err(CallError::text("BREAK")),
                 None => {}
             }
             let text = |at: usize| args.get(at).and_then(Value::as_str).unwrap_or_default();

@@ -8,43 +8,43 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use grayfin_proto::{calling::chain, running::wall_ms};
+use grayfin_proto::{client::error_chain, clock::wall_ms};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{
-        AgentStanding, BackupPart, HostFacts, MemoryObject, NodeFacts, NodeSpec, Problem,
+        AgentStatus, BackupPart, HostFacts, MemoryObject, NodeFacts, NodeSpec, Problem,
         ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
     plan::UpgradeMode,
-    why::Probe,
+    reason::Observed,
 };
 use tokio::task::JoinError;
 
 use crate::{
-    checks::{self, Asked, Login, Place},
-    ddb::Call,
+    checks::{self, LoginSwitch, ResolvedName, StartChecks},
+    ddb::CallOptions,
     host::{
-        NodeProcess, Running,
-        config_files::{BadLine, Configured, shared_host},
+        NodeProcess, RunningNode,
+        config_files::{BadLine, DdbConfig, shared_host},
         logs, other_tools,
-        state_folders::{Part, weigh},
+        state_folders::{BackupSource, weigh},
     },
     probe::{
-        Depth, Inner, Local, Prober, SLOW, Topology,
+        Depth, Inner, LocalFacts, Prober, SLOW, Topology,
         cluster::controllers_of,
+        environment::{self, Packages, Volumes},
         fact,
         init_script::{self, Startup},
         licence::Licence,
         memory::{self, Published},
-        node::{self, Answer, NodeSettings, Parts},
+        node::{self, BackupParts, NodeResponse, NodeSettings},
         off_thread,
-        surroundings::{self, Packages, Volumes},
     },
     process::{
         Helper, Scope,
         launch::{Launcher, Program},
-        units::{Definition, Systemctl},
+        units::{Systemctl, UnitDefinition},
     },
 };
 
@@ -56,23 +56,24 @@ use crate::{
 pub(crate) struct Cache {
     pub(super) packages: Packages,
     volumes: Volumes,
-    state: Mutex<State>,
+    state: Mutex<HostCache>,
     /// Held by the quick look that reads files. On a silent volume it hangs, and others beside it would, too.
     pub(super) reads: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Names and versions.
-type Plugins = Probe<Vec<(String, String)>>;
+type Plugins = Observed<Vec<(String, String)>>;
 
+/// Results that are reused between probes of the host.
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct HostCache {
     /// Settings by alias, with the process that they came from.
     pub(crate) settings: HashMap<String, (Option<ProcessIdentity>, NodeSettings)>,
     /// The parts of a backup, with the settings that they follow from.
-    parts: Option<(Vec<NodeSettings>, Parts)>,
+    parts: Option<(Vec<NodeSettings>, BackupParts)>,
     /// Bytes by part, as last weighed.
-    weights: HashMap<String, Probe<Option<u64>>>,
-    memory: Option<(Instant, Vec<ProcessIdentity>, Probe<Vec<MemoryObject>>)>,
+    weights: HashMap<String, Observed<Option<u64>>>,
+    memory: Option<(Instant, Vec<ProcessIdentity>, Observed<Vec<MemoryObject>>)>,
     pub(crate) published: Option<Published>,
     pub(crate) licence: Option<(Instant, Licence)>,
     /// What the account `operate` lacks, with the state of the accounts' file that it was asked with.
@@ -80,15 +81,15 @@ pub(crate) struct State {
     /// What would keep nodes from starting again, and what is worth knowing, as last looked for.
     next_start: (Vec<Problem>, Vec<Problem>),
     /// Accounts that `su` let root become, and by what it went then.
-    pub(crate) logins: HashMap<Login, (Instant, AccountsChanged)>,
+    pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountsChanged)>,
     /// The executable whose version a process of it told.
-    pub(crate) installed: Option<(surroundings::FileId, DdbVersion)>,
+    pub(crate) installed: Option<(environment::FileId, DdbVersion)>,
     /// Every plugin has a description of its own.
     plugins: Option<(Instant, Plugins)>,
 }
 
 impl Cache {
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, HostCache> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -100,11 +101,11 @@ impl Cache {
     }
 }
 
-/// What the file system says.
-struct Blocking {
+/// The facts that need blocking file IO.
+struct FileSystemFacts {
     /// Of the log of each own node: whether a controller's start marker is there, and with what error a node ended.
-    logs: Vec<(Option<Probe<bool>>, String)>,
-    installed: Probe<DdbVersion>,
+    logs: Vec<(Option<Observed<bool>>, String)>,
+    installed: Observed<DdbVersion>,
     volumes: Vec<grayfin_types::host::VolumeFacts>,
     packages: Vec<grayfin_types::host::PackageFacts>,
     backup: Vec<BackupPart>,
@@ -118,7 +119,7 @@ impl Prober {
     /// Looks at this host. A cheap look asks each own node two or three short questions on open
     /// connections and reads what was appended to the controllers' logs; all else is as it was found
     /// lately. A full look also weighs the backup and reads the package through.
-    pub async fn host_facts(&self, depth: &Depth, standing: AgentStanding) -> HostFacts {
+    pub async fn host_facts(&self, depth: &Depth, standing: AgentStatus) -> HostFacts {
         let local = self.0.local().await;
         let topology = self.topology(&local).await;
         let full = *depth != Depth::Cheap;
@@ -136,8 +137,9 @@ impl Prober {
         } else {
             NextStart::default()
         };
-        let found =
-            |one: &Running| Some((one.source.spec.alias.clone(), one.unit.as_ref()?.name.clone()));
+        let found = |one: &RunningNode| {
+            Some((one.source.spec.alias.clone(), one.unit.as_ref()?.name.clone()))
+        };
         let units: HashMap<NodeAlias, String> = next.nodes.iter().filter_map(found).collect();
         let unit = |spec: &NodeSpec| {
             let configured = || self.0.installation.units.of(spec).map(str::to_owned);
@@ -196,7 +198,7 @@ impl Prober {
             licence: licence.facts,
             plugins: blocking.plugins,
             memory,
-            settings: Probe::Known(surroundings::own_settings(&settings, &local.configured)),
+            settings: Observed::Known(environment::own_settings(&settings, &local.configured)),
             problems,
             notes: blocking.notes,
             other_tools: blocking.other_tools,
@@ -206,20 +208,20 @@ impl Prober {
     }
 
     /// Asks every own node whose process is there.
-    async fn answers(&self, local: &Local, topology: &Topology) -> Vec<Answer> {
+    async fn answers(&self, local: &LocalFacts, topology: &Topology) -> Vec<NodeResponse> {
         let things: Vec<(NodeSpec, ProcessState)> =
             topology.own.iter().map(|spec| (spec.clone(), local.processes.state(spec))).collect();
         let asked = self.each(things, |prober, (spec, process)| async move {
             if process == ProcessState::Absent {
                 prober.0.pool.forget(&spec);
-                let mut answer = Answer::unknown(spec.role, "its process is not running");
-                answer.ready = Probe::Known(false);
+                let mut answer = NodeResponse::unknown(spec.role, "its process is not running");
+                answer.ready = Observed::Known(false);
                 return answer;
             }
             prober.answer_of(&spec).await
         });
         let (mut answers, inner, local) = (asked.await, Arc::clone(&self.0), local.clone());
-        let is_whole = |it: &Answer| it.version.known().zip(it.ready.known()).is_some();
+        let is_whole = |it: &NodeResponse| it.version.known().zip(it.ready.known()).is_some();
         if answers.iter().all(|answer| !answer.answered || is_whole(answer)) {
             return answers;
         }
@@ -231,7 +233,7 @@ impl Prober {
                 };
                 let marker =
                     || inner.markers.look(&spec.alias, process, &inner.log_of(&local, spec));
-                inner.complete(answer, Some(process), || marker() == Probe::Known(true));
+                inner.complete(answer, Some(process), || marker() == Observed::Known(true));
             }
             answers
         })
@@ -240,9 +242,13 @@ impl Prober {
 
     /// The settings of every own node: as it told them since its process runs, or from the files. All are asked at the
     /// same time, for each that hangs costs its deadline.
-    pub(super) async fn settings(&self, local: &Local, topology: &Topology) -> Vec<NodeSettings> {
+    pub(super) async fn settings(
+        &self,
+        local: &LocalFacts,
+        topology: &Topology,
+    ) -> Vec<NodeSettings> {
         let one = |spec: &NodeSpec| (spec.clone(), local.clone());
-        let own: Vec<(NodeSpec, Local)> = topology.own.iter().map(one).collect();
+        let own: Vec<(NodeSpec, LocalFacts)> = topology.own.iter().map(one).collect();
         let asked = self.each(own, |prober, (spec, local)| async move {
             prober.settings_of(&spec, local.processes.of(&spec), &local.configured).await
         });
@@ -253,7 +259,7 @@ impl Prober {
         &self,
         spec: &NodeSpec,
         process: Option<&NodeProcess>,
-        configured: &Configured,
+        configured: &DdbConfig,
     ) -> NodeSettings {
         let identity = process.map(|process| process.identity.clone());
         let known = self.0.host_cache.state().settings.get(spec.alias.as_str()).cloned();
@@ -262,7 +268,7 @@ impl Prober {
         if let Some((_, known)) = known.filter(|(before, known)| known.running && fits(before)) {
             return known;
         }
-        let call = Call::urgent(self.0.options.probe);
+        let call = CallOptions::urgent(self.0.options.probe);
         let asked = match process {
             Some(_) => NodeSettings::ask(&self.0.pool, spec, process, &call).await,
             None => Err("it is not running".to_owned()),
@@ -279,10 +285,10 @@ impl Prober {
     /// look, and after a while.
     pub(super) async fn memory(
         &self,
-        local: &Local,
+        local: &LocalFacts,
         topology: &Topology,
         full: bool,
-    ) -> Probe<Vec<MemoryObject>> {
+    ) -> Observed<Vec<MemoryObject>> {
         let running: Vec<(NodeSpec, ProcessIdentity)> = topology
             .own
             .iter()
@@ -299,7 +305,7 @@ impl Prober {
             return memory.clone();
         }
         if let Err(why) = &local.processes.all {
-            return Probe::Unknown(why.clone());
+            return Observed::Unknown(why.clone());
         }
         let startup = Arc::new(self.startup().await);
         let one = |(spec, _): &(NodeSpec, _)| (spec.clone(), Arc::clone(&startup));
@@ -307,7 +313,7 @@ impl Prober {
         let lists = self.each(specs, |prober, (spec, startup)| async move {
             let limit = prober.0.options.probe;
             let provides = |kind: &str, name: &str| startup.provides(kind, name);
-            let call = Call::urgent(limit);
+            let call = CallOptions::urgent(limit);
             let asked = memory::objects(&prober.0.pool, &spec, &call, &provides);
             // Eight questions, of which the first without an answer is the last: a busy node may take a while.
             let asked = tokio::time::timeout(limit * 4, asked).await;
@@ -338,7 +344,7 @@ impl Prober {
     /// accounts has changed, and again while it is unknown.
     pub(super) async fn rights(
         &self,
-        local: &Local,
+        local: &LocalFacts,
         topology: &Topology,
         full: bool,
     ) -> Vec<Problem> {
@@ -353,7 +359,7 @@ impl Prober {
         // If no node runs, no rollout can start anyway, and other facts say so.
         let asked = if topology.own.iter().any(runs) {
             let asked = self.each(controllers_of(&topology.all), |prober, spec| async move {
-                let (pool, call) = (&prober.0.pool, Call::urgent(prober.0.options.probe));
+                let (pool, call) = (&prober.0.pool, CallOptions::urgent(prober.0.options.probe));
                 let file = &prober.0.installation.credentials_file;
                 node::missing_rights(pool, &spec, &call, file).await
             });
@@ -371,13 +377,13 @@ impl Prober {
     /// What has to be read from files, on a thread that may block.
     async fn blocking(
         &self,
-        local: &Local,
+        local: &LocalFacts,
         topology: &Topology,
-        answers: &[Answer],
+        answers: &[NodeResponse],
         settings: &[NodeSettings],
         depth: &Depth,
         next: NextStart,
-    ) -> Blocking {
+    ) -> FileSystemFacts {
         let inner = Arc::clone(&self.0);
         let (local, own, answers) = (local.clone(), topology.own.clone(), answers.to_vec());
         let (settings, depth) = (settings.to_vec(), depth.clone());
@@ -393,20 +399,20 @@ impl Prober {
     }
 
     /// It reads packages and plugins of any kind. If that panics, people read why there is no rollout.
-    fn broke_off(&self, topology: &Topology, error: &JoinError) -> Blocking {
+    fn broke_off(&self, topology: &Topology, error: &JoinError) -> FileSystemFacts {
         let why = format!("the look broke off: {error}");
         let log = |spec: &NodeSpec| {
             let marker = spec.role == NodeRole::Controller;
-            (marker.then(|| Probe::Unknown(why.clone())), String::new())
+            (marker.then(|| Observed::Unknown(why.clone())), String::new())
         };
         let subject = self.0.installation.server_dir.display().to_string();
-        Blocking {
+        FileSystemFacts {
             logs: topology.own.iter().map(log).collect(),
-            installed: Probe::Unknown(why.clone()),
+            installed: Observed::Unknown(why.clone()),
             volumes: vec![],
             packages: vec![],
             backup: vec![],
-            plugins: Probe::Unknown(why.clone()),
+            plugins: Observed::Unknown(why.clone()),
             problems: vec![Problem { code: Code::Internal, subject, detail: why }],
             notes: vec![],
             other_tools: vec![],
@@ -417,13 +423,13 @@ impl Prober {
 impl Inner {
     fn look_blocking(
         &self,
-        local: &Local,
+        local: &LocalFacts,
         own: &[NodeSpec],
-        answers: &[Answer],
+        answers: &[NodeResponse],
         settings: &[NodeSettings],
         depth: &Depth,
         next: &NextStart,
-    ) -> Blocking {
+    ) -> FileSystemFacts {
         let log = |spec: &NodeSpec| (self.start_marker(local, spec), self.last_words(local, spec));
         let logs = own.iter().map(log).collect();
         let installed = self.installed(local, own, answers);
@@ -432,8 +438,8 @@ impl Inner {
         // Whoever looks at a volume that does not answer would hang as well.
         let answers = |purpose: &str| volumes.iter().any(|it| it.purpose == purpose);
         let (packages_answer, backups_answer) =
-            (answers(surroundings::PACKAGES), answers(surroundings::BACKUPS));
-        volumes.extend(surroundings::data_volumes(settings));
+            (answers(environment::PACKAGES), answers(environment::BACKUPS));
+        volumes.extend(environment::data_volumes(settings));
         let (full, package) = match depth {
             Depth::Cheap => (false, None),
             Depth::Full { package } => (true, package.as_ref()),
@@ -447,15 +453,15 @@ impl Inner {
         problems.extend(bad);
         let parts = self.parts(settings, full);
         if full {
-            let all: Vec<Part> = parts.iter().map(|(part, _)| part.clone()).collect();
-            let checks::Found { sure: mut found, perhaps } =
+            let all: Vec<BackupSource> = parts.iter().map(|(part, _)| part.clone()).collect();
+            let checks::StartFindings { sure: mut found, perhaps } =
                 checks::obstacles(&self.installation, &all, &next.nodes, &next.asked);
             found.extend(checks::by_hand(own, &next.nodes));
             found.extend(init_script::own_lines(&self.installation, &installed, package));
             let mut notes = checks::notes(&self.installation, &all, &next.nodes);
             notes.extend(perhaps);
             notes.extend(next.tied.iter().cloned());
-            let exposed = || surroundings::exposed_backups(&self.installation);
+            let exposed = || environment::exposed_backups(&self.installation);
             notes.extend(backups_answer.then(exposed).flatten());
             self.host_cache.state().next_start = (found, notes);
         }
@@ -466,7 +472,7 @@ impl Inner {
         let plugins = self.plugins(settings, full);
         problems.extend(init_script::hidden(&self.installation, settings));
         let other_tools = other_tools::at_work(Path::new("/"), wall_ms());
-        Blocking {
+        FileSystemFacts {
             logs,
             installed,
             volumes,
@@ -480,7 +486,7 @@ impl Inner {
     }
 
     /// Looks through nodes' folders for the parts of a backup, or takes what it found last.
-    fn parts(&self, settings: &[NodeSettings], full: bool) -> Parts {
+    fn parts(&self, settings: &[NodeSettings], full: bool) -> BackupParts {
         if !full
             && let Some((known, parts)) = &self.host_cache.state().parts
             && known == settings
@@ -501,13 +507,13 @@ impl Inner {
         {
             return plugins.clone();
         }
-        let plugins = surroundings::plugins(&self.installation, settings);
+        let plugins = environment::plugins(&self.installation, settings);
         self.host_cache.state().plugins = Some((Instant::now(), plugins.clone()));
         plugins
     }
 
     /// Weighs a part, or takes what it weighed last.
-    fn weighed(&self, part: &Part, mut shown: BackupPart, full: bool) -> BackupPart {
+    fn weighed(&self, part: &BackupSource, mut shown: BackupPart, full: bool) -> BackupPart {
         if full {
             // Nothing else is held while a large folder is weighed.
             let weighed = weigh(std::slice::from_ref(part)).into_iter().next();
@@ -522,12 +528,12 @@ impl Inner {
     }
 
     /// None where the log is not expected to have one.
-    fn start_marker(&self, local: &Local, spec: &NodeSpec) -> Option<Probe<bool>> {
+    fn start_marker(&self, local: &LocalFacts, spec: &NodeSpec) -> Option<Observed<bool>> {
         if spec.role != NodeRole::Controller || self.host_cache.is_quiet(spec) {
             return None;
         }
         let Some(process) = local.processes.of(spec) else {
-            return Some(Probe::Unknown("its process is not running".to_owned()));
+            return Some(Observed::Unknown("its process is not running".to_owned()));
         };
         let log = self.log_of(local, spec);
         if logs::is_elsewhere(&log, &process.identity) {
@@ -567,8 +573,8 @@ pub(super) struct Obstacles {
 /// The nodes that run, and what was asked anew for their next start.
 #[derive(Debug, Default)]
 struct NextStart {
-    pub(crate) nodes: Vec<Running>,
-    pub(super) asked: Asked,
+    pub(crate) nodes: Vec<RunningNode>,
+    pub(super) asked: StartChecks,
     /// Units that stop with them.
     tied: Vec<Problem>,
 }
@@ -576,7 +582,7 @@ struct NextStart {
 impl Prober {
     async fn next_start(
         &self,
-        local: &Local,
+        local: &LocalFacts,
         topology: &Topology,
         settings: &[NodeSettings],
     ) -> NextStart {
@@ -586,7 +592,7 @@ impl Prober {
     }
 
     /// Names the units that systemd stops together with these nodes. The step that stops them asks again.
-    async fn tied(&self, nodes: &[Running]) -> Vec<Problem> {
+    async fn tied(&self, nodes: &[RunningNode]) -> Vec<Problem> {
         let units = nodes.iter().filter_map(|node| Some(node.unit.as_ref()?.name.clone()));
         let units: Vec<String> = units.filter(|name| !name.is_empty()).collect();
         let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
@@ -597,13 +603,13 @@ impl Prober {
     }
 
     /// The nodes that run, each with the systemd unit that would start it.
-    async fn running(&self, local: &Local, settings: &[NodeSettings]) -> Vec<Running> {
+    async fn running(&self, local: &LocalFacts, settings: &[NodeSettings]) -> Vec<RunningNode> {
         let mut all = Vec::new();
         for source in settings.iter().map(|settings| settings.source.clone()) {
             let Some(process) = local.processes.of(&source.spec) else { continue };
             let unit = self.0.installation.units.of(&source.spec);
             let unit = self.definition(source.spec.role, unit, process).await;
-            all.push(Running { source, process: process.identity.clone(), unit });
+            all.push(RunningNode { source, process: process.identity.clone(), unit });
         }
         all
     }
@@ -614,7 +620,7 @@ impl Prober {
         role: NodeRole,
         configured: Option<&str>,
         process: &NodeProcess,
-    ) -> Option<Definition> {
+    ) -> Option<UnitDefinition> {
         let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
         let limit = self.0.options.probe;
         let name = match configured {
@@ -626,12 +632,12 @@ impl Prober {
                 match found.await {
                     Ok(Ok(unit)) => unit?,
                     // It may have one: what its script would do says nothing.
-                    Ok(Err(_)) | Err(_) => return Some(Definition::default()),
+                    Ok(Err(_)) | Err(_) => return Some(UnitDefinition::default()),
                 }
             }
         };
         let told = tokio::time::timeout(limit, systemctl.definition(&name)).await.ok().flatten();
-        Some(told.unwrap_or_else(|| Definition { name, ..Definition::default() }))
+        Some(told.unwrap_or_else(|| UnitDefinition { name, ..UnitDefinition::default() }))
     }
 
     /// Says what would keep this host's nodes from starting again as they run.
@@ -657,7 +663,7 @@ impl Prober {
         let (inner, own) = (Arc::clone(&self.0), topology.own);
         let mut checks = off_thread(move || {
             let parts = node::parts(&inner.installation, &settings);
-            let parts: Vec<Part> = parts.into_iter().map(|(part, _)| part).collect();
+            let parts: Vec<BackupSource> = parts.into_iter().map(|(part, _)| part).collect();
             let found = checks::obstacles(&inner.installation, &parts, &next.nodes, &next.asked);
             let mut found = found.sure;
             found.extend(checks::by_hand(&own, &next.nodes));
@@ -696,13 +702,13 @@ impl Prober {
     }
 
     /// Asks what nodes need that run here, of a cluster with `all` these nodes.
-    pub(super) async fn asked(&self, all: &[NodeSpec], running: &[Running]) -> Asked {
+    pub(super) async fn asked(&self, all: &[NodeSpec], running: &[RunningNode]) -> StartChecks {
         let (names, others) = checks::names(all, running);
         let places = self.each(names.clone(), |prober, name| async move {
             place_of(&name, prober.0.options.probe).await
         });
         let names = names.into_iter().zip(places.await).collect();
-        let mut asked = Asked { names, others, ..Asked::default() };
+        let mut asked = StartChecks { names, others, ..StartChecks::default() };
         // Only root can become somebody else without a password.
         if rustix::process::geteuid().is_root() {
             let (installation, running) = (Arc::clone(&self.0.installation), running.to_vec());
@@ -714,7 +720,7 @@ impl Prober {
         asked
     }
 
-    async fn tried(&self, login: &Login) -> Result<(), String> {
+    async fn tried(&self, login: &LoginSwitch) -> Result<(), String> {
         let now = off_thread(accounts_changed).await;
         let known = self.0.host_cache.state().logins.get(login).cloned();
         if known.is_some_and(|(at, then)| then == now && at.elapsed() < LOGIN_AGE_MAX) {
@@ -726,7 +732,8 @@ impl Prober {
         let helper = Helper::new(Launcher::default(), Scope::new(&self.0.state_dir, &scope));
         let program = Program::new(&login.trial(), Path::new("/"));
         let program = program.with("PATH", &self.0.installation.path);
-        let ended = helper.run(&program, "", LOGIN_MAX).await.map_err(|error| chain(&error))?;
+        let ended =
+            helper.run(&program, "", LOGIN_MAX).await.map_err(|error| error_chain(&error))?;
         if !ended.succeeded() {
             let said = ended.last_words();
             return Err(if said.is_empty() { ended.status } else { said });
@@ -737,12 +744,12 @@ impl Prober {
 }
 
 /// Looks a name up, whatever it led to before.
-async fn place_of(name: &str, limit: Duration) -> Place {
+async fn place_of(name: &str, limit: Duration) -> ResolvedName {
     match tokio::time::timeout(limit, tokio::net::lookup_host((name, 0))).await {
-        Ok(Ok(found)) => Place::Here(found.map(|place| place.ip()).collect()),
+        Ok(Ok(found)) => ResolvedName::Here(found.map(|place| place.ip()).collect()),
         // The resolver's own word for a server that did not answer.
-        Ok(Err(error)) if error.to_string().contains("Temporary failure") => Place::Unknown,
-        Ok(Err(error)) => Place::Nowhere(error.to_string()),
-        Err(_) => Place::Unknown,
+        Ok(Err(error)) if error.to_string().contains("Temporary failure") => ResolvedName::Unknown,
+        Ok(Err(error)) => ResolvedName::Nowhere(error.to_string()),
+        Err(_) => ResolvedName::Unknown,
     }
 }

@@ -8,15 +8,15 @@ use std::{
 };
 
 use grayfin_proto::documents;
-use grayfin_types::{Code, DdbVersion, host::Problem, why::Probe};
+use grayfin_types::{Code, DdbVersion, host::Problem, reason::Observed};
 
 use crate::{
     config::Installation,
     files::{self, RealDisk},
     packages::{self, read_file},
     probe::{
+        environment::{TEXT_MAX, run_by, without_comments},
         node::NodeSettings,
-        surroundings::{TEXT_MAX, run_by, without_comments},
     },
 };
 
@@ -75,7 +75,7 @@ fn other(installation: &Installation, file: &Path) -> Option<PathBuf> {
 /// Names the site's own lines in the installed script: an upgrade to `target` would replace them.
 pub(super) fn own_lines(
     installation: &Installation,
-    installed: &Probe<DdbVersion>,
+    installed: &Observed<DdbVersion>,
     target: Option<&DdbVersion>,
 ) -> Option<Problem> {
     let file = installation.server_dir.join(NAME);

@@ -1,14 +1,14 @@
 //! Whom one controller takes for the leader: by `getActiveMaster`, or by two fallbacks.
 
-use grayfin_types::{NodeAlias, host::NodeSpec, why::Probe};
+use grayfin_types::{NodeAlias, host::NodeSpec, reason::Observed};
 
 use crate::{
     ddb::{
-        Call, Error, Value,
+        CallOptions, Error, Value,
         catalogue::{GET_ACTIVE_MASTER, GET_CLUSTER_PERF, IS_CONTROLLER_INITIALIZED},
-        pool::AskError,
+        pool::QueryError,
     },
-    host::config_files::Site,
+    host::config_files::NodeAddress,
     probe::{Prober, node},
 };
 
@@ -24,8 +24,8 @@ impl Prober {
                 Some(alias) => return Ok(alias),
                 None => node::answered("getActiveMaster()", &answer.excerpt()),
             },
-            Err(error) if error.is_unreadable() => error.words(),
-            Err(error) => return redirected_to(&error).ok_or_else(|| error.words()),
+            Err(error) if error.is_unreadable() => error.describe(),
+            Err(error) => return redirected_to(&error).ok_or_else(|| error.describe()),
         };
         match self.leader_in_perf(spec).await {
             Some(alias) => Ok(alias),
@@ -35,11 +35,11 @@ impl Prober {
 
     /// Reads `isLeader` of the controller's own table of nodes.
     async fn leader_in_perf(&self, spec: &NodeSpec) -> Option<NodeAlias> {
-        let Ok(Probe::Known(version)) = self.version_of(spec).await else { return None };
+        let Ok(Observed::Known(version)) = self.version_of(spec).await else { return None };
         if version.numbers() < PERF_IS_SAFE_SINCE {
             return None;
         }
-        let (all, call) = ([Value::bool(true)], Call::urgent(self.0.options.probe));
+        let (all, call) = ([Value::bool(true)], CallOptions::urgent(self.0.options.probe));
         let answer = match self.0.pool.ask_or_as_guest(spec, &GET_CLUSTER_PERF, &all, &call).await {
             Ok(answer) => answer,
             Err(error) => return redirected_to(&error),
@@ -63,10 +63,10 @@ impl Prober {
 
 /// Reads `alias` or `host:port:alias`.
 fn alias_in(text: &str) -> Option<NodeAlias> {
-    NodeAlias::new(text.trim()).ok().or_else(|| Some(Site::parse(text).ok()?.alias))
+    NodeAlias::new(text.trim()).ok().or_else(|| Some(NodeAddress::parse(text).ok()?.alias))
 }
 
 /// Returns the leader that a `<NotLeader>` names.
-fn redirected_to(error: &AskError) -> Option<NodeAlias> {
-    Some(Site::parse(error.call().and_then(Error::redirect)?).ok()?.alias)
+fn redirected_to(error: &QueryError) -> Option<NodeAlias> {
+    Some(NodeAddress::parse(error.call().and_then(Error::redirect)?).ok()?.alias)
 }

@@ -5,22 +5,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{calling::chain, outgoing};
+use grayfin_proto::{client::error_chain, dial};
 use grayfin_types::{
     Code, DdbVersion,
     host::{LicenceFacts, NodeSpec, Problem},
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::{
     config::LICENCE,
     ddb::{
-        Call, Dictionary, Error, Value,
+        CallOptions, Dictionary, Error, Value,
         catalogue::{LICENSE, LICENSE_OF},
-        pool::{AskError, Pool},
+        pool::{Pool, QueryError},
     },
-    probe::{Local, Prober, SLOW, Topology, node::NodeSettings, off_thread},
+    probe::{LocalFacts, Prober, SLOW, Topology, node::NodeSettings, off_thread},
 };
 
 /// By this file a node finds its licence server, beside the executable or in its home folder.
@@ -39,7 +39,7 @@ const LIMITS: [(&str, &str); 3] = [
 /// What is known of it.
 #[derive(Debug, Clone)]
 pub(crate) struct Licence {
-    pub(super) facts: Probe<LicenceFacts>,
+    pub(super) facts: Observed<LicenceFacts>,
     /// What is wrong with the file, beside the licence in a running node's memory.
     pub(crate) problems: Vec<Problem>,
 }
@@ -49,8 +49,8 @@ impl Licence {
     pub(super) fn against(&self, target: &DdbVersion) -> Vec<Problem> {
         let problem = |code, detail| Problem { code, subject: LICENCE.to_owned(), detail };
         let facts = match &self.facts {
-            Probe::Known(facts) => facts,
-            Probe::Unknown(why) => return vec![problem(Code::FactUnknown, why.clone())],
+            Observed::Known(facts) => facts,
+            Observed::Unknown(why) => return vec![problem(Code::FactUnknown, why.clone())],
         };
         let mut found = Vec::new();
         if facts.days_left.known().is_some_and(|days| *days <= 0) {
@@ -69,7 +69,12 @@ impl Licence {
 impl Prober {
     /// The licence, from the first own node that answers. The DolphinDB agent is asked last: it may
     /// need a login that it does not have.
-    pub(super) async fn licence(&self, local: &Local, topology: &Topology, full: bool) -> Licence {
+    pub(super) async fn licence(
+        &self,
+        local: &LocalFacts,
+        topology: &Topology,
+        full: bool,
+    ) -> Licence {
         if let Some((at, licence)) = &self.0.host_cache.state().licence
             && !full
             && at.elapsed() < SLOW
@@ -93,13 +98,13 @@ impl Prober {
         };
         let file = self.0.installation.licence_path();
         let why = "no node of this host runs that could tell it";
-        let mut licence = Licence { facts: Probe::Unknown(why.to_owned()), problems: vec![] };
+        let mut licence = Licence { facts: Observed::Unknown(why.to_owned()), problems: vec![] };
         let until = Instant::now() + ASKED_MAX;
         for spec in running {
             if Instant::now() >= until {
                 break;
             }
-            let call = Call::urgent(self.0.options.probe);
+            let call = CallOptions::urgent(self.0.options.probe);
             let server = served(spec);
             let needed = Some(file.as_path()).filter(|_| server.is_none());
             let there = match needed {
@@ -109,11 +114,11 @@ impl Prober {
             let told = match told(&self.0.pool, spec, there, &call).await {
                 Ok(told) => told,
                 Err(why) => {
-                    licence.facts = Probe::Unknown(why);
+                    licence.facts = Observed::Unknown(why);
                     continue;
                 }
             };
-            licence.facts = Probe::Known(read(&told));
+            licence.facts = Observed::Known(read(&told));
             let problem = match (server, there) {
                 (Some(settings), _) => without_server(spec, settings, &file).await,
                 (None, Some(file)) => {
@@ -139,7 +144,7 @@ impl Prober {
         file: &Path,
         in_file: &Dictionary,
         data_nodes: u64,
-        call: &Call,
+        call: &CallOptions,
     ) -> Option<Problem> {
         // Nodes may have been added while the cluster ran.
         if let Some(most) = limit(in_file, "maxNodes").filter(|most| *most < data_nodes) {
@@ -176,7 +181,7 @@ async fn without_server(
     };
     if let Some(site) = settings.get("licenseServerSite") {
         let address = site.splitn(3, ':').take(2).collect::<Vec<_>>().join(":");
-        let connected = tokio::time::timeout(SERVER_MAX, outgoing::connect(&address)).await;
+        let connected = tokio::time::timeout(SERVER_MAX, dial::connect(&address)).await;
         let why = match connected {
             Ok(Ok(_)) => return None,
             Ok(Err(error)) => error.to_string(),
@@ -233,29 +238,29 @@ async fn told(
     pool: &Pool,
     spec: &NodeSpec,
     file: Option<&Path>,
-    call: &Call,
+    call: &CallOptions,
 ) -> Result<Dictionary, String> {
     let from_file = match file.map(|file| file.display().to_string()) {
         Some(file) => {
             match pool.ask(spec, &LICENSE_OF, &[Value::text(file.as_str())], call).await {
                 Ok(answer) => Some(answer),
                 // A version that takes no file.
-                Err(AskError::Call(error)) if takes_no_argument(&error) => None,
-                Err(AskError::Call(error)) if error.is_server() => {
+                Err(QueryError::Call(error)) if takes_no_argument(&error) => None,
+                Err(QueryError::Call(error)) if error.is_server() => {
                     return Err(format!(
                         "`{}` does not accept `{file}`, which it needs for its next start: {}",
                         spec.alias,
-                        chain(&error)
+                        error_chain(&error)
                     ));
                 }
-                Err(error) => return Err(error.words()),
+                Err(error) => return Err(error.describe()),
             }
         }
         None => None,
     };
     let answer = match from_file {
         Some(answer) => answer,
-        None => pool.ask(spec, &LICENSE, &[], call).await.map_err(|error| error.words())?,
+        None => pool.ask(spec, &LICENSE, &[], call).await.map_err(|error| error.describe())?,
     };
     let licence = answer.dictionary().cloned();
     licence.ok_or_else(|| format!("`{LICENSE}` answered no dictionary"))
@@ -269,21 +274,21 @@ fn read(licence: &Dictionary) -> LicenceFacts {
     let expires = expires.ok_or_else(|| format!("`{LICENSE}` tells no expiry date"));
     let version = licence.place("version").filter(|at| !licence.values.is_null(*at));
     let version_cap = match version.map(|at| licence.values.str(at)) {
-        None => Probe::Known(None),
-        Some(Some(text)) => Probe::Known(Some(text.to_owned())),
-        Some(None) => Probe::Unknown(format!("`{LICENSE}` has a version that is no text")),
+        None => Observed::Known(None),
+        Some(Some(text)) => Observed::Known(Some(text.to_owned())),
+        Some(None) => Observed::Unknown(format!("`{LICENSE}` has a version that is no text")),
     };
     let product = licence.word("productKey").unwrap_or_default().trim().to_ascii_uppercase();
     match expires {
         Ok(date) => LicenceFacts {
-            expires: Probe::Known(date.strftime("%Y.%m.%d").to_string()),
-            days_left: Probe::Known((date - jiff::Zoned::now().date()).get_days().into()),
+            expires: Observed::Known(date.strftime("%Y.%m.%d").to_string()),
+            days_left: Observed::Known((date - jiff::Zoned::now().date()).get_days().into()),
             version_cap,
             product,
         },
         Err(why) => LicenceFacts {
-            expires: Probe::Unknown(why.clone()),
-            days_left: Probe::Unknown(why),
+            expires: Observed::Unknown(why.clone()),
+            days_left: Observed::Unknown(why),
             version_cap,
             product,
         },

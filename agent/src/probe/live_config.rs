@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_proto::documents::Text;
+use grayfin_proto::documents::DecodedText;
 use grayfin_types::{host::NodeSpec, ids::NodeRole};
 
 use crate::{
-    ddb::{Call, Error, Value, Vector, catalogue::GET_SETTING, pool::AskError},
+    ddb::{CallOptions, Error, Value, Vector, catalogue::GET_SETTING, pool::QueryError},
     host::config_files::Properties,
     probe::Prober,
 };
@@ -50,25 +50,28 @@ impl Prober {
             // One host may be down or starting: the other members name its groups.
             let is_away = |it: &Error| !it.is_unreadable();
             if silent.len() > 1 || !error.call().is_some_and(is_away) {
-                return Err(format!("`{}`: {}", spec.alias, error.words()));
+                return Err(format!("`{}`: {}", spec.alias, error.describe()));
             }
         }
         if !any {
             return Err("no data node tells its Raft groups".to_owned());
         }
         let text = pairs.iter().map(|(key, value)| [key, "=", value, "\n"].concat()).collect();
-        Ok(Properties::read("cluster.cfg", &Text { text, guessed: false }).0)
+        Ok(Properties::read("cluster.cfg", &DecodedText { text, guessed: false }).0)
     }
 
     async fn group_settings(
         &self,
         spec: &NodeSpec,
-    ) -> Result<Vec<(&'static str, String)>, AskError> {
-        let (mut found, call) = (Vec::new(), Call::urgent(self.0.options.probe));
+    ) -> Result<Vec<(&'static str, String)>, QueryError> {
+        let (mut found, call) = (Vec::new(), CallOptions::urgent(self.0.options.probe));
         for (_, key) in GROUP_KEYS {
             let value = self.0.pool.ask(spec, &GET_SETTING, &[Value::text(key)], &call).await?;
             if !value.is_null() {
-                found.push((key, value.vector().map(Vector::words).unwrap_or_default().join(",")));
+                found.push((
+                    key,
+                    value.vector().map(Vector::to_strings).unwrap_or_default().join(","),
+                ));
             }
         }
         Ok(found)

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::ToSocketAddrs};
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias,
     host::{MemoryObject, NodeSpec, ProcessIdentity},
@@ -11,13 +11,13 @@ use grayfin_types::{
 
 use crate::{
     ddb::{
-        Call, Table, Value, Vector,
+        CallOptions, Table, Value, Vector,
         catalogue::{
             self, FILTER_ENGINE_STAT, FILTER_STREAMING_STAT, Function, GET_LOADED_PLUGINS,
             GET_RECENT_JOBS, GET_REDO_LOG_GC_STAT, GET_SCHEDULED_JOBS, GET_SETTING,
             GET_STREAM_ENGINE_STAT, GET_STREAM_TABLES, GET_STREAMING_STAT, OBJS,
         },
-        pool::{AskError, Pool},
+        pool::{Pool, QueryError},
     },
     probe::{Prober, Topology, init_script::Startup, node, off_thread},
 };
@@ -29,9 +29,9 @@ const JOBS_MAX: i32 = 10_000;
 /// Stream tables that are asked about at once.
 pub(super) const TABLES_AT_ONCE: usize = 200;
 
-/// What one node holds.
+/// The objects that a node would lose in a restart.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct InMemoryState {
     pub(super) objects: Vec<MemoryObject>,
     /// It says nothing of its subscriptions: others have to be asked.
     hides_subscriptions: bool,
@@ -42,14 +42,14 @@ pub(super) struct Held {
 pub(super) async fn objects(
     pool: &Pool,
     spec: &NodeSpec,
-    call: &Call,
+    call: &CallOptions,
     provides: &(dyn Fn(&str, &str) -> bool + Sync),
-) -> Result<Held, String> {
-    let mut list = List { spec, provides, objects: Vec::new() };
+) -> Result<InMemoryState, String> {
+    let mut list = ObjectCollector { spec, provides, objects: Vec::new() };
     let ask = |function: &'static Function, arguments: Vec<Value>| async move {
         pool.ask(spec, function, &arguments, call).await
     };
-    let failed = |function: &Function, error: AskError| unknown(spec, function, &error);
+    let failed = |function: &Function, error: QueryError| unknown(spec, function, &error);
 
     let shared = ask(&OBJS, vec![Value::bool(true)]).await.map_err(|e| failed(&OBJS, e))?;
     let shared = table(&OBJS, &shared)?;
@@ -95,7 +95,7 @@ pub(super) async fn objects(
             list.add("plugin", names_where(plugins, "plugin", |_| true));
         }
         // Versions before it have no way to tell; the installed ones are compared anyway.
-        Err(AskError::Call(error)) if error.is_unknown_function() => {}
+        Err(QueryError::Call(error)) if error.is_unknown_function() => {}
         Err(error) => return Err(failed(&GET_LOADED_PLUGINS, error)),
     }
     list.add("batch_job", running_jobs(pool, spec, call).await?);
@@ -105,16 +105,16 @@ pub(super) async fn objects(
         "scheduled_job",
         names_where(table(&GET_SCHEDULED_JOBS, &jobs)?, "jobId", |_| true),
     );
-    Ok(Held { objects: list.finish()?, hides_subscriptions })
+    Ok(InMemoryState { objects: list.finish()?, hides_subscriptions })
 }
 
 /// Says why the list is unknown. It names the query and quotes the answer: an operator may have to vouch for it.
-fn unknown(spec: &NodeSpec, function: &Function, error: &AskError) -> String {
+fn unknown(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
     // `shared=true` is called as `true`; an argument without a value is left out.
     let argument = function.arguments.split_once('=').map_or("", |(_, value)| value);
     let mut why = node::unreadable(&format!("{function}({argument})"), error);
     if error.call().is_some_and(|error| error.excerpt().is_some()) {
-        why = format!("{why}; {}", error.words());
+        why = format!("{why}; {}", error.describe());
     }
     format!("`{function}` on `{}`: {why}", spec.alias)
 }
@@ -124,7 +124,7 @@ fn unknown(spec: &NodeSpec, function: &Function, error: &AskError) -> String {
 async fn without_orca(
     pool: &Pool,
     spec: &NodeSpec,
-    call: &Call,
+    call: &CallOptions,
     (filter, stat): (&'static Function, &'static Function),
     answer: &Value,
     names: fn(&Value) -> Vec<String>,
@@ -143,7 +143,12 @@ async fn without_orca(
 
 /// Tells whether `getStreamingStat` failed because the node publishes nothing: by the error's code, or else by the
 /// setting that turns publishing on.
-async fn publishes_nothing(pool: &Pool, spec: &NodeSpec, call: &Call, error: &AskError) -> bool {
+async fn publishes_nothing(
+    pool: &Pool,
+    spec: &NodeSpec,
+    call: &CallOptions,
+    error: &QueryError,
+) -> bool {
     let Some(error) = error.call().filter(|error| error.is_server()) else { return false };
     if error.is_streaming_off() {
         return true;
@@ -154,11 +159,15 @@ async fn publishes_nothing(pool: &Pool, spec: &NodeSpec, call: &Call, error: &As
 }
 
 /// The ids of batch jobs that have not ended. The node chooses them; if it cannot, they are chosen here.
-async fn running_jobs(pool: &Pool, spec: &NodeSpec, call: &Call) -> Result<Vec<String>, String> {
+async fn running_jobs(
+    pool: &Pool,
+    spec: &NodeSpec,
+    call: &CallOptions,
+) -> Result<Vec<String>, String> {
     let failed = |error| unknown(spec, &GET_RECENT_JOBS, &error);
     match pool.run(spec, &catalogue::running_jobs(), call).await {
         Ok(Value::Scalar(ids) | Value::Vector(ids)) => {
-            return Ok(ids.words().into_iter().filter(|id| !id.is_empty()).collect());
+            return Ok(ids.to_strings().into_iter().filter(|id| !id.is_empty()).collect());
         }
         Err(error) if !error.is_unreadable() => return Err(failed(error)),
         Ok(_) | Err(_) => {}
@@ -175,17 +184,21 @@ async fn running_jobs(pool: &Pool, spec: &NodeSpec, call: &Call) -> Result<Vec<S
 }
 
 /// Tells whether a node has stream tables, loaded or on disk, or subscriptions to those of others.
-pub(super) async fn has_streams(pool: &Pool, spec: &NodeSpec, call: &Call) -> Result<bool, String> {
+pub(super) async fn has_streams(
+    pool: &Pool,
+    spec: &NodeSpec,
+    call: &CallOptions,
+) -> Result<bool, String> {
     let failed = |name: &Function, why: String| format!("`{name}` on `{}`: {why}", spec.alias);
     let tables = match pool.ask(spec, &GET_STREAM_TABLES, &[Value::int(0)], call).await {
         Ok(value) => table(&GET_STREAM_TABLES, &value)?.rows,
         Err(error) if error.is_unreadable() => {
             let shared = pool.ask(spec, &OBJS, &[Value::bool(true)], call).await;
-            let shared = shared.map_err(|error| failed(&OBJS, error.words()))?;
+            let shared = shared.map_err(|error| failed(&OBJS, error.describe()))?;
             let shared = table(&OBJS, &shared)?;
             names_where(shared, "name", |at| is_text(shared, "type", at, "REALTIME")).len()
         }
-        Err(error) => return Err(failed(&GET_STREAM_TABLES, error.words())),
+        Err(error) => return Err(failed(&GET_STREAM_TABLES, error.describe())),
     };
     if tables > 0 {
         return Ok(true);
@@ -196,7 +209,7 @@ pub(super) async fn has_streams(pool: &Pool, spec: &NodeSpec, call: &Call) -> Re
             Ok(workers.and_then(Value::table).is_some_and(|workers| workers.rows > 0))
         }
         Err(error) if publishes_nothing(pool, spec, call, &error).await => Ok(false),
-        Err(error) => Err(failed(&GET_STREAMING_STAT, error.words())),
+        Err(error) => Err(failed(&GET_STREAMING_STAT, error.describe())),
     }
 }
 
@@ -220,7 +233,7 @@ async fn of_groups(
     pool: &Pool,
     spec: &NodeSpec,
     names: &[String],
-    call: &Call,
+    call: &CallOptions,
 ) -> Result<BTreeSet<String>, String> {
     let names: Vec<&String> = names.iter().filter(|name| is_plain(name)).collect();
     let mut found = BTreeSet::new();
@@ -228,12 +241,12 @@ async fn of_groups(
         let script = catalogue::groups_of_tables(names);
         let groups = match pool.run(spec, &script, call).await {
             Ok(groups) => groups,
-            Err(AskError::Call(error)) if error.is_server() => {
-                let (alias, reason) = (&spec.alias, chain(&error));
+            Err(QueryError::Call(error)) if error.is_server() => {
+                let (alias, reason) = (&spec.alias, error_chain(&error));
                 tracing::warn!(%alias, %reason, "whether a Raft group keeps a stream table is unknown");
                 continue;
             }
-            Err(error) => return Err(format!("`{}`: {}", spec.alias, error.words())),
+            Err(error) => return Err(format!("`{}`: {}", spec.alias, error.describe())),
         };
         let group = |at| groups.vector().and_then(|groups| groups.integer(at));
         let kept = names.iter().enumerate().filter(|(at, _)| group(*at).is_some_and(|id| id > 0));
@@ -244,14 +257,14 @@ async fn of_groups(
 
 /// Transactions of a data node that have not reached its files for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Pending {
+pub struct PendingTransactions {
     /// Those still to be written out.
     pub flush: u64,
     /// The oldest one still to be written out, where the node tells it.
     pub oldest: Option<i64>,
 }
 
-impl Pending {
+impl PendingTransactions {
     /// Tells whether everything that was to be written out at `before` has been since. Under load
     /// there are always newer ones: an engine writes out all that it holds at once, so the rest has
     /// gone with the oldest.
@@ -267,10 +280,10 @@ impl Pending {
 pub(super) async fn pending_transactions(
     pool: &Pool,
     spec: &NodeSpec,
-    call: &Call,
-) -> Result<Pending, AskError> {
+    call: &CallOptions,
+) -> Result<PendingTransactions, QueryError> {
     let value = pool.ask(spec, &GET_REDO_LOG_GC_STAT, &[], call).await?;
-    let Some(table) = value.table() else { return Ok(Pending::default()) };
+    let Some(table) = value.table() else { return Ok(PendingTransactions::default()) };
     let numbers = |name: &str| {
         let column = table.column(name);
         let rows = (0..table.rows).map(move |at| column.and_then(|column| column.integer(at)));
@@ -279,20 +292,19 @@ pub(super) async fn pending_transactions(
     let sum = |name: &str| {
         numbers(name).into_iter().filter_map(|count| u64::try_from(count).ok()).sum::<u64>()
     };
-    Ok(Pending {
+    Ok(PendingTransactions {
         flush: sum("numOfTxnPendingFlush"),
         oldest: numbers("minTidPendingFlush").into_iter().min(),
     })
 }
 
-/// Collects objects.
-struct List<'a> {
+struct ObjectCollector<'a> {
     spec: &'a NodeSpec,
     provides: &'a (dyn Fn(&str, &str) -> bool + Sync),
     objects: Vec<MemoryObject>,
 }
 
-impl List<'_> {
+impl ObjectCollector<'_> {
     /// Adds what only the startup script makes again.
     fn add(&mut self, kind: &str, names: Vec<String>) {
         for name in names {
@@ -370,9 +382,9 @@ fn engine_names(stat: &Value) -> Vec<String> {
 // Subscriptions of nodes that do not tell them: from 3.00.5 on a node that publishes nothing, which is the default, says
 // nothing of streaming at all. Those that publish name their subscribers.
 
-/// What a publishing node says of one subscriber.
+/// One subscriber, as the publishing node lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Row {
+struct SubscriberRow {
     /// `host:port`.
     subscriber: String,
     /// As the subscriber itself would name it: `host:port:alias/table/action`.
@@ -388,7 +400,7 @@ impl Prober {
     pub(super) async fn with_subscriptions(
         &self,
         topology: &Topology,
-        held: Vec<Held>,
+        held: Vec<InMemoryState>,
         running: &[(NodeSpec, ProcessIdentity)],
         startup: &Startup,
         full: bool,
@@ -440,14 +452,14 @@ impl Prober {
         Ok(off_thread(move || of_these(&silent, rows)).await)
     }
 
-    async fn subscribers(&self, spec: &NodeSpec) -> Result<Vec<Row>, AskError> {
-        let call = Call::urgent(self.0.options.probe);
+    async fn subscribers(&self, spec: &NodeSpec) -> Result<Vec<SubscriberRow>, QueryError> {
+        let call = CallOptions::urgent(self.0.options.probe);
         let account = GET_STREAMING_STAT.account_on(spec.role);
         let mut lease = self.0.pool.take(spec, account, call.deadline).await?;
         let told = lease.function(&GET_STREAMING_STAT, &[], &call).await;
         // With every host asking, a large cluster would keep thousands of connections.
         lease.close();
-        match told.map_err(AskError::Call) {
+        match told.map_err(QueryError::Call) {
             Ok(told) => {
                 let tables = told.dictionary().and_then(|tables| tables.value("pubTables"));
                 Ok(tables.and_then(Value::table).map(|it| rows(spec, it)).unwrap_or_default())
@@ -461,7 +473,7 @@ impl Prober {
     }
 }
 
-fn rows(publisher: &NodeSpec, tables: &Table) -> Vec<Row> {
+fn rows(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow> {
     let word = |name: &str, at| tables.column(name).and_then(|column| column.word(at));
     let site = format!("{}:{}:{}", publisher.address, publisher.port, publisher.alias);
     let of_row = |at| {
@@ -469,7 +481,7 @@ fn rows(publisher: &NodeSpec, tables: &Table) -> Vec<Row> {
         let actions = word("actions", at).unwrap_or_default();
         // One action, or `[one,other]`.
         let actions = actions.trim_matches(['[', ']']).split(',').map(str::trim);
-        let row = |action| Row {
+        let row = |action| SubscriberRow {
             subscriber: subscriber.to_string(),
             name: format!("{site}/{table}/{action}"),
         };
@@ -479,7 +491,7 @@ fn rows(publisher: &NodeSpec, tables: &Table) -> Vec<Row> {
 }
 
 /// Those rows whose subscriber is one of these nodes. Programs subscribe, too.
-fn of_these(nodes: &[NodeSpec], rows: Vec<Row>) -> Vec<(usize, String)> {
+fn of_these(nodes: &[NodeSpec], rows: Vec<SubscriberRow>) -> Vec<(usize, String)> {
     let places = |address: &str| -> BTreeSet<_> {
         address.to_socket_addrs().into_iter().flatten().collect()
     };
@@ -489,7 +501,7 @@ fn of_these(nodes: &[NodeSpec], rows: Vec<Row>) -> Vec<(usize, String)> {
             || (subscriber.rsplit_once(':').is_some_and(|(_, it)| it == node.port.to_string())
                 && !places(&own).is_disjoint(&places(subscriber)))
     };
-    let owner = |row: Row| {
+    let owner = |row: SubscriberRow| {
         let at = nodes.iter().position(|node| is_of(node, &row.subscriber))?;
         Some((at, row.name))
     };
@@ -499,11 +511,11 @@ fn of_these(nodes: &[NodeSpec], rows: Vec<Row>) -> Vec<(usize, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::config_files::Site;
+    use crate::host::config_files::NodeAddress;
 
     #[test]
     fn newer_transactions_do_not_keep_a_flush_from_being_done() {
-        let pending = |flush, oldest| Pending { flush, oldest };
+        let pending = |flush, oldest| PendingTransactions { flush, oldest };
         let before = pending(5, Some(100));
         assert!(!pending(5, Some(100)).is_past(&before));
         assert!(!pending(9, Some(100)).is_past(&before));
@@ -516,7 +528,7 @@ mod tests {
 
     #[test]
     fn a_subscriber_is_known_by_where_it_listens() {
-        let node = |text: &str| Site::parse(text).unwrap().spec(NodeRole::DataNode);
+        let node = |text: &str| NodeAddress::parse(text).unwrap().spec(NodeRole::DataNode);
         let texts = |texts: &[&str]| Vector::text(texts.to_vec());
         let columns = [
             ("tableName", texts(&["trades", "trades", "quotes", "quotes"])),

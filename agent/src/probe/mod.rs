@@ -1,17 +1,19 @@
 //! Looking: what is true on this host and, when this host is the observer, in its cluster.
 //!
 //! [`Prober`] gathers [`HostFacts`] and [`ClusterFacts`], and answers the single questions that steps have
-//! ([`for_steps`]). It never acts by itself; the few commands that steps need from DolphinDB (start data nodes, flush
+//! ([`node_control`]). It never acts by itself; the few commands that steps need from DolphinDB (start data nodes, flush
 //! caches) are here too, because they use the same accounts and connections.
 //!
 //! Whatever cannot be found out is unknown with a reason; unknown never means fine. Every call has a
 //! deadline, and a look as a whole ends in bounded time.
 
+mod api_check;
 mod calendar;
 mod chunks;
 pub mod cluster;
 mod commands;
-pub mod for_steps;
+mod environment;
+mod features;
 mod host;
 mod init_script;
 mod leader;
@@ -19,11 +21,9 @@ mod licence;
 mod live_config;
 mod memory;
 mod node;
+pub mod node_control;
 mod raft_groups;
 mod restarts;
-mod surroundings;
-mod trial;
-mod uses;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,54 +33,56 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::outgoing;
+use grayfin_proto::dial;
 use grayfin_types::{
     ClusterId, DdbVersion, Generation, HostId, NodeAlias,
-    cluster::{ClusterFacts, ListWanted},
-    host::{AgentStanding, HostFacts, NodeSpec, ProcessState},
+    cluster::{BaselineRequest, ClusterFacts},
+    host::{AgentStatus, HostFacts, NodeSpec, ProcessState},
     ids::NodeRole,
-    temporary_settings::Effect,
-    why::Probe,
+    reason::Observed,
+    temporary_settings::TemporarySetting,
 };
 use tokio::{
     sync::Semaphore,
     task::{JoinError, JoinSet},
 };
 
-use self::surroundings::FileId;
+use self::environment::FileId;
 use crate::{
     config::Installation,
-    ddb::{Call, Tls, accounts::Credentials, pool::Pool},
+    ddb::{CallOptions, Tls, accounts::Credentials, pool::Pool},
     files::{RealDisk, write_durably},
     host::{
         NodeProcess, Processes,
-        config_files::{self, ConfigPaths, Configured, Nodes, SeenSites, Stamp, is_here},
+        config_files::{
+            self, ConfigPaths, ConfigStamp, ConfiguredNodes, DdbConfig, SeenSites, is_here,
+        },
         logs,
     },
     ledger::Ledger,
 };
 
+pub use api_check::{Accounts, ApiCheckFailure, ApiCheckOutcome, ApiCheckResult};
 pub use commands::CommandError;
-pub use for_steps::ProbedNodes;
-pub use memory::Pending;
-pub use node::Answer;
-pub(crate) use surroundings::exposed_backups;
-pub use trial::{Accounts, Outcome, Tried, Why};
-pub(crate) use uses::OLAP;
+pub(crate) use environment::exposed_backups;
+pub(crate) use features::OLAP;
+pub use memory::PendingTransactions;
+pub use node::NodeResponse;
+pub use node_control::ProbedNodes;
 
-/// Whatever becomes of the host agent, nothing that [`Look::change_controller`] asked of the controller happens
+/// Whatever becomes of the host agent, nothing that [`FactSource::change_controller`] asked of the controller happens
 /// later than this after it was sent. A healthy one needs milliseconds.
 pub const CALL_LIVES: Duration = Duration::from_secs(10);
 
-/// The DolphinDB controller of this host, as it is now.
+/// The running DolphinDB controller of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnController {
+pub struct LocalController {
     /// Its name in the cluster.
     pub alias: NodeAlias,
     /// Names its process; none if it surely does not run.
     pub process: Option<String>,
     /// Its restart interval in seconds.
-    pub interval_s: Probe<u64>,
+    pub interval_s: Observed<u64>,
 }
 
 /// What came of changing a temporary setting, if it did not simply fail.
@@ -94,15 +96,15 @@ pub enum Applied {
     OnlyAsLeader(String),
 }
 
-/// Looks, and changes what a look alone cannot. Each look ends by itself, with unknowns where something did not
-/// answer. The link numbers the looks, and adds the machine's boot id.
-pub trait Look: Send + Sync + 'static {
+/// Probes hosts and clusters, and applies temporary settings. A probe always ends: what timed out is unknown. The
+/// caller numbers the results and adds the boot id.
+pub trait FactSource: Send + Sync + 'static {
     /// Looks at this host. With the version of a package it also hashes and reads that through, and weighs the
     /// backup (preflight).
     fn host_facts(
         &self,
         cluster: &ClusterId,
-        standing: AgentStanding,
+        standing: AgentStatus,
         package: Option<&str>,
     ) -> impl Future<Output = HostFacts> + Send;
     /// Looks at the whole cluster, as its designated observer. Scans the chunks if that is wanted, but keeps its
@@ -111,20 +113,20 @@ pub trait Look: Send + Sync + 'static {
         &self,
         cluster: &ClusterId,
         chunks: bool,
-        list: Option<&ListWanted>,
+        list: Option<&BaselineRequest>,
     ) -> impl Future<Output = ClusterFacts> + Send;
     /// Looks at this host's controller; none on a host without one. Says why that is unknown.
     fn controller(
         &self,
         cluster: &ClusterId,
-    ) -> impl Future<Output = Result<Option<OwnController>, String>> + Send;
+    ) -> impl Future<Output = Result<Option<LocalController>, String>> + Send;
     /// Makes a temporary setting on this host's controller, or restores it (S10). May be called again. Says why it
     /// could not. Returns only when nothing that it asked for can happen any more: what is done next comes behind
     /// it.
     fn change_controller(
         &self,
         cluster: &ClusterId,
-        effect: Effect,
+        effect: TemporarySetting,
         undo: bool,
     ) -> impl Future<Output = Result<Applied, String>> + Send;
     /// Asks the cluster's DolphinDB on which days a market trades: `YYYY-MM-DD`, of this year and the next.
@@ -132,12 +134,12 @@ pub trait Look: Send + Sync + 'static {
         &self,
         cluster: &ClusterId,
         market: &str,
-    ) -> impl Future<Output = Probe<BTreeSet<String>>> + Send;
+    ) -> impl Future<Output = Observed<BTreeSet<String>>> + Send;
 }
 
 /// Reads the host agent's standing from its ledger.
-pub fn standing(ledger: &Ledger, generation: Generation) -> AgentStanding {
-    ledger.state(|state| AgentStanding {
+pub fn standing(ledger: &Ledger, generation: Generation) -> AgentStatus {
+    ledger.state(|state| AgentStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         generation,
         ledger_id: ledger.id().clone(),
@@ -208,38 +210,38 @@ struct Inner {
     state_dir: PathBuf,
     options: Options,
     pool: Pool,
-    memo: Mutex<Memo>,
-    markers: logs::Markers,
+    memo: Mutex<ProbeCache>,
+    markers: logs::LogFollower,
     scanner: chunks::Scanner,
-    used: uses::Used,
+    used: features::UsageCache,
     /// `getClusterPerf` is asked once at a time.
     cluster_turn: tokio::sync::Mutex<()>,
     host_cache: host::Cache,
 }
 
-/// What is remembered between looks.
+/// Results that are reused between probes.
 #[derive(Debug)]
-struct Memo {
+struct ProbeCache {
     places: ConfigPaths,
     /// What the files said, their state then, and what had been seen here.
-    configured: Option<(Stamp, SeenSites, Arc<Configured>)>,
+    configured: Option<(ConfigStamp, SeenSites, Arc<DdbConfig>)>,
     /// Who runs here, or did: that stays true while it is down.
     seen: SeenSites,
-    live: Option<(Instant, Nodes)>,
+    live: Option<(Instant, ConfiguredNodes)>,
     /// Where nodes log, by what their processes said.
     logs: BTreeMap<NodeAlias, PathBuf>,
     cluster_cfg: Option<cluster::ClusterCfg>,
     /// What members of Raft groups had to reach, by kind and id of the group.
-    groups: BTreeMap<(String, String), raft_groups::Watch>,
+    groups: BTreeMap<(String, String), raft_groups::CatchUpTracker>,
     /// The next `startDataNode` names nodes by `host:port` first.
     starts_by_site: bool,
 }
 
-/// What is on this host now, without any question to a node.
+/// Processes and configuration of this host, found without a query to a node.
 #[derive(Debug, Clone)]
-struct Local {
+struct LocalFacts {
     processes: Processes,
-    pub(crate) configured: Arc<Configured>,
+    pub(crate) configured: Arc<DdbConfig>,
 }
 
 /// Who is in the cluster.
@@ -249,7 +251,7 @@ struct Topology {
     pub(crate) all: Vec<NodeSpec>,
     /// This host's.
     pub(crate) own: Vec<NodeSpec>,
-    pub(crate) digest: Probe<String>,
+    pub(crate) digest: Observed<String>,
     /// Processes of nodes that nobody configured.
     strangers: Vec<NodeProcess>,
 }
@@ -263,7 +265,7 @@ impl Prober {
         options: Options,
     ) -> Self {
         let credentials = Arc::new(Credentials::new(installation.credentials_file.clone()));
-        let memo = Memo {
+        let memo = ProbeCache {
             places: ConfigPaths::below(&installation.work_dir),
             configured: None,
             seen: SeenSites::new(),
@@ -280,9 +282,9 @@ impl Prober {
             state_dir,
             options,
             memo: Mutex::new(memo),
-            markers: logs::Markers::default(),
+            markers: logs::LogFollower::default(),
             scanner: chunks::Scanner::default(),
-            used: uses::Used::default(),
+            used: features::UsageCache::default(),
             cluster_turn: tokio::sync::Mutex::new(()),
             host_cache: host::Cache::default(),
         }))
@@ -311,22 +313,22 @@ impl Prober {
     }
 
     /// Works out who is in the cluster and who is this host's own.
-    async fn topology(&self, local: &Local) -> Topology {
+    async fn topology(&self, local: &LocalFacts) -> Topology {
         let configured = &local.configured;
         let (mut all, digest) = match &configured.nodes {
-            Probe::Known(Some(nodes)) => (nodes.nodes.clone(), nodes.digest.clone()),
-            Probe::Known(None) => match self.live_nodes(configured).await {
+            Observed::Known(Some(nodes)) => (nodes.nodes.clone(), nodes.digest.clone()),
+            Observed::Known(None) => match self.live_nodes(configured).await {
                 Ok(nodes) => (nodes.nodes, nodes.digest),
-                Err(why) => (vec![], Probe::Unknown(why)),
+                Err(why) => (vec![], Observed::Unknown(why)),
             },
-            Probe::Unknown(why) => (vec![], Probe::Unknown(why.clone())),
+            Observed::Unknown(why) => (vec![], Observed::Unknown(why.clone())),
         };
         configured.add_controllers(&mut all);
         let processes = &local.processes;
         let seen = |spec: &NodeSpec| processes.of(spec).is_some();
         let own: Vec<NodeSpec> =
             all.iter().filter(|s| configured.is_own(&all, s) || seen(s)).cloned().collect();
-        outgoing::keep_off(own.iter().map(|spec| spec.port));
+        dial::keep_off(own.iter().map(|spec| spec.port));
         let known = |process: &NodeProcess| {
             own.iter().any(|spec| process.alias.as_ref() == Some(&spec.alias))
         };
@@ -335,7 +337,7 @@ impl Prober {
     }
 
     /// Asks controllers for the live list of nodes, one after the other; remembers it for a while.
-    async fn live_nodes(&self, configured: &Configured) -> Result<Nodes, String> {
+    async fn live_nodes(&self, configured: &DdbConfig) -> Result<ConfiguredNodes, String> {
         if let Some((at, nodes)) = &self.0.memo().live
             && at.elapsed() < LIVE_AGE_MAX
         {
@@ -345,7 +347,7 @@ impl Prober {
         let own = configured.controller.iter();
         for site in own.chain(&configured.known_controllers) {
             let spec = site.spec(NodeRole::Controller);
-            let call = Call::urgent(self.0.options.probe);
+            let call = CallOptions::urgent(self.0.options.probe);
             match cluster::nodes_of(&self.0.pool, &spec, &call).await {
                 Ok(nodes) => {
                     self.0.memo().live = Some((Instant::now(), nodes.clone()));
@@ -383,17 +385,17 @@ impl Prober {
 }
 
 impl Inner {
-    fn memo(&self) -> MutexGuard<'_, Memo> {
+    fn memo(&self) -> MutexGuard<'_, ProbeCache> {
         self.memo.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Looks at processes and files.
-    async fn local(self: &Arc<Self>) -> Local {
+    async fn local(self: &Arc<Self>) -> LocalFacts {
         let inner = Arc::clone(self);
         off_thread(move || inner.local_blocking()).await
     }
 
-    fn local_blocking(&self) -> Local {
+    fn local_blocking(&self) -> LocalFacts {
         self.pool.credentials().refresh();
         let mut processes = Processes::look(&self.installation);
         let (places, seen, known) = {
@@ -418,7 +420,7 @@ impl Inner {
                 configured
             }
             Some(_) | None => {
-                let mut configured = Configured::load(&places);
+                let mut configured = DdbConfig::load(&places);
                 configured.believe(&places, &seen, &is_here);
                 Arc::new(configured)
             }
@@ -434,15 +436,15 @@ impl Inner {
         let log = |process: &NodeProcess| process.alias.clone().zip(process.log.clone());
         memo.logs.extend(processes.found().iter().filter_map(log));
         memo.configured = Some((stamp, seen, Arc::clone(&configured)));
-        Local { processes, configured }
+        LocalFacts { processes, configured }
     }
 }
 
 /// Takes a result for a fact.
-fn fact<T>(result: Result<T, String>) -> Probe<T> {
+fn fact<T>(result: Result<T, String>) -> Observed<T> {
     match result {
-        Ok(value) => Probe::Known(value),
-        Err(why) => Probe::Unknown(why),
+        Ok(value) => Observed::Known(value),
+        Err(why) => Observed::Unknown(why),
     }
 }
 
@@ -464,13 +466,13 @@ async fn result_of<T>(ended: Result<T, JoinError>) -> T {
 // ----
 // How the link sees what is looked at.
 
-/// The looks of all installations, for the link.
+/// The [`FactSource`] over all installations of this host.
 #[derive(Debug, Clone)]
-pub struct Looks {
+pub struct Probers {
     probers: BTreeMap<ClusterId, Prober>,
 }
 
-impl Looks {
+impl Probers {
     /// Takes the probers of all installations; there must be one for each configured cluster.
     pub fn new(probers: BTreeMap<ClusterId, Prober>) -> Self {
         Self { probers }
@@ -481,11 +483,11 @@ impl Looks {
     }
 }
 
-impl Look for Looks {
+impl FactSource for Probers {
     async fn host_facts(
         &self,
         cluster: &ClusterId,
-        standing: AgentStanding,
+        standing: AgentStatus,
         package: Option<&str>,
     ) -> HostFacts {
         let depth = match package {
@@ -500,25 +502,25 @@ impl Look for Looks {
         &self,
         cluster: &ClusterId,
         chunks: bool,
-        list: Option<&ListWanted>,
+        list: Option<&BaselineRequest>,
     ) -> ClusterFacts {
         self.prober(cluster).cluster_facts(chunks, list).await
     }
 
-    async fn controller(&self, cluster: &ClusterId) -> Result<Option<OwnController>, String> {
+    async fn controller(&self, cluster: &ClusterId) -> Result<Option<LocalController>, String> {
         self.prober(cluster).own_controller().await
     }
 
     async fn change_controller(
         &self,
         cluster: &ClusterId,
-        effect: Effect,
+        effect: TemporarySetting,
         undo: bool,
     ) -> Result<Applied, String> {
         self.prober(cluster).change_controller(effect, undo).await
     }
 
-    async fn trading_days(&self, cluster: &ClusterId, market: &str) -> Probe<BTreeSet<String>> {
+    async fn trading_days(&self, cluster: &ClusterId, market: &str) -> Observed<BTreeSet<String>> {
         self.prober(cluster).trading_days(market).await
     }
 }
@@ -529,15 +531,20 @@ impl Look for Looks {
 
 impl Inner {
     /// What the executable on disk claims, by what this host's own nodes answered.
-    fn installed(&self, local: &Local, own: &[NodeSpec], answers: &[Answer]) -> Probe<DdbVersion> {
+    fn installed(
+        &self,
+        local: &LocalFacts,
+        own: &[NodeSpec],
+        answers: &[NodeResponse],
+    ) -> Observed<DdbVersion> {
         let path = self.installation.executable_path();
-        let id = match surroundings::file_id(&path) {
+        let id = match environment::file_id(&path) {
             Ok(id) => id,
-            Err(error) => return Probe::Unknown(format!("`{}`: {error}", path.display())),
+            Err(error) => return Observed::Unknown(format!("`{}`: {error}", path.display())),
         };
         let told = own.iter().zip(answers).find_map(|(spec, answer)| {
             let pid = local.processes.of(spec)?.identity.pid;
-            let running = surroundings::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
+            let running = environment::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
             // The same inode with the same content.
             (running == id).then(|| answer.version.known().cloned()).flatten()
         });
@@ -546,8 +553,8 @@ impl Inner {
         }
         let known = self.host_cache.state().installed.clone();
         match known.or_else(|| self.kept()) {
-            Some((known, version)) if known == id => Probe::Known(version),
-            Some(_) | None => Probe::Unknown(format!(
+            Some((known, version)) if known == id => Observed::Known(version),
+            Some(_) | None => Observed::Unknown(format!(
                 "no node that runs `{}` has answered with its version",
                 path.display()
             )),
@@ -556,7 +563,7 @@ impl Inner {
 
     /// The version that a process of the same executable has told.
     fn version_of_executable(&self, pid: u32) -> Option<DdbVersion> {
-        let running = surroundings::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
+        let running = environment::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
         let known = self.host_cache.state().installed.clone();
         known.or_else(|| self.kept()).filter(|(id, _)| *id == running).map(|(_, version)| version)
     }
@@ -592,7 +599,7 @@ impl Inner {
 impl Inner {
     /// The log of a node: as its process says, or said when it last ran, or where the package's own scripts
     /// put it.
-    fn log_of(&self, local: &Local, spec: &NodeSpec) -> PathBuf {
+    fn log_of(&self, local: &LocalFacts, spec: &NodeSpec) -> PathBuf {
         if let Some(log) = local.processes.of(spec).and_then(|process| process.log.clone()) {
             return log;
         }
@@ -608,7 +615,7 @@ impl Inner {
     }
 
     /// The error with which a node without a process ended; empty if its log has none.
-    fn last_words(&self, local: &Local, spec: &NodeSpec) -> String {
+    fn last_words(&self, local: &LocalFacts, spec: &NodeSpec) -> String {
         if local.processes.state(spec) != ProcessState::Absent {
             return String::new();
         }

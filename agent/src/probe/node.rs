@@ -9,25 +9,25 @@ use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{BackupPart, NodeSpec, Problem, ProcessIdentity},
     ids::NodeRole,
+    reason::Observed,
     text::{cut, duration, millis},
-    why::Probe,
 };
 
 use crate::{
     config::Installation,
     ddb::{
-        Call, Error, Value,
+        CallOptions, Error, Value,
         catalogue::{
             Function, GET_CONFIG, GET_HOME_DIR, GET_USER_ACCESS, IS_CONTROLLER_INITIALIZED,
             IS_DATA_NODE_INITIALIZED, IS_NODE_INITIALIZED, VERSION,
         },
-        pool::{AskError, Pool},
+        pool::{Pool, QueryError},
     },
     host::{
         NodeProcess,
-        config_files::{Configured, effective},
+        config_files::{DdbConfig, effective},
         homes, logs,
-        state_folders::{InstallationSource, NodeSource, Part, find_parts},
+        state_folders::{BackupSource, InstallationSource, NodeSource, find_parts},
     },
     probe::{Inner, Prober, fact, off_thread},
     process::units::UNITS,
@@ -36,26 +36,26 @@ use crate::{
 // ----
 // Asking one node: its version, whether it is ready, and whom a controller follows.
 
-/// What a node says about itself.
+/// A node's version, readiness and leader, as it reports them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct NodeResponse {
     /// Its version.
-    pub version: Probe<DdbVersion>,
+    pub version: Observed<DdbVersion>,
     /// Whether it is ready to serve.
-    pub ready: Probe<bool>,
+    pub ready: Observed<bool>,
     /// For a controller: whom it takes for the leader.
-    pub leader: Option<Probe<NodeAlias>>,
+    pub leader: Option<Observed<NodeAlias>>,
     /// It answered, although perhaps in a form that cannot be read.
     pub answered: bool,
 }
 
-impl Answer {
+impl NodeResponse {
     /// Nothing was found out, for this reason.
     pub fn unknown(role: NodeRole, why: &str) -> Self {
-        let leader = (role == NodeRole::Controller).then(|| Probe::Unknown(why.to_owned()));
+        let leader = (role == NodeRole::Controller).then(|| Observed::Unknown(why.to_owned()));
         Self {
-            version: Probe::Unknown(why.to_owned()),
-            ready: Probe::Unknown(why.to_owned()),
+            version: Observed::Unknown(why.to_owned()),
+            ready: Observed::Unknown(why.to_owned()),
             leader,
             answered: false,
         }
@@ -64,32 +64,32 @@ impl Answer {
 
 impl Prober {
     /// Asks a node for its version, readiness and leader, now.
-    pub async fn ask(&self, spec: &NodeSpec) -> Answer {
+    pub async fn ask(&self, spec: &NodeSpec) -> NodeResponse {
         self.0.pool.credentials().refresh();
         self.answer_of(spec).await
     }
 
     /// The same within a look. Takes at most twice the deadline of a question, whatever the node does.
-    pub(super) async fn answer_of(&self, spec: &NodeSpec) -> Answer {
+    pub(super) async fn answer_of(&self, spec: &NodeSpec) -> NodeResponse {
         let limit = self.0.options.probe * 2;
         match tokio::time::timeout(limit, self.answer_unlimited(spec)).await {
             Ok(answer) => answer,
             Err(_) => {
                 let why = format!("it did not answer within {}", duration(millis(limit)));
-                Answer::unknown(spec.role, &why)
+                NodeResponse::unknown(spec.role, &why)
             }
         }
     }
 
-    async fn answer_unlimited(&self, spec: &NodeSpec) -> Answer {
+    async fn answer_unlimited(&self, spec: &NodeSpec) -> NodeResponse {
         let version = match self.version_of(spec).await {
             Ok(version) => version,
             // A node that does not even tell its version is not asked more: a hung one would cost
             // the deadline each time.
             Err(error) => {
-                let mut answer = Answer::unknown(spec.role, &error.words());
+                let mut answer = NodeResponse::unknown(spec.role, &error.describe());
                 if says_not_ready(&error) {
-                    answer.ready = Probe::Known(false);
+                    answer.ready = Observed::Known(false);
                 }
                 return answer;
             }
@@ -98,16 +98,16 @@ impl Prober {
             NodeRole::Controller => {
                 let leader = self.leader_by(spec).await;
                 let ready = self.controller_ready(spec, &leader).await;
-                Answer { version, ready, leader: Some(fact(leader)), answered: true }
+                NodeResponse { version, ready, leader: Some(fact(leader)), answered: true }
             }
             // It answers: there is nothing else that it could be ready for.
             NodeRole::DdbAgent => {
-                Answer { version, ready: Probe::Known(true), leader: None, answered: true }
+                NodeResponse { version, ready: Observed::Known(true), leader: None, answered: true }
             }
             NodeRole::DataNode | NodeRole::ComputeNode => {
                 let ready =
                     self.flag(spec, &[&IS_DATA_NODE_INITIALIZED, &IS_NODE_INITIALIZED]).await;
-                Answer { version, ready, leader: None, answered: true }
+                NodeResponse { version, ready, leader: None, answered: true }
             }
         }
     }
@@ -117,44 +117,47 @@ impl Prober {
         &self,
         spec: &NodeSpec,
         function: &Function,
-    ) -> Result<Value, AskError> {
-        let call = Call::urgent(self.0.options.probe);
+    ) -> Result<Value, QueryError> {
+        let call = CallOptions::urgent(self.0.options.probe);
         self.0.pool.ask_or_as_guest(spec, function, &[], &call).await
     }
 
     /// Asks for the version. An answer without one is unknown, and no error.
-    pub(super) async fn version_of(&self, spec: &NodeSpec) -> Result<Probe<DdbVersion>, AskError> {
+    pub(super) async fn version_of(
+        &self,
+        spec: &NodeSpec,
+    ) -> Result<Observed<DdbVersion>, QueryError> {
         let answer = match self.guest_function(spec, &VERSION).await {
             Ok(answer) => answer.excerpt(),
-            Err(AskError::Call(Error::Form { excerpt, .. })) => excerpt,
+            Err(QueryError::Call(Error::Form { excerpt, .. })) => excerpt,
             Err(error) if error.is_unreadable() => {
-                return Ok(Probe::Unknown(unreadable("version()", &error)));
+                return Ok(Observed::Unknown(unreadable("version()", &error)));
             }
             Err(error) => return Err(error),
         };
-        let unknown = || Probe::Unknown(answered("version()", &answer));
-        Ok(version_in(&answer).map_or_else(unknown, Probe::Known))
+        let unknown = || Observed::Unknown(answered("version()", &answer));
+        Ok(version_in(&answer).map_or_else(unknown, Observed::Known))
     }
 
     /// Asks functions that answer yes or no, until one does.
-    async fn flag(&self, spec: &NodeSpec, functions: &[&Function]) -> Probe<bool> {
+    async fn flag(&self, spec: &NodeSpec, functions: &[&Function]) -> Observed<bool> {
         let mut unknown = None;
         for function in functions {
             let query = format!("{function}()");
             let why = match self.guest_function(spec, function).await {
                 Ok(value) => match value.boolean() {
-                    Some(flag) => return Probe::Known(flag),
+                    Some(flag) => return Observed::Known(flag),
                     None => answered(&query, &value.excerpt()),
                 },
-                Err(error) if says_not_ready(&error) => return Probe::Known(false),
+                Err(error) if says_not_ready(&error) => return Observed::Known(false),
                 Err(error) if error.call().is_some_and(Error::is_unknown_function) => continue,
                 Err(error) if error.is_unreadable() => unreadable(&query, &error),
-                Err(error) => return Probe::Unknown(error.words()),
+                Err(error) => return Observed::Unknown(error.describe()),
             };
             unknown.get_or_insert(why);
         }
         // An old version has none of them: official clients take that for ready too.
-        unknown.map_or(Probe::Known(true), Probe::Unknown)
+        unknown.map_or(Observed::Known(true), Observed::Unknown)
     }
 
     /// A leader says itself whether it is initialised; a follower is ready when it follows one.
@@ -162,22 +165,22 @@ impl Prober {
         &self,
         spec: &NodeSpec,
         leader: &Result<NodeAlias, String>,
-    ) -> Probe<bool> {
+    ) -> Observed<bool> {
         match leader {
             Ok(alias) if *alias == spec.alias => {
                 self.flag(spec, &[&IS_CONTROLLER_INITIALIZED, &IS_NODE_INITIALIZED]).await
             }
             Ok(_) => match self.guest_function(spec, &IS_NODE_INITIALIZED).await {
-                Ok(value) if value.boolean() == Some(true) => Probe::Known(true),
+                Ok(value) if value.boolean() == Some(true) => Observed::Known(true),
                 // No source says that a follower ever answers `true`. Its log or the leader has to tell.
-                Ok(value) => Probe::Unknown(answered("isNodeInitialized()", &value.excerpt())),
-                Err(error) if says_not_ready(&error) => Probe::Known(false),
+                Ok(value) => Observed::Unknown(answered("isNodeInitialized()", &value.excerpt())),
+                Err(error) if says_not_ready(&error) => Observed::Known(false),
                 Err(error) if error.call().is_some_and(Error::is_unknown_function) => {
-                    Probe::Known(true)
+                    Observed::Known(true)
                 }
-                Err(error) => Probe::Unknown(unreadable("isNodeInitialized()", &error)),
+                Err(error) => Observed::Unknown(unreadable("isNodeInitialized()", &error)),
             },
-            Err(_) => Probe::Known(false),
+            Err(_) => Observed::Known(false),
         }
     }
 }
@@ -187,7 +190,7 @@ impl Inner {
     /// executable, and it is ready if its log says that its start is complete.
     pub(super) fn complete(
         &self,
-        answer: &mut Answer,
+        answer: &mut NodeResponse,
         process: Option<&ProcessIdentity>,
         has_marker: impl FnOnce() -> bool,
     ) {
@@ -195,16 +198,16 @@ impl Inner {
         if answer.version.known().is_none()
             && let Some(version) = self.version_of_executable(process.pid)
         {
-            answer.version = Probe::Known(version);
+            answer.version = Observed::Known(version);
         }
         if answer.ready.known().is_none() && has_marker() {
-            answer.ready = Probe::Known(true);
+            answer.ready = Observed::Known(true);
         }
     }
 }
 
 /// Tells whether a node says of itself that it is not ready.
-fn says_not_ready(error: &AskError) -> bool {
+fn says_not_ready(error: &QueryError) -> bool {
     error.call().is_some_and(Error::is_not_ready)
 }
 
@@ -214,10 +217,10 @@ pub(super) fn answered(query: &str, excerpt: &str) -> String {
 }
 
 /// The same for a failed call.
-pub(super) fn unreadable(query: &str, error: &AskError) -> String {
+pub(super) fn unreadable(query: &str, error: &QueryError) -> String {
     match error.call().and_then(Error::excerpt) {
         Some(excerpt) => answered(query, excerpt),
-        None => format!("`{query}`: {}", cut(&error.words())),
+        None => format!("`{query}`: {}", cut(&error.describe())),
     }
 }
 
@@ -265,10 +268,10 @@ impl NodeSettings {
         pool: &Pool,
         spec: &NodeSpec,
         process: Option<&NodeProcess>,
-        call: &Call,
+        call: &CallOptions,
     ) -> Result<Self, String> {
         let answer = pool.ask(spec, &GET_CONFIG, &[], call).await;
-        let answer = answer.map_err(|error| error.words())?;
+        let answer = answer.map_err(|error| error.describe())?;
         let dictionary = answer.dictionary().ok_or("`getConfig` answered no dictionary")?;
         let config = (0..dictionary.keys.len())
             .filter_map(|at| {
@@ -276,7 +279,7 @@ impl NodeSettings {
                 // Several paths may come as a vector.
                 let many = dictionary.values.value(at).and_then(Value::vector);
                 let text = match many.filter(|vector| vector.len() > 1) {
-                    Some(vector) => vector.words().join(","),
+                    Some(vector) => vector.to_strings().join(","),
                     None => dictionary.values.word(at)?.into_owned(),
                 };
                 (!text.is_empty()).then_some((key, text))
@@ -299,7 +302,7 @@ impl NodeSettings {
     /// Works the settings out from the files.
     pub(super) fn from_files(
         installation: &Installation,
-        configured: &Configured,
+        configured: &DdbConfig,
         spec: &NodeSpec,
         process: Option<&NodeProcess>,
     ) -> Self {
@@ -332,12 +335,12 @@ pub(super) fn lan_cluster(nodes: &[NodeSettings], spec: &NodeSpec) -> Option<boo
         .then(|| !value.is_some_and(|text| ["0", "false"].contains(&text.to_lowercase().as_str())))
 }
 
-/// The parts of a backup, each with how it is shown.
-pub(super) type Parts = Vec<(Part, BackupPart)>;
+/// The sources of a backup, each with its reported form.
+pub(super) type BackupParts = Vec<(BackupSource, BackupPart)>;
 
 /// Lists the parts of a backup, as the backup step selects them. Those that do not exist and need not
 /// are left out. Blocks for a few dozen look-ups of names.
-pub(super) fn parts(installation: &Installation, nodes: &[NodeSettings]) -> Parts {
+pub(super) fn parts(installation: &Installation, nodes: &[NodeSettings]) -> BackupParts {
     let source = InstallationSource {
         server_dir: installation.server_dir.clone(),
         executable: installation.executable.clone(),
@@ -359,7 +362,7 @@ pub(super) fn parts(installation: &Installation, nodes: &[NodeSettings]) -> Part
                 class: part.class,
                 what: format!("{}{note}", part.what),
                 path: part.path().display().to_string(),
-                bytes: Probe::Unknown("it has not been weighed yet".to_owned()),
+                bytes: Observed::Unknown("it has not been weighed yet".to_owned()),
             };
             (part, shown)
         })
@@ -387,7 +390,7 @@ const NEEDED: &str = "startDataNode";
 pub(super) async fn missing_rights(
     pool: &Pool,
     spec: &NodeSpec,
-    call: &Call,
+    call: &CallOptions,
     file: &Path,
 ) -> Vec<Problem> {
     let name = GET_USER_ACCESS.name;
@@ -398,13 +401,13 @@ pub(super) async fn missing_rights(
     };
     let answer = match pool.ask(spec, &GET_USER_ACCESS, &[], call).await {
         Ok(answer) => answer,
-        Err(AskError::Login(_)) => return Vec::new(),
-        Err(AskError::Call(Error::Refused { .. })) => return Vec::new(),
+        Err(QueryError::Login(_)) => return Vec::new(),
+        Err(QueryError::Call(Error::Refused { .. })) => return Vec::new(),
         // Only administrators may ask.
-        Err(AskError::Call(error)) if error.is_missing_right() => {
+        Err(QueryError::Call(error)) if error.is_missing_right() => {
             return vec![no_administrator("", file)];
         }
-        Err(error) => return unknown(error.words()),
+        Err(error) => return unknown(error.describe()),
     };
     match is_administrator(&answer) {
         Some((_, true)) => Vec::new(),

@@ -8,18 +8,18 @@ use std::{
 
 use grayfin_types::{
     NodeAlias,
-    cluster::{Behind, ClusterFacts, GroupProgress, RaftGroup},
+    cluster::{ClusterFacts, GroupProgress, LaggingMember, RaftGroup},
     host::NodeSpec,
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::{
     ddb::{
-        Call, Error, Value, Vector,
+        CallOptions, Error, Value, Vector,
         catalogue::{
             self, Function, GET_HA_MVCC_LEADER, GET_STREAM_TABLES, GET_STREAMING_LEADER, Script,
         },
-        pool::AskError,
+        pool::QueryError,
     },
     probe::{
         Prober,
@@ -41,20 +41,20 @@ const FORGET: Duration = Duration::from_secs(30);
 /// Says why there is no comparison.
 const MVCC_TELLS_NOTHING: &str = "DolphinDB does not tell how far members of MVCC groups are";
 
-/// The last entry of its group's log that each table has.
-type Numbers = BTreeMap<String, i64>;
+/// Per table, the last index that it has of its Raft group's log.
+type LastIndexes = BTreeMap<String, i64>;
 
-/// Why a node did not say it.
+/// Why a node did not report its log indexes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Miss {
+enum IndexQueryError {
     /// It did not answer, or with an error that may pass.
     Silent,
     /// It will never say it, for this reason.
     Refused(String),
 }
 
-impl From<AskError> for Miss {
-    fn from(error: AskError) -> Self {
+impl From<QueryError> for IndexQueryError {
+    fn from(error: QueryError) -> Self {
         let never = |call: &Error| {
             let is_odd = matches!(call, Error::Form { .. });
             is_odd
@@ -63,36 +63,36 @@ impl From<AskError> for Miss {
                 || call.is_streaming_off()
         };
         if error.call().is_some_and(never) {
-            return Self::Refused(error.words());
+            return Self::Refused(error.describe());
         }
-        tracing::debug!(reason = %error.words(), "how far a member of a Raft group is, is not known now");
+        tracing::debug!(reason = %error.describe(), "how far a member of a Raft group is, is not known now");
         Self::Silent
     }
 }
 
-/// What the members of a group had to reach, and who has.
+/// Tracks which members of a Raft group have caught up with the leader.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct CatchUpTracker {
     leader: Option<NodeAlias>,
     looked: Option<Instant>,
-    members: BTreeMap<NodeAlias, Member>,
+    members: BTreeMap<NodeAlias, MemberProgress>,
 }
 
 #[derive(Debug, Default)]
-struct Member {
+struct MemberProgress {
     /// What the leader had, and when it was asked. It stays the same until the member has reached it.
-    target: Option<(Instant, Numbers)>,
+    target: Option<(Instant, LastIndexes)>,
     /// It has reached one since it was last away.
     caught_up: bool,
 }
 
-impl Watch {
+impl CatchUpTracker {
     /// Begins a look: `there` are the members that answer, besides the leader.
     fn begin(
         &mut self,
         leader: &NodeAlias,
         there: &BTreeSet<NodeAlias>,
-        has: &Numbers,
+        has: &LastIndexes,
         now: Instant,
     ) {
         if self.looked.is_none_or(|looked| now.duration_since(looked) > FORGET) {
@@ -118,9 +118,9 @@ impl Watch {
     fn compare(
         &mut self,
         alias: &NodeAlias,
-        has: &Numbers,
+        has: &LastIndexes,
         now: Instant,
-    ) -> Option<(Behind, bool)> {
+    ) -> Option<(LaggingMember, bool)> {
         let member = self.members.get_mut(alias)?;
         let (since, numbers) = member.target.as_ref()?;
         let lacks = |(table, needs): &(&String, &i64)| has.get(*table) < Some(*needs);
@@ -133,7 +133,8 @@ impl Watch {
             return None;
         }
         let (table, needs) = (table.clone(), *needs);
-        let behind = Behind { node: alias.clone(), has: has.get(&table).copied(), table, needs };
+        let behind =
+            LaggingMember { node: alias.clone(), has: has.get(&table).copied(), table, needs };
         Some((behind, self.looked == Some(*since)))
     }
 }
@@ -146,10 +147,11 @@ pub(super) fn leader_of(group: &RaftGroup) -> &'static str {
 impl Prober {
     /// Adds how far the members of the cluster's Raft groups are.
     pub(super) async fn with_progress(&self, facts: ClusterFacts) -> ClusterFacts {
-        let (Probe::Known(groups), Probe::Known(nodes)) = (&facts.raft_groups, &facts.nodes) else {
+        let (Observed::Known(groups), Observed::Known(nodes)) = (&facts.raft_groups, &facts.nodes)
+        else {
             return facts;
         };
-        let there = nodes.iter().filter(|node| node.answers == Probe::Known(true));
+        let there = nodes.iter().filter(|node| node.answers == Observed::Known(true));
         let there: BTreeMap<&NodeAlias, &NodeSpec> =
             there.map(|node| (&node.spec.alias, &node.spec)).collect();
         let mut all: Vec<GroupProgress> = self.leaders(groups, &there).await;
@@ -182,23 +184,26 @@ impl Prober {
             let leader =
                 votes.into_iter().max_by_key(|(_, count)| *count).map(|(it, _)| it.clone());
             let refused = said.iter().find_map(|(_, _, named)| match named {
-                Err(Miss::Refused(why)) => Some(why.clone()),
-                Ok(_) | Err(Miss::Silent) => None,
+                Err(IndexQueryError::Refused(why)) => Some(why.clone()),
+                Ok(_) | Err(IndexQueryError::Silent) => None,
             });
-            let apart =
-                said.iter().filter(|(.., named)| matches!(named, Ok(None) | Err(Miss::Silent)));
+            let apart = said
+                .iter()
+                .filter(|(.., named)| matches!(named, Ok(None) | Err(IndexQueryError::Silent)));
             GroupProgress {
                 kind: group.kind.clone(),
                 id: group.id.clone(),
                 behind: match &refused {
-                    Some(why) => Probe::Unknown(why.clone()),
-                    None if group.kind == "mvcc" => Probe::Unknown(MVCC_TELLS_NOTHING.to_owned()),
-                    None => Probe::Known(Vec::new()),
+                    Some(why) => Observed::Unknown(why.clone()),
+                    None if group.kind == "mvcc" => {
+                        Observed::Unknown(MVCC_TELLS_NOTHING.to_owned())
+                    }
+                    None => Observed::Known(Vec::new()),
                 },
                 apart: apart.map(|(_, alias, _)| alias.clone()).collect(),
                 leader: match (leader, refused) {
-                    (None, Some(why)) => Probe::Unknown(why),
-                    (leader, _) => Probe::Known(leader),
+                    (None, Some(why)) => Observed::Unknown(why),
+                    (leader, _) => Observed::Known(leader),
                 },
             }
         };
@@ -206,14 +211,18 @@ impl Prober {
     }
 
     /// Asks a member who leads its group; none while there is no leader.
-    async fn named(&self, group: &RaftGroup, spec: &NodeSpec) -> Result<Option<NodeAlias>, Miss> {
-        let refused = |why: String| Miss::Refused(why);
+    async fn named(
+        &self,
+        group: &RaftGroup,
+        spec: &NodeSpec,
+    ) -> Result<Option<NodeAlias>, IndexQueryError> {
+        let refused = |why: String| IndexQueryError::Refused(why);
         let id: i32 = group.id.parse().map_err(|_| refused(format!("`{}` is no id", group.id)))?;
         let functions: [&Function; 2] = [&GET_HA_MVCC_LEADER, &GET_STREAMING_LEADER];
         let function = functions[usize::from(group.kind != "mvcc")];
-        let call = Call::urgent(self.0.options.probe);
+        let call = CallOptions::urgent(self.0.options.probe);
         let answer = match self.0.pool.ask(spec, function, &[Value::int(id)], &call).await {
-            Err(AskError::Call(error)) if error.is_without_leader() => return Ok(None),
+            Err(QueryError::Call(error)) if error.is_without_leader() => return Ok(None),
             answer => answer?,
         };
         let alias = answer.word().unwrap_or_default();
@@ -245,14 +254,14 @@ impl Prober {
         let now = Instant::now();
         let mut open: BTreeSet<NodeAlias> = BTreeSet::new();
         for (one, group) in all.iter_mut().zip(groups).filter(|(one, _)| compared(one)) {
-            let Probe::Known(Some(leader)) = &one.leader else { continue };
+            let Observed::Known(Some(leader)) = &one.leader else { continue };
             let numbers = match had.get(leader) {
                 Some(Ok(tables)) => tables.get(&one.id).cloned().unwrap_or_default(),
-                Some(Err(Miss::Refused(why))) => {
-                    one.behind = Probe::Unknown(why.clone());
+                Some(Err(IndexQueryError::Refused(why))) => {
+                    one.behind = Observed::Unknown(why.clone());
                     continue;
                 }
-                Some(Err(Miss::Silent)) | None => {
+                Some(Err(IndexQueryError::Silent)) | None => {
                     one.apart.push(leader.clone());
                     continue;
                 }
@@ -286,10 +295,10 @@ impl Prober {
     fn judge(
         &self,
         one: &mut GroupProgress,
-        has: &BTreeMap<NodeAlias, Result<Numbers, Miss>>,
+        has: &BTreeMap<NodeAlias, Result<LastIndexes, IndexQueryError>>,
         now: Instant,
     ) -> Vec<NodeAlias> {
-        let Probe::Known(behind) = &mut one.behind else { return Vec::new() };
+        let Observed::Known(behind) = &mut one.behind else { return Vec::new() };
         let mut memo = self.0.memo();
         let Some(watch) = memo.groups.get_mut(&(one.kind.clone(), one.id.clone())) else {
             return Vec::new();
@@ -306,25 +315,28 @@ impl Prober {
                         again.extend(soon.then_some(alias));
                     }
                 }
-                Err(Miss::Silent) if one.apart.contains(&alias) => {}
-                Err(Miss::Silent) => one.apart.push(alias),
-                Err(Miss::Refused(why)) => refused = Some(why.clone()),
+                Err(IndexQueryError::Silent) if one.apart.contains(&alias) => {}
+                Err(IndexQueryError::Silent) => one.apart.push(alias),
+                Err(IndexQueryError::Refused(why)) => refused = Some(why.clone()),
             }
         }
         if let Some(why) = refused {
-            one.behind = Probe::Unknown(why);
+            one.behind = Observed::Unknown(why);
         }
         again
     }
 
     /// What a node has of each Raft group's tables, by the group's id.
-    async fn kept_by_groups(&self, spec: &NodeSpec) -> Result<BTreeMap<String, Numbers>, Miss> {
+    async fn kept_by_groups(
+        &self,
+        spec: &NodeSpec,
+    ) -> Result<BTreeMap<String, LastIndexes>, IndexQueryError> {
         let names = self.persisted(spec).await?;
         let groups = self.told(spec, &names, catalogue::groups_of_tables).await?;
         let kept: Vec<(String, i64)> = groups.into_iter().filter(|(_, group)| *group > 0).collect();
         let names: Vec<String> = kept.iter().map(|(name, _)| name.clone()).collect();
         let numbers = self.told(spec, &names, catalogue::numbers_of_tables).await?;
-        let mut tables: BTreeMap<String, Numbers> = BTreeMap::new();
+        let mut tables: BTreeMap<String, LastIndexes> = BTreeMap::new();
         for (name, group) in kept {
             if let Some(number) = numbers.get(&name) {
                 tables.entry(group.to_string()).or_default().insert(name, *number);
@@ -334,21 +346,21 @@ impl Prober {
     }
 
     /// How far a node is with each persisted stream table.
-    async fn numbers(&self, spec: &NodeSpec) -> Result<Numbers, Miss> {
+    async fn numbers(&self, spec: &NodeSpec) -> Result<LastIndexes, IndexQueryError> {
         let names = self.persisted(spec).await?;
         self.told(spec, &names, catalogue::numbers_of_tables).await
     }
 
     /// The persisted stream tables that a node has loaded.
-    async fn persisted(&self, spec: &NodeSpec) -> Result<Vec<String>, Miss> {
-        let call = Call::urgent(self.0.options.probe);
+    async fn persisted(&self, spec: &NodeSpec) -> Result<Vec<String>, IndexQueryError> {
+        let call = CallOptions::urgent(self.0.options.probe);
         let tables = self.0.pool.ask(spec, &GET_STREAM_TABLES, &[Value::int(0)], &call).await?;
         let mut names = tables.table().map(loaded).unwrap_or_default().1;
         if names.len() > TABLES_MAX {
             let count = names.len();
             let why =
                 format!("`{}` has {count} persisted stream tables, too many to ask", spec.alias);
-            return Err(Miss::Refused(why));
+            return Err(IndexQueryError::Refused(why));
         }
         names.retain(|name| is_plain(name));
         Ok(names)
@@ -359,8 +371,8 @@ impl Prober {
         spec: &NodeSpec,
         names: &[String],
         script: fn(&[&String]) -> Script,
-    ) -> Result<BTreeMap<String, i64>, Miss> {
-        let call = Call::urgent(self.0.options.probe);
+    ) -> Result<BTreeMap<String, i64>, IndexQueryError> {
+        let call = CallOptions::urgent(self.0.options.probe);
         let mut told = BTreeMap::new();
         for names in names.chunks(TABLES_AT_ONCE) {
             let names: Vec<&String> = names.iter().collect();

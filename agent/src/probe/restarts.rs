@@ -4,7 +4,7 @@ use grayfin_types::host::NodeSpec;
 
 use crate::{
     ddb::{
-        Call, Error,
+        CallOptions, Error,
         catalogue::{GET_CONFIG, GET_DATANODE_RESTART_INTERVAL},
     },
     probe::Prober,
@@ -22,7 +22,7 @@ impl Prober {
     }
 
     async fn confirmed_interval_s(&self, controller: &NodeSpec) -> Option<i64> {
-        let (pool, call) = (&self.0.pool, Call::urgent(self.0.options.probe));
+        let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
         match pool.ask(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call).await {
             Ok(seconds) => seconds.integer(),
             // A version without this function cannot change the interval while it runs, so its configuration tells.

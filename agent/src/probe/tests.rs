@@ -16,15 +16,15 @@ use standin_lang::value::{Type, Value, Vector};
 
 use super::*;
 use crate::{
-    probe::fake::{Act, Fake, PASSWORD, Store},
+    probe::fake::{FakeBehaviour, FakeNode, FakeStore, PASSWORD},
     testing::installation,
 };
 
 /// A cluster of fake nodes, and a host whose files name them.
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
-    pub(crate) controllers: Vec<Arc<Fake>>,
-    pub(crate) data: Vec<Arc<Fake>>,
+    pub(crate) controllers: Vec<Arc<FakeNode>>,
+    pub(crate) data: Vec<Arc<FakeNode>>,
     pub(crate) prober: Prober,
 }
 
@@ -35,15 +35,15 @@ impl Cluster {
 
     /// With a limit for each question.
     async fn within(password: &str, probe: Duration) -> Self {
-        let store = Arc::new(Store::default());
+        let store = Arc::new(FakeStore::default());
         let (mut controllers, mut data) = (Vec::new(), Vec::new());
         for alias in ["c1", "c2", "c3"] {
-            let fake = Fake::start(alias, NodeRole::Controller, &store).await;
+            let fake = FakeNode::start(alias, NodeRole::Controller, &store).await;
             fake.answer("getActiveMaster", Value::string("c2"));
             controllers.push(fake);
         }
         for alias in ["n1", "n2"] {
-            data.push(Fake::start(alias, NodeRole::DataNode, &store).await);
+            data.push(FakeNode::start(alias, NodeRole::DataNode, &store).await);
         }
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("server/clusterDemo/config");
@@ -62,7 +62,7 @@ impl Cluster {
         cluster
     }
 
-    fn leader(&self) -> &Fake {
+    fn leader(&self) -> &FakeNode {
         &self.controllers[1]
     }
 
@@ -103,8 +103,8 @@ impl Cluster {
     }
 
     /// What a data node holds in its memory.
-    async fn held(&self, node: &Fake) -> Result<Vec<MemoryObject>, String> {
-        let (pool, call) = (self.prober.pool(), Call::urgent(Duration::from_secs(5)));
+    async fn held(&self, node: &FakeNode) -> Result<Vec<MemoryObject>, String> {
+        let (pool, call) = (self.prober.pool(), CallOptions::urgent(Duration::from_secs(5)));
         pool.credentials().refresh();
         let startup = self.prober.startup().await;
         let provides = |kind: &str, name: &str| startup.provides(kind, name);
@@ -119,8 +119,8 @@ fn line(spec: &NodeSpec) -> String {
     format!("{}:{}:{},{mode}", spec.address, spec.port, spec.alias)
 }
 
-fn standing() -> AgentStanding {
-    AgentStanding {
+fn standing() -> AgentStatus {
+    AgentStatus {
         version: "0".into(),
         generation: Generation(1),
         ledger_id: LedgerId::new("l").unwrap(),
@@ -184,7 +184,7 @@ fn chunks(rows: &[ChunkRow]) -> Value {
     .unwrap()
 }
 
-fn known<T>(probe: &Probe<T>) -> &T {
+fn known<T>(probe: &Observed<T>) -> &T {
     probe.known().unwrap_or_else(|| panic!("unknown: {:?}", probe.why_unknown()))
 }
 
@@ -196,7 +196,7 @@ async fn the_cluster_is_seen_whole() {
     assert_eq!(facts.leader_votes.len(), 3);
     let nodes = known(&facts.nodes);
     assert_eq!(nodes.len(), 5);
-    assert!(nodes.iter().all(|node| node.up && node.answers == Probe::Known(true)));
+    assert!(nodes.iter().all(|node| node.up && node.answers == Observed::Known(true)));
     assert!(nodes.iter().all(|node| known(&node.version).to_string() == "2.00.8.10"));
     assert_eq!(*known(&facts.replication_factor), 2);
     assert_eq!((*known(&facts.recovery_wait_ms), *known(&facts.election_tick)), (0, 800));
@@ -258,7 +258,7 @@ async fn the_restart_interval_is_the_one_in_force() {
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert_eq!(*known(&facts.restart_interval_s), 60);
     let text = "Only administrators can execute the function getDatanodeRestartInterval.";
-    leader.act("getDatanodeRestartInterval", Act::Error(text.to_owned()));
+    leader.act("getDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert_eq!(*known(&facts.restart_interval_s), 30, "the configured one is better than none");
 }
@@ -309,7 +309,7 @@ async fn scans_are_rationed_and_their_age_is_told() {
 async fn a_failed_scan_is_unknown_and_names_the_missing_right() {
     let cluster = Cluster::start(PASSWORD).await;
     let text = "Only administrators can call getClusterChunksStatus. RefId: S04".to_owned();
-    cluster.leader().act("getClusterChunksStatus", Act::Error(text));
+    cluster.leader().act("getClusterChunksStatus", FakeBehaviour::Error(text));
     let facts = cluster.prober.cluster_facts(true, None).await;
     assert!(facts.chunks.why_unknown().unwrap().contains("administrators"));
     let problems = cluster.prober.pool().credentials().problems();
@@ -335,7 +335,7 @@ async fn within_some_limit(mut look: impl AsyncFnMut(Duration) -> Result<(), Str
 async fn a_hung_node_costs_its_deadline_and_nothing_else() {
     within_some_limit(async |limit| {
         let cluster = Cluster::within(PASSWORD, limit).await;
-        cluster.data[0].act("version", Act::Hang);
+        cluster.data[0].act("version", FakeBehaviour::Hang);
         cluster.data[1].answer("isDataNodeInitialized", Value::bool(false));
         let began = Instant::now();
         let facts = cluster.prober.cluster_facts(false, None).await;
@@ -346,7 +346,7 @@ async fn a_hung_node_costs_its_deadline_and_nothing_else() {
         };
         let hung = answers("n1").and_then(|it| Some(it.why_unknown()?.contains("did not answer")));
         let others = [answers("n2"), answers("c1")];
-        let expected = [false, true].map(|answer| Some(Probe::Known(answer)));
+        let expected = [false, true].map(|answer| Some(Observed::Known(answer)));
         let holds = took < 6 * limit && hung == Some(true) && others == expected;
         if holds { Ok(()) } else { Err(format!("{took:?} of {limit:?}: {:?}", facts.nodes)) }
     })
@@ -405,7 +405,7 @@ async fn broken_connections_are_replaced_in_the_next_look() {
         fake.cut();
     }
     let facts = cluster.prober.cluster_facts(false, None).await;
-    assert!(known(&facts.nodes).iter().all(|node| node.answers == Probe::Known(true)));
+    assert!(known(&facts.nodes).iter().all(|node| node.answers == Observed::Known(true)));
     assert!(known(&facts.leader).as_str() == "c2");
 }
 
@@ -416,15 +416,15 @@ async fn commands_are_sent_once_and_an_unknown_outcome_is_said() {
     let leader = cluster.leader();
     leader.answer("startDataNode", Value::Nothing);
     cluster.prober.start_data_nodes(&aliases).await.unwrap();
-    leader.act("startDataNode", Act::Break);
+    leader.act("startDataNode", FakeBehaviour::Break);
     let error = cluster.prober.start_data_nodes(&aliases).await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
     assert_eq!(leader.count("startDataNode"), 2);
-    leader.act("startDataNode", Act::Error("node n9 does not exist".to_owned()));
+    leader.act("startDataNode", FakeBehaviour::Error("node n9 does not exist".to_owned()));
     let error = cluster.prober.start_data_nodes(&aliases).await.unwrap_err();
     assert!(matches!(error, CommandError::Refused { .. }), "{error}");
     assert_eq!(leader.count("startDataNode"), 4, "by alias, and by address as the manual has it");
-    leader.act("startDataNode", Act::Error("<NotLeader>127.0.0.1:1:c1".to_owned()));
+    leader.act("startDataNode", FakeBehaviour::Error("<NotLeader>127.0.0.1:1:c1".to_owned()));
     let error = cluster.prober.start_data_nodes(&aliases).await.unwrap_err();
     assert!(matches!(error, CommandError::NoLeader(_)), "{error}");
 
@@ -449,7 +449,7 @@ async fn commands_are_sent_once_and_an_unknown_outcome_is_said() {
 async fn the_account_that_starts_nodes_must_be_an_administrator() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
-    let call = Call::urgent(Duration::from_secs(5));
+    let call = CallOptions::urgent(Duration::from_secs(5));
     let file = Path::new("credentials.toml");
     for (answer, code) in [
         (Value::bool(true), None),

@@ -8,7 +8,7 @@
 use std::{path::Path, time::Duration};
 
 use data_encoding::HEXLOWER;
-use grayfin_types::{rule::rule, text::millis};
+use grayfin_types::{rule::check_rule, text::millis};
 use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncReadExt, time::Instant};
 
@@ -16,7 +16,7 @@ use crate::{
     files::decode_lines,
     process::{
         self, Error, identify,
-        launch::{Launcher, Manner, Order, Program},
+        launch::{LaunchMode, LaunchRequest, Launcher, Program},
     },
 };
 
@@ -106,8 +106,8 @@ impl Helper {
         let group = process::Group::make(&self.scope.group());
         let mut marked = program.clone().with(MARK, &self.scope.0);
         marked.joins.extend(group.as_ref().map(process::Group::join_file));
-        let manner = Manner::Supervised { input: input.to_owned(), patience: self.patience };
-        let order = Order { program: marked, manner };
+        let manner = LaunchMode::Supervised { input: input.to_owned(), patience: self.patience };
+        let order = LaunchRequest { program: marked, manner };
         let outcome = self.supervise(&order, limit).await;
         self.sweep(&program.display()).await?;
         if let Some(group) = group {
@@ -116,7 +116,11 @@ impl Helper {
         outcome
     }
 
-    async fn supervise(&self, order: &Order, limit: Duration) -> Result<HelperOutcome, Error> {
+    async fn supervise(
+        &self,
+        order: &LaunchRequest,
+        limit: Duration,
+    ) -> Result<HelperOutcome, Error> {
         let name = order.program.display();
         let run = |source| Error::Run { program: name.clone(), source };
         let deadline = Instant::now() + limit;
@@ -125,7 +129,7 @@ impl Helper {
         let (Some(mut out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
             return Err(run(std::io::ErrorKind::BrokenPipe.into()));
         };
-        let mut words = Words::default();
+        let mut words = TruncatedOutput::default();
         let mut status = Vec::new();
         let reading = async {
             let (mut a, mut b) = (vec![0; 8192], vec![0; 1024]);
@@ -178,7 +182,7 @@ impl Helper {
         let mut ended = 0;
         loop {
             let left = self.left();
-            if rule("no-helper-left", left.is_empty()) {
+            if check_rule("no-helper-left", left.is_empty()) {
                 return Ok(ended);
             }
             if Instant::now() >= deadline {
@@ -189,7 +193,7 @@ impl Helper {
                 group.kill();
             }
             for identity in &left {
-                if matches!(process::send_signal(identity, process::Ending::Kill), Ok(true)) {
+                if matches!(process::send_signal(identity, process::StopSignal::Kill), Ok(true)) {
                     ended += 1;
                 }
             }
@@ -222,15 +226,15 @@ impl Helper {
     }
 }
 
-/// Beginning and end of what was said.
+/// Head and tail of a script's output.
 #[derive(Debug, Default)]
-pub struct Words {
+pub struct TruncatedOutput {
     head: Vec<u8>,
     tail: Vec<u8>,
     left_out: u64,
 }
 
-impl Words {
+impl TruncatedOutput {
     /// Takes in what was said next.
     pub fn push(&mut self, bytes: &[u8]) {
         let room = HEAD_BYTES_MAX.saturating_sub(self.head.len()).min(bytes.len());
@@ -289,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_flood_keeps_its_beginning_and_its_end() {
-        let mut words = Words::default();
+        let mut words = TruncatedOutput::default();
         words.push(b"begin ");
         for _ in 0..1000 {
             words.push(&[b'x'; 1000]);

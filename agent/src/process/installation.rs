@@ -23,16 +23,15 @@ pub const HELD: &str = ".grayfin-held";
 /// What the names of Grayfin's own folders beside and in an installation begin with.
 pub const OWN_PREFIX: &str = ".grayfin-";
 
-/// A process of the installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct InstallationProcess {
     /// Tells this process from any other one, before and after.
     pub identity: ProcessIdentity,
     /// Its arguments.
     pub arguments: Vec<String>,
 }
 
-impl Member {
+impl InstallationProcess {
     /// One line for people. Arguments are left out: some sites pass passwords there.
     pub fn describe(&self) -> String {
         let mode = self.argument("-mode").unwrap_or("unknown mode");
@@ -60,19 +59,22 @@ pub(crate) fn behind<'a>(words: &'a [impl AsRef<str>], option: &str) -> Option<&
 
 /// Lists the processes of the installation in `server_dir`, whose executable has this name. Terminals are left out:
 /// they are no nodes, and have no files of the database open.
-pub fn members(server_dir: &Path, executable: &str) -> Result<Vec<Member>, Error> {
+pub fn members(server_dir: &Path, executable: &str) -> Result<Vec<InstallationProcess>, Error> {
     let mut all = with_terminals(server_dir, executable)?;
     all.retain(|member| !member.is_terminal());
     Ok(all)
 }
 
 /// The same with terminals: all that a stop script of the site may end.
-pub fn with_terminals(server_dir: &Path, executable: &str) -> Result<Vec<Member>, Error> {
+pub fn with_terminals(
+    server_dir: &Path,
+    executable: &str,
+) -> Result<Vec<InstallationProcess>, Error> {
     // With a hiding `/proc` other users' processes would just not be there.
     if let Err(e) = fs::read(process::path_of(1, "stat")) {
         return Err(Error::Unknown(format!("`/proc` hides processes: {e}; run as root")));
     }
-    let place = Place::new(server_dir, executable)?;
+    let place = ExecutableLocations::new(server_dir, executable)?;
     let own = std::process::id();
     let mut all = Vec::new();
     for pid in process::pids().map_err(Error::at("list", "/proc"))? {
@@ -87,7 +89,7 @@ pub fn with_terminals(server_dir: &Path, executable: &str) -> Result<Vec<Member>
 /// How long a process may be without arguments: they are set last in its making.
 const UNFINISHED_MAX: Duration = Duration::from_millis(100);
 
-fn member(pid: u32) -> Result<Option<Member>, Error> {
+fn member(pid: u32) -> Result<Option<InstallationProcess>, Error> {
     let deadline = Instant::now() + UNFINISHED_MAX;
     loop {
         let Some(identity) = identify(pid)? else { return Ok(None) };
@@ -95,15 +97,15 @@ fn member(pid: u32) -> Result<Option<Member>, Error> {
             Ok(arguments) if arguments.is_empty() && Instant::now() < deadline => {
                 std::thread::yield_now();
             }
-            Ok(arguments) => return Ok(Some(Member { identity, arguments })),
+            Ok(arguments) => return Ok(Some(InstallationProcess { identity, arguments })),
             Err(e) if process::is_gone(&e) => return Ok(None),
             Err(e) => return Err(Error::at("read", process::path_of(pid, "cmdline"))(e)),
         }
     }
 }
 
-/// Where an installation's executables can lie.
-struct Place {
+/// The paths and inodes by which a process is known to belong to an installation.
+struct ExecutableLocations {
     /// With all links resolved, as the kernel names executables.
     server_dir: PathBuf,
     parent: PathBuf,
@@ -116,7 +118,7 @@ struct Place {
     root: Option<(u64, u64)>,
 }
 
-impl Place {
+impl ExecutableLocations {
     fn new(server_dir: &Path, executable: &str) -> Result<Self, Error> {
         let server_dir =
             fs::canonicalize(server_dir).map_err(Error::at("find the folder", server_dir))?;
@@ -196,7 +198,7 @@ impl Place {
 /// The session of a start command. All processes that it started are in this session, or are children of
 /// such processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Family {
+pub struct ProcessSession {
     /// The boot in which it was begun; numbers mean nothing in another one.
     boot_id: String,
     /// The process that began it, and gave it its number.
@@ -205,7 +207,7 @@ pub struct Family {
     start_ticks: u64,
 }
 
-impl Family {
+impl ProcessSession {
     /// The session that a process is about to begin.
     pub(super) fn begun_by(pid: u32) -> Result<Self, Error> {
         let path = process::path_of(pid, "stat");
@@ -275,7 +277,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let server = dir.path().join("one/server");
         fs::create_dir_all(&server).unwrap();
-        let place = Place::new(&server, "node").unwrap();
+        let place = ExecutableLocations::new(&server, "node").unwrap();
         let real = fs::canonicalize(dir.path()).unwrap();
         for (path, ours) in [
             ("one/server/node", true),
@@ -298,7 +300,7 @@ mod tests {
         let held = dir.path().join(HELD);
         fs::create_dir(&held).unwrap();
         fs::write(held.join("node"), "").unwrap();
-        assert_eq!(Place::new(dir.path(), "node").unwrap().inodes.len(), 1);
+        assert_eq!(ExecutableLocations::new(dir.path(), "node").unwrap().inodes.len(), 1);
     }
 
     #[test]
@@ -306,7 +308,7 @@ mod tests {
         let identity = identify(std::process::id()).unwrap().unwrap();
         let is_terminal = |arguments: &[&str]| {
             let arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
-            Member { identity: identity.clone(), arguments }.is_terminal()
+            InstallationProcess { identity: identity.clone(), arguments }.is_terminal()
         };
         assert!(is_terminal(&["dolphindb", "-remoteHost", "db1", "-remotePort", "8848"]));
         assert!(!is_terminal(&["dolphindb", "-mode", "datanode", "-remoteHost", "db1"]));
@@ -324,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_command_lives_as_long_as_anything_of_it_but_the_nodes() {
-        let family = Family { boot_id: String::new(), session: 10, start_ticks: 110 };
+        let family = ProcessSession { boot_id: String::new(), session: 10, start_ticks: 110 };
         // The launcher has ended: 11 is the script, 12 what it waits for.
         let all = [stat(1, 0, 1), stat(11, 1, 10), stat(12, 11, 10), stat(50, 1, 50)];
         assert_eq!(family.first_of(&all, &[]), Some(11));
@@ -343,14 +345,14 @@ mod tests {
     #[test]
     fn nothing_lives_over_a_reboot() {
         let own = std::process::id();
-        let family = Family::begun_by(own).unwrap();
+        let family = ProcessSession::begun_by(own).unwrap();
         let session = process::stat(own).unwrap().unwrap().session;
         assert_eq!(family.session, own);
         let start_ticks =
             process::stat(session).unwrap().map_or(family.start_ticks, |it| it.start_ticks);
-        let ours = Family { session, start_ticks, ..family };
+        let ours = ProcessSession { session, start_ticks, ..family };
         assert!(ours.living(&[]).unwrap().is_some(), "we belong to our session");
-        let other = Family { boot_id: "another".to_owned(), ..ours };
+        let other = ProcessSession { boot_id: "another".to_owned(), ..ours };
         assert_eq!(other.living(&[]).unwrap(), None);
     }
 }

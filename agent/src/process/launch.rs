@@ -29,7 +29,9 @@ use tokio::{
     process::Child,
 };
 
-use crate::process::{self, Error, Family, Owner, identify, installation::with_descendants};
+use crate::process::{
+    self, Error, Owner, ProcessSession, identify, installation::with_descendants,
+};
 
 /// First argument that makes the executable a launcher.
 pub const LAUNCH: &str = "launch";
@@ -97,17 +99,17 @@ impl Program {
     }
 }
 
-/// An order to a launcher, one line of JSON on its standard input.
+/// A request to a launcher: one line of JSON on its standard input.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Order {
+pub(crate) struct LaunchRequest {
     pub(crate) program: Program,
-    pub(crate) manner: Manner,
+    pub(crate) manner: LaunchMode,
 }
 
-/// What becomes of the program.
+/// Whether the launched program is detached or supervised.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Manner {
+pub(crate) enum LaunchMode {
     /// It is left alone; its words go to this file.
     Detached {
         /// The file, appended to.
@@ -149,14 +151,14 @@ impl Launcher {
 
     /// Starts a launcher that waits for its order. It ends without one if we end first, so whatever comes
     /// of the order can be written down before it is given.
-    pub fn make_ready(&self) -> Result<Ready, Error> {
-        Ok(Ready { child: self.run(&[])? })
+    pub fn make_ready(&self) -> Result<IdleLauncher, Error> {
+        Ok(IdleLauncher { child: self.run(&[])? })
     }
 
     /// Starts a launcher and gives it its order. Its standard input stays open.
     pub(crate) async fn spawn(
         &self,
-        order: &Order,
+        order: &LaunchRequest,
         environment: &[(&str, &str)],
     ) -> Result<Child, Error> {
         let mut child = self.run(environment)?;
@@ -180,19 +182,19 @@ impl Launcher {
     }
 }
 
-/// A launcher that waits for its order.
+/// A spawned launcher that waits for its request.
 #[derive(Debug)]
-pub struct Ready {
+pub struct IdleLauncher {
     child: Child,
 }
 
-impl Ready {
+impl IdleLauncher {
     /// The session in which everything will be that comes of its order.
-    pub fn family(&self) -> Result<Family, Error> {
+    pub fn family(&self) -> Result<ProcessSession, Error> {
         let pid = self.child.id();
         pid.map_or_else(
             || Err(Error::Unknown("the launcher has ended".to_owned())),
-            Family::begun_by,
+            ProcessSession::begun_by,
         )
     }
 
@@ -200,8 +202,8 @@ impl Ready {
     pub async fn start(mut self, program: &Program, output: &Path) -> Result<u32, Error> {
         // What the last one ended with says nothing about this one.
         drop(fs::remove_file(end_file(output)));
-        let manner = Manner::Detached { output: output.to_path_buf() };
-        give(&mut self.child, &Order { program: program.clone(), manner }).await?;
+        let manner = LaunchMode::Detached { output: output.to_path_buf() };
+        give(&mut self.child, &LaunchRequest { program: program.clone(), manner }).await?;
         drop(self.child.stdin.take());
         let name = program.display();
         let run = |source| Error::Run { program: name.clone(), source };
@@ -223,7 +225,7 @@ impl Ready {
 }
 
 /// Gives a launcher its order.
-async fn give(child: &mut Child, order: &Order) -> Result<(), Error> {
+async fn give(child: &mut Child, order: &LaunchRequest) -> Result<(), Error> {
     let name = order.program.display();
     let run = |source| Error::Run { program: name.clone(), source };
     let mut line = serde_json::to_vec(order).map_err(|e| run(e.into()))?;
@@ -275,10 +277,10 @@ pub fn entry() -> Option<ExitCode> {
 
 fn launch() -> io::Result<ExitCode> {
     let line = read_line()?;
-    let order: Order = serde_json::from_slice(&line)?;
+    let order: LaunchRequest = serde_json::from_slice(&line)?;
     leave_session();
     match order.manner {
-        Manner::Detached { output } => {
+        LaunchMode::Detached { output } => {
             let to = |path: &Path| fs::OpenOptions::new().append(true).create(true).open(path);
             // A full disk must not keep a node from starting: its output is thrown away then.
             let file = to(&output).or_else(|_| to("/dev/null".as_ref()))?;
@@ -293,7 +295,7 @@ fn launch() -> io::Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Manner::Supervised { input, patience } => supervise(&line, &input, patience),
+        LaunchMode::Supervised { input, patience } => supervise(&line, &input, patience),
     }
 }
 
@@ -326,7 +328,7 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
     std::thread::spawn(|| {
         // The host agent says nothing more; the end of this means that it is gone or wants us to end.
         drop(io::copy(&mut io::stdin(), &mut io::sink()));
-        end_descendants(process::Ending::Kill);
+        end_descendants(process::StopSignal::Kill);
     });
     let status = child.wait()?;
     drop(pipe);
@@ -364,7 +366,7 @@ fn describe(status: ExitStatus) -> String {
 #[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
 fn end_in_order(patience: Duration) {
     let until = Instant::now() + patience;
-    end_descendants(process::Ending::Terminate);
+    end_descendants(process::StopSignal::Terminate);
     while Instant::now() < until {
         match rustix::process::wait(WaitOptions::NOHANG) {
             Ok(None) => std::thread::sleep(BUSY_PAUSE),
@@ -378,7 +380,7 @@ fn end_in_order(patience: Duration) {
 /// becomes our child, none means that nothing is left at all.
 fn empty() {
     loop {
-        end_descendants(process::Ending::Kill);
+        end_descendants(process::StopSignal::Kill);
         match rustix::process::wait(WaitOptions::empty()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(_) => return,
@@ -386,7 +388,7 @@ fn empty() {
     }
 }
 
-fn end_descendants(how: process::Ending) {
+fn end_descendants(how: process::StopSignal) {
     let pids = process::pids().unwrap_or_default().into_iter();
     let all: Vec<_> = pids.filter_map(|pid| process::stat(pid).ok().flatten()).collect();
     for pid in with_descendants(&all, vec![std::process::id()]).into_iter().skip(1) {
@@ -399,7 +401,7 @@ fn end_descendants(how: process::Ending) {
 
 /// Takes on everything that belongs to the program, then becomes it.
 fn become_program() -> io::Result<ExitCode> {
-    let order: Order = serde_json::from_slice(&read_line()?)?;
+    let order: LaunchRequest = serde_json::from_slice(&read_line()?)?;
     let program = order.program;
     for file in &program.joins {
         // A group that vanished meanwhile is no reason not to start.

@@ -5,16 +5,16 @@
 //!
 //! - [`installation`]: every process of one DolphinDB installation, or the reason why that is unknown; whether a
 //!   start command, or anything of it, still lives.
-//! - [`how`]: how a node runs, captured before it is stopped. [`rights`]: what its account may do with a file.
+//! - [`launch_spec`]: how a node runs, captured before it is stopped. [`permissions`]: what its account may do with a file.
 //! - [`launch`]: a small program of our own that starts a node outside our session, limits and cgroup.
 //! - `helper`: the site's scripts, each in a session of its own under a supervisor that empties it.
 //! - [`units`] speaks to systemd; [`scopes`] has it stop the nodes that we started at a reboot.
 
 mod helper;
-pub mod how;
 pub mod installation;
 pub mod launch;
-pub mod rights;
+pub mod launch_spec;
+pub mod permissions;
 pub mod scopes;
 pub mod units;
 
@@ -38,11 +38,11 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use tokio::io::{Interest, unix::AsyncFd};
 
-use self::how::Account;
+use self::launch_spec::Account;
 
-pub use helper::{Helper, HelperOutcome, Scope, Words};
-pub use how::HowRun;
-pub use installation::Family;
+pub use helper::{Helper, HelperOutcome, Scope, TruncatedOutput};
+pub use installation::ProcessSession;
+pub use launch_spec::LaunchSpec;
 
 /// A user with its groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -421,16 +421,15 @@ fn text(path: &Path) -> String {
 /// Between two looks at a process on kernels that cannot tell us of its end (before 5.3).
 const POLL: Duration = Duration::from_millis(5);
 
-/// How a process is asked to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum StopSignal {
     /// SIGTERM: a node finishes its transactions and flushes.
     Terminate,
     /// SIGKILL: only where the policy allows it.
     Kill,
 }
 
-impl Ending {
+impl StopSignal {
     const fn name(self) -> &'static str {
         match self {
             Self::Terminate => "SIGTERM",
@@ -450,7 +449,7 @@ impl Ending {
 ///
 /// The handle is opened first and the identity is checked through it afterwards, so that the
 /// signal cannot reach another process that got the pid in between.
-pub fn send_signal(seen: &ProcessIdentity, ending: Ending) -> Result<bool, Error> {
+pub fn send_signal(seen: &ProcessIdentity, ending: StopSignal) -> Result<bool, Error> {
     let Some(pid) = raw(seen.pid) else {
         return Err(Error::NotTheSame { pid: seen.pid, what: "it is no process id".into() });
     };
@@ -504,7 +503,7 @@ fn handle(seen: &ProcessIdentity) -> Result<Option<OwnedFd>, Error> {
     match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(handle) => Ok(is_alive(seen)?.then_some(handle)),
         Err(Errno::SRCH | Errno::NOSYS) => Ok(None),
-        Err(e) => Err(failed(seen.pid, Ending::Terminate, e)),
+        Err(e) => Err(failed(seen.pid, StopSignal::Terminate, e)),
     }
 }
 
@@ -512,7 +511,7 @@ fn raw(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
 }
 
-fn failed(pid: u32, ending: Ending, error: Errno) -> Error {
+fn failed(pid: u32, ending: StopSignal, error: Errno) -> Error {
     Error::Signal { pid, signal: ending.name(), source: error.into() }
 }
 
@@ -747,10 +746,10 @@ mod tests {
         let mut child = waiting(&mut Command::new("cat"));
         let seen = identify(child.id()).unwrap().unwrap();
         let gone = gone(&seen);
-        assert!(send_signal(&seen, Ending::Terminate).unwrap());
+        assert!(send_signal(&seen, StopSignal::Terminate).unwrap());
         tokio::time::timeout(Duration::from_secs(60), gone).await.unwrap().unwrap();
         child.wait().unwrap();
-        assert!(!send_signal(&seen, Ending::Terminate).unwrap());
+        assert!(!send_signal(&seen, StopSignal::Terminate).unwrap());
     }
 
     #[test]
@@ -759,9 +758,9 @@ mod tests {
         let seen = identify(child.id()).unwrap().unwrap();
         // What the ledger would hold if the pid had belonged to an earlier process.
         let earlier = ProcessIdentity { start_ticks: seen.start_ticks - 5, ..seen.clone() };
-        assert!(!send_signal(&earlier, Ending::Kill).unwrap());
+        assert!(!send_signal(&earlier, StopSignal::Kill).unwrap());
         let other = ProcessIdentity { executable: "/srv/server/node".into(), ..seen.clone() };
-        assert!(matches!(send_signal(&other, Ending::Kill), Err(Error::NotTheSame { .. })));
+        assert!(matches!(send_signal(&other, StopSignal::Kill), Err(Error::NotTheSame { .. })));
         assert!(is_alive(&seen).unwrap(), "it was not touched");
         child.kill().unwrap();
         child.wait().unwrap();
@@ -812,9 +811,9 @@ mod tests {
 
     #[test]
     fn it_stays_the_same_while_the_machine_runs() {
-        use grayfin_proto::running::machine_life;
-        let life = machine_life().unwrap();
-        assert_eq!(life, machine_life().unwrap());
+        use grayfin_proto::boot::boot_id;
+        let life = boot_id().unwrap();
+        assert_eq!(life, boot_id().unwrap());
         assert!(life.len() > 36 + 1, "{life}");
     }
 }

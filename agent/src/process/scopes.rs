@@ -169,7 +169,7 @@ mod tests {
     use grayfin_types::ids::NodeRole;
 
     use super::*;
-    use crate::host::config_files::Site;
+    use crate::host::config_files::NodeAddress;
 
     #[test]
     fn what_a_systemd_does_not_know_is_left_out() {
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn each_node_has_one_addition_that_names_the_mounts() {
         let dir = tempfile::tempdir().unwrap();
-        let spec = Site::parse("h:8920:ctl43").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("h:8920:ctl43").unwrap().spec(NodeRole::Controller);
         for name in ["grayfin-node-8920-5.scope", "grayfin-node-8920-6.scope"] {
             write_addition(dir.path(), name, &spec, "Id=-.mount\n\nId=opt-dolphindb.mount\n")
                 .unwrap();

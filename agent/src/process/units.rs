@@ -80,10 +80,10 @@ pub struct UnitState {
     pub control_group: String,
 }
 
-/// How a unit was kept from being started.
+/// How a systemd unit was prevented from starting, so that it can be reverted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kept {
+pub enum InhibitMethod {
     /// It was masked already, not by us.
     WasMasked,
     /// We masked it.
@@ -254,23 +254,23 @@ impl Systemctl {
     }
 
     /// Keeps a unit from being started by anybody, over reboots. `before` is what it was like.
-    pub async fn keep_down(&self, before: &UnitState) -> Result<Kept, Error> {
+    pub async fn keep_down(&self, before: &UnitState) -> Result<InhibitMethod, Error> {
         if before.load == "masked" {
-            return Ok(Kept::WasMasked);
+            return Ok(InhibitMethod::WasMasked);
         }
         let unit = before.name.as_str();
         let Err(refused) = self.change("mask", unit, |now| now.load == "masked").await else {
-            return Ok(Kept::Masked);
+            return Ok(InhibitMethod::Masked);
         };
         if self.can_be_masked(unit).await? {
             return Err(refused);
         }
         if before.can_be_disabled() {
             self.change("disable", unit, |now| now.file == "disabled").await?;
-            return Ok(Kept::Disabled);
+            return Ok(InhibitMethod::Disabled);
         }
         // Harmless, and needs the right that stopping needs: with the nodes down it would be too late to miss that.
-        self.call(&["reset-failed", "--", unit]).await.map(|_| Kept::Left)
+        self.call(&["reset-failed", "--", unit]).await.map(|_| InhibitMethod::Left)
     }
 
     /// Tells whether a unit is known to lie elsewhere than where the link of its mask goes.
@@ -403,9 +403,9 @@ const WITH_VARIABLES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
 const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,EnvironmentFiles,NeedDaemonReload,ExecStart,\
     WorkingDirectory,User,Environment,LimitNOFILE";
 
-/// What a unit starts. What systemd does not tell is empty.
+/// The command, user and environment of a systemd unit. What systemd does not report is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Definition {
+pub struct UnitDefinition {
     /// The unit.
     pub name: String,
     /// What it is made of: its own file, additions to it, and files with variables.
@@ -429,7 +429,7 @@ pub struct Definition {
 /// A file with variables is smaller.
 const VARIABLES_MAX: u64 = 1 << 20;
 
-impl Definition {
+impl UnitDefinition {
     /// Returns the variables that its processes would get, but for those that only systemd can work out. Reads
     /// files.
     pub fn variables(&self) -> BTreeMap<String, String> {
@@ -468,20 +468,20 @@ fn variable(line: &str) -> Option<(&str, Option<&str>)> {
 
 impl Systemctl {
     /// Asks what a unit starts; none where that is not told.
-    pub async fn definition(&self, unit: &str) -> Option<Definition> {
+    pub async fn definition(&self, unit: &str) -> Option<UnitDefinition> {
         let text = self.call(&["show", PROPERTIES, "--", unit]).await.ok()?;
-        Some(Definition { name: unit.to_owned(), ..read(&text) })
+        Some(UnitDefinition { name: unit.to_owned(), ..read(&text) })
     }
 }
 
-fn read(text: &str) -> Definition {
+fn read(text: &str) -> UnitDefinition {
     let values = |name: &'static str| {
         text.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
     };
     let value = |name| values(name).next().map(str::trim).filter(|value| !value.is_empty());
     if value("LoadState") == Some("masked") {
         // Then systemd knows nothing of its own file.
-        return Definition::default();
+        return UnitDefinition::default();
     }
     let paths = |name| {
         let words = values(name).flat_map(str::split_ascii_whitespace);
@@ -493,7 +493,7 @@ fn read(text: &str) -> Definition {
     let variables = environment.into_iter().flat_map(str::split_ascii_whitespace);
     let environment_files: Vec<PathBuf> = WITH_VARIABLES.into_iter().flat_map(paths).collect();
     let own = ["FragmentPath", "DropInPaths"].into_iter().flat_map(paths);
-    Definition {
+    UnitDefinition {
         name: String::new(),
         files: own.chain(environment_files.iter().cloned()).collect(),
         is_outdated: value("NeedDaemonReload") == Some("yes"),
@@ -571,10 +571,10 @@ mod tests {
         let of_219 = read("EnvironmentFile=/etc/sysconfig/ddb (ignore_errors=no)\n");
         assert_eq!(of_219.environment_files, [PathBuf::from("/etc/sysconfig/ddb")]);
         assert_eq!(of_219.files, of_219.environment_files);
-        assert_eq!(read("LoadState=masked\nLimitNOFILE=1024\n"), Definition::default());
+        assert_eq!(read("LoadState=masked\nLimitNOFILE=1024\n"), UnitDefinition::default());
         assert_eq!(
             read("Id=x.service\nLoadState=not-found\nWorkingDirectory=\n"),
-            Definition::default()
+            UnitDefinition::default()
         );
     }
 
@@ -585,10 +585,10 @@ mod tests {
         let text = "# TZ=none\nTZ=\"Asia/Shanghai\"\n\nLANG = 'C'\nWORKED_OUT=\"a\\\\b\"\nno variable\nexport A=b\n";
         std::fs::write(&file, text).unwrap();
         let set = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        let unit = Definition {
+        let unit = UnitDefinition {
             environment: vec![set("TZ", "UTC"), set("WORKED_OUT", "x"), set("HOME", "/opt")],
             environment_files: vec![dir.path().join("not there"), file],
-            ..Definition::default()
+            ..UnitDefinition::default()
         };
         let expected = [set("HOME", "/opt"), set("LANG", "C"), set("TZ", "Asia/Shanghai")];
         assert_eq!(unit.variables().into_iter().collect::<Vec<_>>(), expected);

@@ -25,23 +25,23 @@ pub(crate) const SUM: &str = "((";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Script {
     /// In the order in which they end: what a substitution runs comes before the command that uses it.
-    pub(crate) commands: Vec<Command>,
+    pub(crate) commands: Vec<ShellCommand>,
     /// The first thing that was not understood.
-    pub(crate) unclear: Option<Unclear>,
+    pub(crate) unclear: Option<UnsupportedSyntax>,
     /// The names of its functions.
     pub(crate) functions: Vec<String>,
 }
 
-/// Something in a script that is not understood.
+/// Shell syntax that the parser does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unclear {
+pub(crate) struct UnsupportedSyntax {
     pub(crate) line: usize,
     pub(crate) what: &'static str,
 }
 
-/// One command with its arguments, without where its output goes.
+/// A simple command with its arguments, without redirections.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Command {
+pub(crate) struct ShellCommand {
     /// The line in which it begins, from 1 on.
     pub(crate) line: usize,
     /// The same for all commands of one pipeline.
@@ -53,11 +53,11 @@ pub(crate) struct Command {
 
 /// One word, in its parts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Word(pub(crate) Vec<Part>);
+pub(crate) struct Word(pub(crate) Vec<WordPart>);
 
 /// A part of a word.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum WordPart {
     Text(String),
     /// The value of a variable, or of a parameter such as `1`.
     Variable(String),
@@ -75,34 +75,34 @@ impl Word {
 
     /// Its text, with the values of variables.
     pub(crate) fn with(&self, value: impl Fn(&str) -> Option<String>) -> Option<String> {
-        let text = |part: &Part| match part {
-            Part::Text(text) => Some(text.clone()),
-            Part::Variable(name) => value(name),
-            Part::Output(_) | Part::Unknown => None,
+        let text = |part: &WordPart| match part {
+            WordPart::Text(text) => Some(text.clone()),
+            WordPart::Variable(name) => value(name),
+            WordPart::Output(_) | WordPart::Unknown => None,
         };
         self.0.iter().map(text).collect()
     }
 
     /// As somebody could write it. What only a shell knows has a `$`.
     pub(crate) fn shown(&self) -> String {
-        let text = |part: &Part| match part {
-            Part::Text(text) => text.clone(),
-            Part::Variable(name) => format!("${{{name}}}"),
-            Part::Output(_) | Part::Unknown => "$?".to_owned(),
+        let text = |part: &WordPart| match part {
+            WordPart::Text(text) => text.clone(),
+            WordPart::Variable(name) => format!("${{{name}}}"),
+            WordPart::Output(_) | WordPart::Unknown => "$?".to_owned(),
         };
         self.0.iter().map(text).collect()
     }
 
     /// Tells whether it is exactly this.
     pub(crate) fn is(&self, text: &str) -> bool {
-        matches!(self.0.as_slice(), [Part::Text(own)] if own == text)
+        matches!(self.0.as_slice(), [WordPart::Text(own)] if own == text)
     }
 
     /// Its text up to the first part that only a shell knows.
     pub(crate) fn beginning(&self) -> &str {
         match self.0.first() {
-            Some(Part::Text(text)) => text,
-            Some(Part::Variable(_) | Part::Output(_) | Part::Unknown) | None => "",
+            Some(WordPart::Text(text)) => text,
+            Some(WordPart::Variable(_) | WordPart::Output(_) | WordPart::Unknown) | None => "",
         }
     }
 
@@ -114,7 +114,7 @@ impl Word {
     }
 }
 
-impl Command {
+impl ShellCommand {
     /// The program with its arguments: without the shell's grammar, variables that are set for it, and what only runs it.
     pub(crate) fn program(&self) -> &[Word] {
         let stands_before = |word: &Word| {

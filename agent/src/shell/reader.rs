@@ -1,7 +1,7 @@
 //! The reader itself. It goes through a script once and calls nothing of itself: accounts other than root can write these
 //! files, and one with a million brackets must not end the host agent.
 
-use crate::shell::{Command, Part, SUM, Script, Unclear, Word, is_name};
+use crate::shell::{SUM, Script, ShellCommand, UnsupportedSyntax, Word, WordPart, is_name};
 
 /// So much of a script is read. No start script is larger; words take much more room than their letters.
 const BYTES_MAX: usize = 256 << 10;
@@ -12,7 +12,7 @@ const LEVELS_MAX: usize = 50;
 /// Reads a script. Every text is one.
 pub(crate) fn read(text: &str) -> Script {
     let known = text.get(..text.floor_char_boundary(BYTES_MAX)).unwrap_or_default();
-    let mut reader = Reader::new(known, 1);
+    let mut reader = ShellParser::new(known, 1);
     reader.read();
     if known.len() < text.len() {
         reader.unclear("more than can be read");
@@ -22,20 +22,20 @@ pub(crate) fn read(text: &str) -> Script {
     quoted.extend(given.filter_map(|command| Some((command.line, command.given()?))));
     // One level: no text is read more than twice.
     for (line, text) in quoted {
-        let mut inner = Reader::new(&text, line);
+        let mut inner = ShellParser::new(&text, line);
         inner.pipelines = reader.pipelines;
         inner.read();
         reader.pipelines = inner.pipelines;
         let commands = inner.script.commands.into_iter();
-        let commands = commands.map(|command| Command { is_quoted: true, ..command });
+        let commands = commands.map(|command| ShellCommand { is_quoted: true, ..command });
         reader.script.commands.extend(commands);
     }
     reader.script
 }
 
-/// What is being read: the script, or something in it that ends before it does.
+/// The construct that is being parsed: the script, or one nested in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Within {
+enum Nesting {
     Script,
     /// `$(…)`
     Brackets,
@@ -45,10 +45,10 @@ enum Within {
     Sum(usize),
 }
 
-/// One of them, as far as it has been read.
+/// The parser's state for one level of [`Nesting`].
 #[derive(Debug)]
-struct Level {
-    within: Within,
+struct ParserFrame {
+    within: Nesting,
     /// Between double quotes.
     quoted: bool,
     /// Brackets around commands that are open.
@@ -61,24 +61,24 @@ struct Level {
     ran: Vec<usize>,
     words: Vec<Word>,
     word: Option<Word>,
-    target: Option<Target>,
+    target: Option<RedirectTarget>,
 }
 
-/// What the next word is, if it is no argument.
+/// The role of the word that follows a redirection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Target {
+enum RedirectTarget {
     File,
     /// The end of a here-document, and whether tabs may stand before it.
     Document(bool),
 }
 
 #[derive(Debug)]
-struct Reader {
+struct ShellParser {
     text: Vec<char>,
     at: usize,
     line: usize,
     pipelines: usize,
-    levels: Vec<Level>,
+    levels: Vec<ParserFrame>,
     /// Here-documents that begin with the next line: their ends.
     expected: Vec<(String, bool)>,
     /// Those that were read, with their first lines.
@@ -86,7 +86,7 @@ struct Reader {
     script: Script,
 }
 
-impl Reader {
+impl ShellParser {
     fn new(text: &str, line: usize) -> Self {
         Self {
             text: text.chars().collect(),
@@ -101,11 +101,11 @@ impl Reader {
     }
 
     fn read(&mut self) {
-        self.open(Within::Script);
+        self.open(Nesting::Script);
         while let Some(letter) = self.next() {
             let level = self.level();
             match (level.within, level.quoted) {
-                (Within::Sum(open), _) => self.in_sum(letter, open),
+                (Nesting::Sum(open), _) => self.in_sum(letter, open),
                 (_, true) => self.in_quotes(letter),
                 (_, false) => self.plain(letter),
             }
@@ -145,24 +145,24 @@ impl Reader {
 
     fn unclear(&mut self, what: &'static str) {
         let line = self.line;
-        self.script.unclear.get_or_insert(Unclear { line, what });
+        self.script.unclear.get_or_insert(UnsupportedSyntax { line, what });
     }
 
-    fn level(&mut self) -> &mut Level {
+    fn level(&mut self) -> &mut ParserFrame {
         if self.levels.is_empty() {
-            self.open(Within::Script);
+            self.open(Nesting::Script);
         }
         let last = self.levels.len() - 1;
         &mut self.levels[last]
     }
 
-    fn open(&mut self, within: Within) {
+    fn open(&mut self, within: Nesting) {
         if self.levels.len() >= LEVELS_MAX {
             self.unclear("so many brackets");
-            return self.part(Part::Unknown);
+            return self.part(WordPart::Unknown);
         }
         self.pipelines += 1;
-        self.levels.push(Level {
+        self.levels.push(ParserFrame {
             within,
             quoted: false,
             groups: 0,
@@ -178,15 +178,15 @@ impl Reader {
 
     /// Ends what stands in a word, and puts its output there.
     fn close(&mut self) {
-        if matches!(self.level().within, Within::Sum(_)) {
+        if matches!(self.level().within, Nesting::Sum(_)) {
             self.level().words.clear();
             self.level().word = None;
         }
         self.end_command(false);
         if let Some(inner) = self.levels.pop() {
             let part = match inner.within {
-                Within::Sum(_) | Within::Script => Part::Unknown,
-                Within::Brackets | Within::Backquotes => Part::Output(inner.ran),
+                Nesting::Sum(_) | Nesting::Script => WordPart::Unknown,
+                Nesting::Brackets | Nesting::Backquotes => WordPart::Output(inner.ran),
             };
             self.part(part);
         }
@@ -202,16 +202,16 @@ impl Reader {
         level.word.get_or_insert_with(|| Word(Vec::with_capacity(1)))
     }
 
-    fn part(&mut self, part: Part) {
+    fn part(&mut self, part: WordPart) {
         self.word().0.push(part);
     }
 
     fn letter(&mut self, letter: char) {
         let word = self.word();
-        if let Some(Part::Text(text)) = word.0.last_mut() {
+        if let Some(WordPart::Text(text)) = word.0.last_mut() {
             text.push(letter);
         } else {
-            word.0.push(Part::Text(letter.into()));
+            word.0.push(WordPart::Text(letter.into()));
         }
     }
 
@@ -219,7 +219,7 @@ impl Reader {
         let level = self.level();
         let Some(mut word) = level.word.take() else { return };
         if word.0.is_empty() {
-            word.0.push(Part::Text(String::new()));
+            word.0.push(WordPart::Text(String::new()));
         }
         match level.target.take() {
             None => {
@@ -232,8 +232,8 @@ impl Reader {
                     self.script.functions.extend(name);
                 }
             }
-            Some(Target::File) => {}
-            Some(Target::Document(tabs)) => match word.text() {
+            Some(RedirectTarget::File) => {}
+            Some(RedirectTarget::Document(tabs)) => match word.text() {
                 Some(end) => self.expected.push((end, tabs)),
                 None => self.unclear("a here-document whose end only a shell knows"),
             },
@@ -251,7 +251,7 @@ impl Reader {
         }
         let pipeline = level.pipeline;
         let words = std::mem::take(&mut level.words);
-        let command = Command { line: level.line, pipeline, is_quoted: false, words };
+        let command = ShellCommand { line: level.line, pipeline, is_quoted: false, words };
         if level.ran.last() != Some(&pipeline) {
             level.ran.push(pipeline);
         }
@@ -290,7 +290,7 @@ impl Reader {
 // ----
 // What each letter of a script means, where it stands.
 
-impl Reader {
+impl ShellParser {
     /// Outside of quotes.
     fn plain(&mut self, letter: char) {
         let in_list = self.level().list;
@@ -357,7 +357,7 @@ impl Reader {
             // The line goes on.
             Some('\n') | None => {}
             Some('\r') if self.passes('\n') => {}
-            Some('`') if self.level().within == Within::Backquotes => {
+            Some('`') if self.level().within == Nesting::Backquotes => {
                 self.unclear("backquotes within backquotes");
             }
             Some(letter) => self.letter(letter),
@@ -366,7 +366,7 @@ impl Reader {
 
     fn single_quotes(&mut self) {
         self.word();
-        let in_backquotes = self.level().within == Within::Backquotes;
+        let in_backquotes = self.level().within == Nesting::Backquotes;
         loop {
             match self.next() {
                 Some('\'') => return,
@@ -380,8 +380,8 @@ impl Reader {
     }
 
     fn backquote(&mut self) {
-        if self.level().within != Within::Backquotes {
-            return self.open(Within::Backquotes);
+        if self.level().within != Nesting::Backquotes {
+            return self.open(Nesting::Backquotes);
         }
         if self.level().quoted {
             self.unclear("a quote or bracket that does not end");
@@ -395,9 +395,9 @@ impl Reader {
             Some('(') => {
                 self.next();
                 if self.passes('(') {
-                    self.open(Within::Sum(2));
+                    self.open(Nesting::Sum(2));
                 } else {
-                    self.open(Within::Brackets);
+                    self.open(Nesting::Brackets);
                 }
             }
             Some('{') => {
@@ -405,7 +405,7 @@ impl Reader {
                 self.braces();
             }
             Some('\'') if !is_quoted => {
-                self.part(Part::Unknown);
+                self.part(WordPart::Unknown);
                 self.unclear("a quote of the form `$'…'`");
             }
             // A text that may be translated.
@@ -418,11 +418,11 @@ impl Reader {
                     name.push(next);
                     self.next();
                 }
-                self.part(Part::Variable(name));
+                self.part(WordPart::Variable(name));
             }
             Some(letter) if letter.is_ascii_digit() || "@*#?$!-".contains(letter) => {
                 self.next();
-                self.part(Part::Variable(letter.into()));
+                self.part(WordPart::Variable(letter.into()));
             }
             Some(_) | None => self.letter('$'),
         }
@@ -440,7 +440,11 @@ impl Reader {
             }
             if open == 0 {
                 let is_plain = is_name(&inside);
-                return self.part(if is_plain { Part::Variable(inside) } else { Part::Unknown });
+                return self.part(if is_plain {
+                    WordPart::Variable(inside)
+                } else {
+                    WordPart::Unknown
+                });
             }
             inside.push(letter);
         }
@@ -450,9 +454,9 @@ impl Reader {
     /// Numbers and variables that a shell adds up.
     fn in_sum(&mut self, letter: char, open: usize) {
         match letter {
-            '(' => self.level().within = Within::Sum(open + 1),
+            '(' => self.level().within = Nesting::Sum(open + 1),
             ')' if open > 1 => {
-                self.level().within = Within::Sum(open - 1);
+                self.level().within = Nesting::Sum(open - 1);
                 // Otherwise these are commands in two pairs of brackets.
                 if open == 2 && self.peek() != Some(')') {
                     self.unclear("a sum that does not end with `))`");
@@ -470,7 +474,7 @@ impl Reader {
         if self.peek() == Some('(') {
             self.next();
             self.end_word();
-            return self.open(Within::Brackets);
+            return self.open(Nesting::Brackets);
         }
         let level = self.level();
         // `2>` has the number of what is sent elsewhere.
@@ -481,9 +485,9 @@ impl Reader {
             level.word = None;
         }
         self.end_word();
-        let mut target = Target::File;
+        let mut target = RedirectTarget::File;
         if sign == '<' && self.passes('<') && !self.passes('<') {
-            target = Target::Document(self.passes('-'));
+            target = RedirectTarget::Document(self.passes('-'));
         }
         while self.peek().is_some_and(|next| ['>', '&', '|'].contains(&next)) {
             self.next();
@@ -492,8 +496,7 @@ impl Reader {
     }
 
     fn bracket(&mut self) {
-        let is_list =
-            |word: &Word| matches!(word.0.as_slice(), [Part::Text(name)] if name.ends_with('='));
+        let is_list = |word: &Word| matches!(word.0.as_slice(), [WordPart::Text(name)] if name.ends_with('='));
         if self.level().word.as_ref().is_some_and(is_list) {
             self.level().list = true;
             return;
@@ -506,7 +509,7 @@ impl Reader {
         } else if self.passes('(') {
             // `((count += 1))` runs nothing: its word begins so.
             SUM.chars().for_each(|letter| self.letter(letter));
-            self.open(Within::Sum(2));
+            self.open(Nesting::Sum(2));
         } else {
             self.end_command(false);
             self.level().groups += 1;
@@ -520,7 +523,7 @@ impl Reader {
         } else if level.groups > 0 {
             level.groups -= 1;
             self.end_command(false);
-        } else if level.within == Within::Brackets {
+        } else if level.within == Nesting::Brackets {
             self.close();
         } else {
             // `start | restart)`: what `case` compares with.

@@ -4,15 +4,16 @@ use super::*;
 
 /// Each command as its words, with what only a shell knows in brackets.
 fn commands(text: &str) -> Vec<String> {
-    let part = |part: &Part| match part {
-        Part::Text(text) => text.clone(),
-        Part::Variable(name) => format!("<{name}>"),
-        Part::Output(_) => "<output>".to_owned(),
-        Part::Unknown => "<?>".to_owned(),
+    let part = |part: &WordPart| match part {
+        WordPart::Text(text) => text.clone(),
+        WordPart::Variable(name) => format!("<{name}>"),
+        WordPart::Output(_) => "<output>".to_owned(),
+        WordPart::Unknown => "<?>".to_owned(),
     };
     let word = |word: &Word| word.0.iter().map(part).collect::<String>();
     let script = read(text);
-    let words = |command: &Command| command.words.iter().map(word).collect::<Vec<_>>().join("_");
+    let words =
+        |command: &ShellCommand| command.words.iter().map(word).collect::<Vec<_>>().join("_");
     script.commands.iter().map(words).collect()
 }
 
@@ -78,7 +79,7 @@ fn pipelines_are_told_apart() {
     let [b, c, d, a] = script.commands.as_slice() else { panic!("{script:?}") };
     assert_eq!(
         (b.pipeline, a.words[1].0.as_slice()),
-        (c.pipeline, &[Part::Output(vec![b.pipeline, d.pipeline])][..])
+        (c.pipeline, &[WordPart::Output(vec![b.pipeline, d.pipeline])][..])
     );
 }
 

@@ -11,7 +11,7 @@ use grayfin_types::Code;
 use crate::{
     checks::account::only_root_writes,
     config::Installation,
-    process::{HowRun, Owner, how::account_environment, launch::Program},
+    process::{LaunchSpec, Owner, launch::Program, launch_spec::account_environment},
     step_context::{Context, StepError, process_error},
     steps::HostSteps,
 };
@@ -41,7 +41,10 @@ pub(super) fn site_program(
 
 /// The configured account; else that of a node, best of one that ran and not root's; else the executable's
 /// owner.
-pub(super) fn account_of(installation: &Installation, how: &[HowRun]) -> Result<Owner, StepError> {
+pub(super) fn account_of(
+    installation: &Installation,
+    how: &[LaunchSpec],
+) -> Result<Owner, StepError> {
     let failed = |e: crate::process::Error| process_error(&e, "find the account for scripts");
     if let Some(name) = &installation.user {
         return Owner::named(name).map_err(failed);
@@ -58,7 +61,7 @@ pub(super) fn account_of(installation: &Installation, how: &[HowRun]) -> Result<
 pub(super) fn not_guessed(
     owner: &Owner,
     installation: &Installation,
-    how: &[HowRun],
+    how: &[LaunchSpec],
 ) -> Result<(), StepError> {
     let is_known = installation.user.is_some() || how.iter().any(|one| one.identity.is_some());
     if owner.uid != 0 || is_known {
@@ -80,7 +83,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        checks::account::changes_no_account, host::config_files::Site, testing::installation,
+        checks::account::changes_no_account, host::config_files::NodeAddress, testing::installation,
     };
 
     fn owner(uid: u32) -> Owner {
@@ -90,10 +93,10 @@ mod tests {
     #[test]
     fn who_unpacked_the_software_is_not_taken_for_whom_it_runs_as() {
         let mut site = installation(Path::new("/s"));
-        let spec = Site::parse("h:1:c1").unwrap().spec(NodeRole::Controller);
-        let down = HowRun::assumed(&spec, owner(0), "boot");
+        let spec = NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller);
+        let down = LaunchSpec::assumed(&spec, owner(0), "boot");
         let identity = crate::process::identify(std::process::id()).unwrap();
-        let runs = HowRun { identity, ..down.clone() };
+        let runs = LaunchSpec { identity, ..down.clone() };
         let refused = not_guessed(&owner(0), &site, std::slice::from_ref(&down)).unwrap_err();
         assert!(refused.message.contains("`user`"), "{refused}");
         not_guessed(&owner(4321), &site, std::slice::from_ref(&down)).unwrap();

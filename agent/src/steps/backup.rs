@@ -12,22 +12,22 @@ use std::{
 };
 
 use grayfin_agent_core::entries::BACKUP_TAKEN;
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, host_sequence::Step, text::bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     backup::{
-        self, Backup, BeforeStop, Header, MANIFEST, Store, Taken, Taking, copy_before_stop,
-        partial_name, remove_early, take,
+        self, Backup, BackupHeader, BackupRequest, BackupStore, CompletedBackup, MANIFEST,
+        PrecopyRequest, copy_before_stop, partial_name, remove_early, take,
     },
-    files::{Control, Disk, LookAt, RealDisk, create_dirs_durably, remove_tree},
-    host::state_folders::Part,
-    probe::for_steps::NodeHere,
-    step_context::{Boxed, Context, Seen, StepError},
+    files::{Disk, IoControl, PathExt, RealDisk, create_dirs_durably, remove_tree},
+    host::state_folders::BackupSource,
+    probe::node_control::LocalNode,
+    step_context::{Boxed, Context, StepError, StepSummary},
     steps::{
         HostSteps, Precheck, backup_error, control, fail_point, file_error,
-        interlock::Lock,
+        interlock::InterlockState,
         stage::{COPY_PACE, is_too_slow, silent, too_slow, until_silent, volume_answers},
     },
 };
@@ -41,9 +41,9 @@ const KEPT_MAX: u64 = 8 << 20;
 /// The journal's key for the name that was chosen.
 const NAME: &str = "name";
 
-/// What the ledger remembers of a proven backup.
+/// The ledger's record of a verified backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Proven {
+struct BackupProof {
     pub(super) name: String,
     pub(super) digest: String,
     bytes: u64,
@@ -56,8 +56,8 @@ impl HostSteps {
     pub(super) async fn copy_early(&self, ctx: &Context) -> Result<String, StepError> {
         let here = self.nodes_here(ctx, |_| true).await?;
         let accepted = ctx.plan().down.as_deref().unwrap_or_default();
-        let runs = |node: &&NodeHere| node.process.is_some();
-        let is_up = |node: &NodeHere| runs(&node) || accepted.contains(&node.spec.alias);
+        let runs = |node: &&LocalNode| node.process.is_some();
+        let is_up = |node: &LocalNode| runs(&node) || accepted.contains(&node.spec.alias);
         if here.iter().filter(runs).count() == 0 || !here.iter().all(is_up) {
             // Time counts already, and what was copied before is still there.
             return Ok(String::new());
@@ -71,7 +71,7 @@ impl HostSteps {
             let limit = Duration::from_millis(policy.backup_timeout_ms);
             let until = Instant::now() + limit;
             let (control, expected) = measured(ctx);
-            let done = copy_before_stop(&BeforeStop {
+            let done = copy_before_stop(&PrecopyRequest {
                 disk: &*this.disk,
                 control: &control.paced(COPY_PACE).but_the_first(UNPACED),
                 backup_dir: &ctx.installation().backup_dir,
@@ -120,10 +120,10 @@ impl HostSteps {
             volume_answers(ctx)?;
             let lock = this.interlock(ctx);
             Ok(match lock.look() {
-                Lock::On if this.has_backup(ctx)? => Precheck::AlreadyDone,
-                Lock::On | Lock::Off => Precheck::Ready,
-                Lock::Both => Precheck::Refused(lock.both()),
-                Lock::Neither => Precheck::Refused(lock.neither()),
+                InterlockState::On if this.has_backup(ctx)? => Precheck::AlreadyDone,
+                InterlockState::On | InterlockState::Off => Precheck::Ready,
+                InterlockState::Both => Precheck::Refused(lock.both()),
+                InterlockState::Neither => Precheck::Refused(lock.neither()),
             })
         })
         .await
@@ -132,10 +132,10 @@ impl HostSteps {
     /// Tells whether this sequence has a backup that lacks nothing, so that it takes no other one.
     pub(super) fn has_backup(&self, ctx: &Context) -> Result<bool, StepError> {
         let Some(proven) = self.proven(ctx)? else { return Ok(false) };
-        Ok(self.interlock(ctx).look() == Lock::On && !self.is_outdated(ctx, &proven)?)
+        Ok(self.interlock(ctx).look() == InterlockState::On && !self.is_outdated(ctx, &proven)?)
     }
 
-    pub(super) async fn back_up(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn back_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.clone();
         let parts = ctx.blocking(move |ctx| {
             this.lock_up(ctx)?;
@@ -157,9 +157,9 @@ impl HostSteps {
     async fn back_up_parts(
         &self,
         ctx: &Context,
-        parts: Vec<Part>,
+        parts: Vec<BackupSource>,
         key: &'static str,
-    ) -> Result<Seen, StepError> {
+    ) -> Result<StepSummary, StepError> {
         let mine = ctx.clone();
         let ask = move || -> Boxed<'static, bool> {
             let ctx = mine.clone();
@@ -175,9 +175,9 @@ impl HostSteps {
     async fn copy_all(
         &self,
         ctx: &Context,
-        parts: Vec<Part>,
+        parts: Vec<BackupSource>,
         key: &'static str,
-    ) -> Result<Seen, StepError> {
+    ) -> Result<StepSummary, StepError> {
         let this = self.clone();
         let name = ctx.blocking(move |ctx| {
             this.backup_folder(ctx)?;
@@ -193,18 +193,18 @@ impl HostSteps {
             this.nothing_runs(ctx)?;
             let name = taken.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let seen = format!("backup `{name}`: {} files, {}", taken.files, bytes(taken.bytes));
-            let proven = Proven { name, digest: taken.digest, bytes: taken.bytes };
+            let proven = BackupProof { name, digest: taken.digest, bytes: taken.bytes };
             ctx.journal(key, &proven)?;
             Ok(seen.into())
         })
         .await
     }
 
-    pub(super) async fn verify_backup(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_backup(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.clone();
         ctx.blocking(move |ctx| {
             this.nothing_runs(ctx)?;
-            if this.interlock(ctx).look() != Lock::On {
+            if this.interlock(ctx).look() != InterlockState::On {
                 let text = "the interlock is not on";
                 return Err(StepError::new(Code::BackupIncomplete, text));
             }
@@ -213,8 +213,8 @@ impl HostSteps {
                     "the backup of this sequence is not there or not the one that was proven";
                 StepError::new(Code::BackupIncomplete, text)
             };
-            let Proven { name, digest, .. } = this.proven(ctx)?.ok_or_else(missing)?;
-            let store = Store { disk: &*this.disk, folder: &ctx.installation().backup_dir };
+            let BackupProof { name, digest, .. } = this.proven(ctx)?.ok_or_else(missing)?;
+            let store = BackupStore { disk: &*this.disk, folder: &ctx.installation().backup_dir };
             // Its manifest names everything in it, and was written when all of that was proven.
             let is_there = store.has_manifest(&name, &digest, &control(ctx));
             if !is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
@@ -225,7 +225,7 @@ impl HostSteps {
         .await
     }
 
-    pub(super) async fn undo_backup(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn undo_backup(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.put_executable_back(ctx).await?;
         fail_point("step.backup.unlocked");
         let this = self.clone();
@@ -242,7 +242,7 @@ impl HostSteps {
                 let partial = ctx.installation().backup_dir.join(partial);
                 // What is wrong with that volume may be why the backup failed: the nodes start without it.
                 if let Err(error) = remove_tree(&*this.disk, &partial) {
-                    let error = chain(&error);
+                    let error = error_chain(&error);
                     tracing::warn!(error, "an unfinished backup stays until the next tidying up");
                 }
             }
@@ -256,14 +256,14 @@ impl HostSteps {
         &self,
         ctx: &Context,
         name: String,
-        parts: &[Part],
+        parts: &[BackupSource],
         wanted: Weak<()>,
-    ) -> Result<Taken, StepError> {
+    ) -> Result<CompletedBackup, StepError> {
         let (control, expected) = measured(ctx);
         let mine = ctx.clone();
         let control =
             control.stopped_by(move || wanted.strong_count() == 0 || mine.check().is_err());
-        let header = Header {
+        let header = BackupHeader {
             name,
             cluster: ctx.plan().cluster.clone(),
             host: ctx.work().host.clone(),
@@ -274,7 +274,7 @@ impl HostSteps {
             to: ctx.plan().target.clone(),
             parts: Vec::new(),
         };
-        let taken = take(&Taking {
+        let taken = take(&BackupRequest {
             disk: &*self.disk,
             control: &control,
             backup_dir: &ctx.installation().backup_dir,
@@ -310,8 +310,8 @@ impl HostSteps {
         Ok(name)
     }
 
-    fn proven(&self, ctx: &Context) -> Result<Option<Proven>, StepError> {
-        Ok(ctx.journalled::<Proven>(Step::Backup, BACKUP_TAKEN)?.pop())
+    fn proven(&self, ctx: &Context) -> Result<Option<BackupProof>, StepError> {
+        Ok(ctx.journalled::<BackupProof>(Step::Backup, BACKUP_TAKEN)?.pop())
     }
 
     /// Tells whether this sequence has proven a backup, without a look at it: its volume may not answer.
@@ -324,7 +324,7 @@ impl HostSteps {
         let Some(proven) = self.proven(ctx)? else { return Ok(None) };
         volume_answers(ctx)?;
         let disk: &dyn Disk = &*self.disk;
-        let store = Store { disk, folder: &ctx.installation().backup_dir };
+        let store = BackupStore { disk, folder: &ctx.installation().backup_dir };
         let backup = store.open(&proven.name).map_err(|e| backup_error(ctx, &e))?;
         Ok((backup.digest == proven.digest).then_some(backup))
     }
@@ -334,7 +334,7 @@ impl HostSteps {
     pub(super) fn own_manifest(&self, ctx: &Context) -> Result<Option<Backup>, StepError> {
         let Some(proven) = self.proven(ctx)? else { return Ok(None) };
         let folder = manifests(ctx);
-        let store = Store { disk: &*self.disk, folder: &folder };
+        let store = BackupStore { disk: &*self.disk, folder: &folder };
         match store.open(&proven.name) {
             Ok(kept) if kept.digest == proven.digest => Ok(Some(kept)),
             Ok(_) | Err(_) => self.own_backup(ctx),
@@ -349,7 +349,7 @@ fn manifests(ctx: &Context) -> PathBuf {
 
 /// Keeps a copy of a backup's manifest with the ledger. It needs not be durable: the ledger knows its digest, and
 /// without it the backup's own is read.
-fn keep_manifest(ctx: &Context, taken: &Taken) -> io::Result<()> {
+fn keep_manifest(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
     let from = taken.path.join(MANIFEST);
     let file = RealDisk.open_read(&from)?;
     let bytes = file.metadata()?.len();
@@ -381,7 +381,7 @@ async fn while_wanted<T: Send + 'static>(
 }
 
 /// A control that reports progress, and what it is measured by: how many bytes there are to be moved.
-fn measured(ctx: &Context) -> (Control, Arc<AtomicU64>) {
+fn measured(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
     let expected = Arc::new(AtomicU64::new(0));
     let (told, total) = (ctx.clone(), Arc::clone(&expected));
     let control = control(ctx).watched(move |done| {
@@ -409,11 +409,11 @@ impl HostSteps {
     /// Its volume may be lost for good: whoever retries after having been told goes on without it, and
     /// [`Self::back_up_again`] backs up what is there now.
     pub(super) fn backup_is_there(&self, ctx: &Context) -> Result<(), StepError> {
-        let mut backups: Vec<Proven> = ctx.journalled(Step::Backup, BACKUP_TAKEN)?;
-        let Some(Proven { name, digest, .. }) = backups.pop() else { return Ok(()) };
+        let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, BACKUP_TAKEN)?;
+        let Some(BackupProof { name, digest, .. }) = backups.pop() else { return Ok(()) };
         volume_answers(ctx)?;
         let folder = &ctx.installation().backup_dir;
-        let store = Store { disk: &*self.disk, folder };
+        let store = BackupStore { disk: &*self.disk, folder };
         let is_there = store.has_manifest(&name, &digest, &control(ctx));
         if is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
             return Ok(());
@@ -434,7 +434,7 @@ impl HostSteps {
     pub(super) async fn back_up_again(&self, ctx: &Context) -> Result<String, StepError> {
         let this = self.clone();
         let parts = ctx.blocking(move |ctx| {
-            if ctx.backup_may_be_old() && this.interlock(ctx).look() == Lock::Off {
+            if ctx.backup_may_be_old() && this.interlock(ctx).look() == InterlockState::Off {
                 this.lock_up(ctx)?;
             }
             this.changed_metadata(ctx)
@@ -448,15 +448,15 @@ impl HostSteps {
     }
 
     /// Returns all metadata if any of them are not as in the last backup.
-    pub(super) fn changed_metadata(&self, ctx: &Context) -> Result<Vec<Part>, StepError> {
-        let mut backups: Vec<Proven> = ctx.journalled(Step::Backup, BACKUP_TAKEN)?;
-        backups.extend(ctx.journalled::<Proven>(Step::Upgrade, AGAIN)?);
+    pub(super) fn changed_metadata(&self, ctx: &Context) -> Result<Vec<BackupSource>, StepError> {
+        let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, BACKUP_TAKEN)?;
+        backups.extend(ctx.journalled::<BackupProof>(Step::Upgrade, AGAIN)?);
         let Some(last) = backups.last() else { return Ok(Vec::new()) };
         if !self.is_outdated(ctx, last)? {
             return Ok(Vec::new());
         }
         let mut parts = self.parts(ctx)?;
-        parts.retain(Part::is_metadata);
+        parts.retain(BackupSource::is_metadata);
         // Somebody may have moved damaged ones away.
         parts.iter_mut().for_each(|part| part.required = false);
         Ok(parts)
@@ -464,15 +464,15 @@ impl HostSteps {
 
     /// Tells whether a backup lacks what nodes have written since, or is gone. Only after a failed undoing can that be:
     /// otherwise nothing has run, and nobody waits for this.
-    fn is_outdated(&self, ctx: &Context, proven: &Proven) -> Result<bool, StepError> {
+    fn is_outdated(&self, ctx: &Context, proven: &BackupProof) -> Result<bool, StepError> {
         if !ctx.backup_may_be_old() {
             return Ok(false);
         }
         volume_answers(ctx)?;
-        let store = Store { disk: &*self.disk, folder: &ctx.installation().backup_dir };
+        let store = BackupStore { disk: &*self.disk, folder: &ctx.installation().backup_dir };
         let backup = store.open(&proven.name).ok().filter(|it| it.digest == proven.digest);
         let Some(backup) = backup else { return Ok(true) };
-        match self.same_as(ctx, &backup, &Part::is_metadata, Code::BackupSourceChanged) {
+        match self.same_as(ctx, &backup, &BackupSource::is_metadata, Code::BackupSourceChanged) {
             Ok(()) => Ok(false),
             Err(error) if error.code == Code::BackupSourceChanged => Ok(true),
             Err(error) => Err(error),
@@ -486,8 +486,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        step_context::{Stop, Work},
-        testing::{PlayedSurroundings, installation, work},
+        step_context::{Canceller, StepInput},
+        testing::{FakeEnvironment, installation, work},
     };
 
     /// The nodes of a host start again while a copy still hangs on a silent volume.
@@ -513,25 +513,25 @@ mod tests {
         let installation = installation(dir.path());
         fs::create_dir(&installation.server_dir).unwrap();
         fs::write(installation.executable_path(), "").unwrap();
-        let work = Work { installation: Arc::new(installation.clone()), ..work() };
+        let work = StepInput { installation: Arc::new(installation.clone()), ..work() };
         let partial = installation.backup_dir.join(partial_name(&work.host, "b1"));
         // Nothing of ours is as deep, so it is not removed.
         fs::create_dir_all(partial.join("deep/".repeat(70))).unwrap();
-        let ctx = Arc::new(PlayedSurroundings::default()).context(work, Step::Backup);
+        let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Backup);
         ctx.journal(NAME, &"b1").unwrap();
         let steps = HostSteps::new(BTreeMap::new());
         steps.interlock(&ctx).turn_on(&*steps.disk).unwrap();
-        assert_eq!(steps.interlock(&ctx).look(), Lock::On);
+        assert_eq!(steps.interlock(&ctx).look(), InterlockState::On);
 
         steps.undo_backup(&ctx).await.unwrap();
-        assert_eq!(steps.interlock(&ctx).look(), Lock::Off);
+        assert_eq!(steps.interlock(&ctx).look(), InterlockState::Off);
         assert!(partial.exists());
     }
 
     /// A host whose controller has a Raft log, and a proven backup of it.
     struct BackedUp {
         dir: tempfile::TempDir,
-        double: Arc<PlayedSurroundings>,
+        double: Arc<FakeEnvironment>,
         backup: Context,
         steps: HostSteps,
     }
@@ -549,10 +549,10 @@ mod tests {
                 "id": "ctl43-raft", "node": "ctl43", "class": "must", "required": true,
                 "what": "Raft log", "path": raft, "scope": "whole",
             });
-            let parts: Vec<Part> = vec![serde_json::from_value(part).unwrap()];
+            let parts: Vec<BackupSource> = vec![serde_json::from_value(part).unwrap()];
             let work_dir = dir.path().join("work");
-            let work = Work { installation: Arc::new(installation), work_dir, ..work() };
-            let double = Arc::new(PlayedSurroundings::default());
+            let work = StepInput { installation: Arc::new(installation), work_dir, ..work() };
+            let double = Arc::new(FakeEnvironment::default());
             let backup = double.context(work, Step::Backup);
             backup.capture("backup-parts", &parts).unwrap();
             let steps = HostSteps::new(BTreeMap::new());
@@ -561,7 +561,7 @@ mod tests {
         }
 
         fn context(&self, step: Step) -> Context {
-            self.backup.for_step(step, false, Duration::from_secs(60), Stop::default())
+            self.backup.for_step(step, false, Duration::from_secs(60), Canceller::default())
         }
 
         fn count(&self) -> usize {
@@ -579,11 +579,11 @@ mod tests {
         steps.interlock(&upgrade).turn_off(&*steps.disk).unwrap();
         fs::write(raft.join("raftWAL"), "newer").unwrap();
         assert_eq!(steps.back_up_again(&upgrade).await.unwrap(), "", "undoing has not failed");
-        assert_eq!((steps.interlock(&upgrade).look(), host.count()), (Lock::Off, 1));
+        assert_eq!((steps.interlock(&upgrade).look(), host.count()), (InterlockState::Off, 1));
         host.double.set_backup_may_be_old(true);
         let seen = steps.back_up_again(&upgrade).await.unwrap();
         assert!(seen.contains("backup `trade-"), "{seen}");
-        assert_eq!((steps.interlock(&upgrade).look(), host.count()), (Lock::On, 2));
+        assert_eq!((steps.interlock(&upgrade).look(), host.count()), (InterlockState::On, 2));
         assert_eq!(steps.back_up_again(&upgrade).await.unwrap(), "", "it has them now");
 
         // The way back is still open only with the metadata of before.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use grayfin_types::{
     Code, NodeAlias, RolloutId, Token,
     host_sequence::Step,
-    rule::broken,
+    rule::mutant_active,
     text::{duration, millis},
 };
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use crate::{
     checks::start_command::{file_of, read_settings, shown},
     files::{RealDisk, read_own, write_durably},
-    step_context::{Context, PERMIT_FRESH_MAX, Pauses, Seen, StepError, StopPermit},
-    steps::{HostSteps, Precheck, file_error, interlock::Lock},
+    step_context::{Backoff, Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
+    steps::{HostSteps, Precheck, file_error, interlock::InterlockState},
 };
 
 /// The gate with which an operator accepts that nodes are down.
@@ -36,19 +36,19 @@ impl HostSteps {
             }
             match this.interlock(ctx).look() {
                 // The steps that would stop it are done already; undoing proves what runs.
-                Lock::Off if ctx.left_down().is_some() && this.is_backed_up(ctx)? => {
+                InterlockState::Off if ctx.left_down().is_some() && this.is_backed_up(ctx)? => {
                     let text = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
                         first starts all of them with the old version; retry when they run";
                     Err(StepError::new(Code::ProcessAppeared, text))
                 }
                 // Nothing is stopped before the package is there (S5); whether it is still whole is looked
                 // at by `stage`, which the runner verifies first.
-                Lock::Off if this.staged(ctx)?.is_none() => {
+                InterlockState::Off if this.staged(ctx)?.is_none() => {
                     let text = "somebody has removed the unpacked package from this host: retry unpacks it again";
                     Err(StepError::new(Code::PackageMissing, text))
                 }
-                Lock::Off => Ok(Some(Precheck::Ready)),
-                Lock::On | Lock::Both | Lock::Neither => {
+                InterlockState::Off => Ok(Some(Precheck::Ready)),
+                InterlockState::On | InterlockState::Both | InterlockState::Neither => {
                     let open = this.interlock(ctx).open;
                     let text = format!("the executable is not simply at `{}`", open.display());
                     Err(StepError::new(Code::GuardRefused, text))
@@ -71,7 +71,7 @@ impl HostSteps {
         Ok(Precheck::AlreadyDone)
     }
 
-    pub(super) async fn guard(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn guard(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.could_go_and_come_back(ctx).await?;
         // This asks for permission already, so that a rollout that may not go on ends before anything is
         // prepared.
@@ -93,20 +93,20 @@ impl HostSteps {
         &self,
         ctx: &Context,
         nodes: &[NodeAlias],
-    ) -> Result<(StopPermit, Seen), StepError> {
+    ) -> Result<(StopPermit, StepSummary), StepError> {
         let mut until = ctx.now() + NO_PATIENCE;
         loop {
             let no = match self.may_stop_now(ctx, nodes).await {
                 Ok(may) => return Ok(may),
                 Err(no) => no,
             };
-            if ctx.until(self.nodes(ctx).chunks_counted(ctx)).await? {
+            if ctx.with_deadline(self.nodes(ctx).chunks_counted(ctx)).await? {
                 until = ctx.now() + NO_PATIENCE;
             } else if ctx.now() >= until {
                 return Err(no);
             }
             // This also ends the step if it has to stop.
-            ctx.until(tokio::time::sleep(NO_PAUSE)).await?;
+            ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
         }
     }
 
@@ -114,13 +114,13 @@ impl HostSteps {
         &self,
         ctx: &Context,
         nodes: &[NodeAlias],
-    ) -> Result<(StopPermit, Seen), StepError> {
+    ) -> Result<(StopPermit, StepSummary), StepError> {
         let permit = ctx.ask_permit(nodes).await?;
-        if ctx.step() != Step::Guard && broken("guard-before-each-stop") {
-            return Ok((permit, Seen::default()));
+        if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
+            return Ok((permit, StepSummary::default()));
         }
         let began = ctx.now();
-        let seen = ctx.until(self.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
+        let seen = ctx.with_deadline(self.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
         Ok((renewed(ctx, nodes, permit, began).await?, seen))
     }
 
@@ -155,14 +155,14 @@ impl HostSteps {
     pub(super) async fn could_start_again(&self, ctx: &Context) -> Result<(), StepError> {
         let until = ctx.now() + NO_PATIENCE;
         let found = loop {
-            let found = ctx.until(self.nodes(ctx).obstacles(ctx)).await?;
+            let found = ctx.with_deadline(self.nodes(ctx).obstacles(ctx)).await?;
             let unknown = found.iter().any(|problem| problem.code == Code::FactUnknown);
             if !unknown || ctx.now() >= until {
                 break found;
             }
-            ctx.until(tokio::time::sleep(NO_PAUSE)).await?;
+            ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
         };
-        let first = found.first().filter(|_| !broken("next-start-proven"));
+        let first = found.first().filter(|_| !mutant_active("next-start-proven"));
         let Some(first) = first else { return Ok(()) };
         let more = match found.len() {
             1 => String::new(),
@@ -171,7 +171,7 @@ impl HostSteps {
         Err(StepError::new(first.code, format!("`{}`: {}{more}", first.subject, first.detail)))
     }
 
-    pub(super) async fn verify_guard(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_guard(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         // If there is one, it was proven when the nodes were stopped, perhaps days ago. Once the new version has
         // started, nothing else has the old metadata (S6).
         let this = self.clone();
@@ -226,15 +226,15 @@ const LIVE: &str = "the live cluster.cfg";
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The settings of each file: key and digest of the value. Values may be secrets.
-type Settings = BTreeMap<String, BTreeMap<String, String>>;
+type SettingDigests = BTreeMap<String, BTreeMap<String, String>>;
 
-/// What is remembered.
+/// The digests of the configuration, to detect drift during a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Remembered {
+struct ConfigSnapshot {
     rollout: RolloutId,
-    settings: Settings,
+    settings: SettingDigests,
     /// Other ones that an operator was told of, under which lock.
-    told: Option<(Token, Settings)>,
+    told: Option<(Token, SettingDigests)>,
 }
 
 impl HostSteps {
@@ -249,12 +249,12 @@ impl HostSteps {
         }
         let settings = self.known_settings(ctx).await?;
         let rollout = ctx.work().rollout.clone();
-        Self::remember(ctx, Remembered { rollout, settings, told: None }).await
+        Self::remember(ctx, ConfigSnapshot { rollout, settings, told: None }).await
     }
 
     /// Waits for the live settings: the controllers may be choosing a leader.
-    async fn known_settings(&self, ctx: &Context) -> Result<Settings, StepError> {
-        let (mut pauses, until) = (Pauses::default(), ctx.now() + PATIENCE);
+    async fn known_settings(&self, ctx: &Context) -> Result<SettingDigests, StepError> {
+        let (mut pauses, until) = (Backoff::default(), ctx.now() + PATIENCE);
         loop {
             match self.look_at_settings(ctx).await? {
                 (settings, None) => return Ok(settings),
@@ -274,24 +274,28 @@ impl HostSteps {
         let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
         let now = self.known_settings(ctx).await?;
         let rollout = ctx.work().rollout.clone();
-        let before =
-            before.unwrap_or(Remembered { rollout, settings: Settings::new(), told: None });
+        let before = before.unwrap_or(ConfigSnapshot {
+            rollout,
+            settings: SettingDigests::new(),
+            told: None,
+        });
         let is_lost = !before.settings.contains_key(LIVE);
         let changed = changes(&before.settings, &now);
         // A retry goes on under the same lock, or under a newer one.
         let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
-        let was_told = |(token, told): &&(Token, Settings)| is_later(*token) && *told == now;
+        let was_told = |(token, told): &&(Token, SettingDigests)| is_later(*token) && *told == now;
         if changed.is_empty() && !is_lost {
             return Ok(());
         }
         if let Some((token, _)) = before.told.as_ref().filter(was_told) {
             if *token == ctx.token() {
                 // It stays so if this life of the host agent ends under the same lock.
-                Self::remember(ctx, Remembered { told: Some((Token(0), now)), ..before }).await?;
+                Self::remember(ctx, ConfigSnapshot { told: Some((Token(0), now)), ..before })
+                    .await?;
             }
             return Ok(());
         }
-        Self::remember(ctx, Remembered { told: Some((ctx.token(), now)), ..before }).await?;
+        Self::remember(ctx, ConfigSnapshot { told: Some((ctx.token(), now)), ..before }).await?;
         if is_lost {
             let text = format!(
                 "whether settings were changed since the rollout was prepared is unknown: `{}` does not have them. See \
@@ -312,8 +316,8 @@ impl HostSteps {
     async fn look_at_settings(
         &self,
         ctx: &Context,
-    ) -> Result<(Settings, Option<String>), StepError> {
-        let mut all = Settings::new();
+    ) -> Result<(SettingDigests, Option<String>), StepError> {
+        let mut all = SettingDigests::new();
         for node in self.nodes_here(ctx, |_| true).await? {
             let Some(process) = &node.process else { continue };
             let file = file_of(ctx.installation(), node.spec.role, process.pid);
@@ -323,12 +327,12 @@ impl HostSteps {
                 all.insert(format!("`{}`", file.display()), digests(&pairs));
             }
         }
-        let live = ctx.until(self.nodes(ctx).live_settings(ctx)).await?;
+        let live = ctx.with_deadline(self.nodes(ctx).live_settings(ctx)).await?;
         let unknown = live.map(|live| all.insert(LIVE.to_owned(), digests(&live.pairs))).err();
         Ok((all, unknown))
     }
 
-    async fn remember(ctx: &Context, what: Remembered) -> Result<(), StepError> {
+    async fn remember(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepError> {
         ctx.blocking(move |ctx| {
             let bytes = serde_json::to_vec(&what).expect("plain data types always serialise");
             // Written once for a rollout, by whichever step comes first: no part of what a step has to repeat.
@@ -347,9 +351,9 @@ fn place(ctx: &Context) -> PathBuf {
 }
 
 /// What was remembered for this rollout.
-fn remembered(ctx: &Context) -> Option<Remembered> {
+fn remembered(ctx: &Context) -> Option<ConfigSnapshot> {
     let bytes = read_own(&place(ctx), REMEMBERED_MAX).ok()??;
-    let found: Remembered = serde_json::from_slice(&bytes).ok()?;
+    let found: ConfigSnapshot = serde_json::from_slice(&bytes).ok()?;
     (found.rollout == ctx.work().rollout).then_some(found)
 }
 
@@ -359,7 +363,7 @@ fn digests(pairs: &[(String, String)]) -> BTreeMap<String, String> {
 }
 
 /// Names what differs, file by file. One that was not seen before, or is not seen now, says nothing.
-fn changes(before: &Settings, now: &Settings) -> Vec<String> {
+fn changes(before: &SettingDigests, now: &SettingDigests) -> Vec<String> {
     let in_file = |(file, old): (&String, &BTreeMap<String, String>)| {
         let new = now.get(file)?;
         let differ = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
@@ -373,11 +377,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::testing::{PlayedSurroundings, work};
+    use crate::testing::{FakeEnvironment, work};
 
     #[tokio::test(start_paused = true)]
     async fn a_permit_that_grew_old_during_a_slow_look_is_asked_for_again() {
-        let double = Arc::new(PlayedSurroundings::default());
+        let double = Arc::new(FakeEnvironment::default());
         let ctx = double.context(work(), Step::Stop);
         let nodes: [NodeAlias; 1] = ["node43".parse().unwrap()];
         for (look_s, asked) in [(1, 1), (8, 3)] {
@@ -400,13 +404,13 @@ mod tests {
     fn what_was_saved_is_named_by_file_and_key_without_its_value() {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let file = |name: &str, pairs: &[(String, String)]| (name.to_owned(), digests(pairs));
-        let old = Settings::from([
+        let old = SettingDigests::from([
             file("a.cfg", &[pair("x", "1"), pair("gone", "2")]),
             file("b.cfg", &[pair("y", "1")]),
             file("c.cfg", &[]),
         ]);
         assert!(changes(&old, &old).is_empty());
-        let now = Settings::from([
+        let now = SettingDigests::from([
             file("a.cfg", &[pair("x", "hunter2"), pair("new", "3")]),
             file("b.cfg", &[pair("y", " 1 ")]),
             file("d.cfg", &[pair("z", "1")]),

@@ -14,18 +14,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::calling::chain;
-use grayfin_types::{Code, Token, rule::broken};
+use grayfin_proto::client::error_chain;
+use grayfin_types::{Code, Token, rule::mutant_active};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    backup::{Backup, Beside, Error, InPlace, Store},
+    backup::{Backup, BackupStore, Error, RestorePreconditions, RestoredCopy},
     config::Installation,
     files::{
-        Control, Disk, Error as FilesError, LookAt, create_dir_durably, open_file, remove_tree,
+        Disk, Error as FilesError, IoControl, PathExt, create_dir_durably, open_file, remove_tree,
         rename_durably, settle_rename, write_durably,
     },
-    process::installation::{HELD, Member, members},
+    process::installation::{HELD, InstallationProcess, members},
     step_context::StepError,
     steps::fail_point,
 };
@@ -66,9 +66,9 @@ pub(crate) struct Interlock {
     pub(super) held: PathBuf,
 }
 
-/// Where the executable is.
+/// Whether the executable is in its place, moved aside, both or neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lock {
+pub(super) enum InterlockState {
     /// Where it belongs.
     Off,
     /// In the interlock's folder, where nothing can start it.
@@ -89,13 +89,13 @@ impl Interlock {
     }
 
     /// Looks where the executable is.
-    pub(super) fn look(&self) -> Lock {
+    pub(super) fn look(&self) -> InterlockState {
         let there = |path: &Path| path.is_there();
         match (there(&self.open), there(&self.held)) {
-            (true, false) => Lock::Off,
-            (false, true) => Lock::On,
-            (true, true) => Lock::Both,
-            (false, false) => Lock::Neither,
+            (true, false) => InterlockState::Off,
+            (false, true) => InterlockState::On,
+            (true, true) => InterlockState::Both,
+            (false, false) => InterlockState::Neither,
         }
     }
 
@@ -103,15 +103,17 @@ impl Interlock {
     pub(super) fn turn_on(&self, disk: &dyn Disk) -> Result<(), StepError> {
         let failed = |e: FilesError| {
             let code = if e.is_no_space() { Code::DiskTooSmall } else { Code::BackupIncomplete };
-            StepError::new(code, format!("turn the interlock on: {}", chain(&e)))
+            StepError::new(code, format!("turn the interlock on: {}", error_chain(&e)))
         };
         match self.look() {
-            Lock::Off if broken("interlock-on") => return Ok(()),
+            InterlockState::Off if mutant_active("interlock-on") => return Ok(()),
             // By a life that may have ended before it was durable.
-            Lock::On => return settle_rename(disk, &self.open, &self.held).map_err(failed),
-            Lock::Off => {}
-            Lock::Both => return Err(self.both()),
-            Lock::Neither => return Err(self.neither()),
+            InterlockState::On => {
+                return settle_rename(disk, &self.open, &self.held).map_err(failed);
+            }
+            InterlockState::Off => {}
+            InterlockState::Both => return Err(self.both()),
+            InterlockState::Neither => return Err(self.neither()),
         }
         self.close(disk).map_err(failed)
     }
@@ -135,13 +137,13 @@ impl Interlock {
 
     fn release(&self, disk: &dyn Disk) -> Result<(), StepError> {
         let failed = |e: FilesError| {
-            StepError::new(Code::UndoFailed, format!("turn the interlock off: {}", chain(&e)))
+            StepError::new(Code::UndoFailed, format!("turn the interlock off: {}", error_chain(&e)))
         };
         match self.look() {
-            Lock::Off => settle_rename(disk, &self.held, &self.open).map_err(failed)?,
-            Lock::On => rename_durably(disk, &self.held, &self.open).map_err(failed)?,
-            Lock::Both => return Err(self.both()),
-            Lock::Neither => return Err(self.neither()),
+            InterlockState::Off => settle_rename(disk, &self.held, &self.open).map_err(failed)?,
+            InterlockState::On => rename_durably(disk, &self.held, &self.open).map_err(failed)?,
+            InterlockState::Both => return Err(self.both()),
+            InterlockState::Neither => return Err(self.neither()),
         }
         // Durably: back again, the folder would say what is not true.
         remove_tree(disk, self.folder())
@@ -200,15 +202,18 @@ impl Interlock {
     /// Turns it on for a restore; what is to be done is durable before.
     fn begin_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
         let failed = |e: FilesError| {
-            StepError::new(Code::RestoreRefused, format!("turn the interlock on: {}", chain(&e)))
+            StepError::new(
+                Code::RestoreRefused,
+                format!("turn the interlock on: {}", error_chain(&e)),
+            )
         };
-        if self.look() == Lock::Both {
+        if self.look() == InterlockState::Both {
             return Err(self.both());
         }
         let bytes = serde_json::to_vec(what).unwrap_or_default();
         create_dir_durably(disk, self.folder(), 0o755).map_err(failed)?;
         write_durably(disk, &self.note(), &bytes, 0o600).map_err(failed)?;
-        if self.look() == Lock::Off {
+        if self.look() == InterlockState::Off {
             return self.close(disk).map_err(failed);
         }
         settle_rename(disk, &self.open, &self.held).map_err(failed)
@@ -221,7 +226,7 @@ impl Interlock {
         }
         remove_tree(disk, &self.note())
             .and_then(|()| settle_rename(disk, &self.note(), &self.note()))
-            .map_err(|e| StepError::new(Code::RestoreUnfinished, chain(&e)))
+            .map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))
     }
 
     fn note(&self) -> PathBuf {
@@ -269,12 +274,11 @@ fn is_plain(name: &str) -> bool {
 // interlock goes on, with a note of what is to be done, and folders are only renamed. Who finds the
 // note after a crash or a power loss starts nothing: the restore has to be done again.
 
-/// What a restore in place works with.
-pub struct Restoring<'a> {
+pub struct RestoreContext<'a> {
     /// The disk.
     pub disk: &'a dyn Disk,
     /// Stop flag and progress.
-    pub control: &'a Control,
+    pub control: &'a IoControl,
     /// The installation.
     pub installation: &'a Installation,
     /// The lock that is open on it.
@@ -282,18 +286,18 @@ pub struct Restoring<'a> {
     /// The host agent works under it now.
     pub at_work: bool,
     /// Opens the backup, or refuses what may be somebody else's.
-    pub open: &'a dyn Fn(&Store<'_>, &str) -> Result<Backup, Error>,
+    pub open: &'a dyn Fn(&BackupStore<'_>, &str) -> Result<Backup, Error>,
 }
 
 /// Restores parts of a backup (all but software, if none are named) where they belong; returns their
 /// paths. What was there is moved aside. Refused without an open lock, while the host agent works
 /// under it, and while a process of the installation runs.
 pub fn restore_in_place(
-    how: &Restoring<'_>,
+    how: &RestoreContext<'_>,
     name: &str,
     parts: &[String],
 ) -> Result<Vec<PathBuf>, StepError> {
-    let failed = |e: &Error| StepError::new(e.code(), chain(e));
+    let failed = |e: &Error| StepError::new(e.code(), error_chain(e));
     let refused = |why: &str| failed(&Error::Refused { name: name.into(), why: why.into() });
     if how.at_work {
         return Err(refused(
@@ -302,9 +306,9 @@ pub fn restore_in_place(
     }
     let lock = Interlock::of(how.installation);
     let before = lock.interrupted()?;
-    let store = Store { disk: how.disk, folder: &how.installation.backup_dir };
+    let store = BackupStore { disk: how.disk, folder: &how.installation.backup_dir };
     let running = how.running()?;
-    let allowed = InPlace { lock: how.lock, running: &running };
+    let allowed = RestorePreconditions { lock: how.lock, running: &running };
     let all = allowed.token(name).and_then(|_| {
         let backup = (how.open)(&store, name)?;
         store.restore_beside(&backup, parts, allowed, how.control)
@@ -315,7 +319,7 @@ pub fn restore_in_place(
         parts: all.iter().map(|one| one.id.clone()).collect(),
         held_before: before
             .as_ref()
-            .map_or_else(|| lock.look() != Lock::Off, |before| before.held_before),
+            .map_or_else(|| lock.look() != InterlockState::Off, |before| before.held_before),
     };
     if before.is_some_and(|before| before.parts.iter().any(|part| !note.parts.contains(part))) {
         how.discard(&all)?;
@@ -327,19 +331,19 @@ pub fn restore_in_place(
     Ok(all.into_iter().map(|one| one.path).collect())
 }
 
-impl std::fmt::Debug for Restoring<'_> {
+impl std::fmt::Debug for RestoreContext<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Restoring").field("lock", &self.lock).finish_non_exhaustive()
     }
 }
 
-impl Restoring<'_> {
+impl RestoreContext<'_> {
     fn swap(
         &self,
-        store: &Store<'_>,
+        store: &BackupStore<'_>,
         lock: &Interlock,
         note: &Restore,
-        all: &[Beside],
+        all: &[RestoredCopy],
     ) -> Result<(), StepError> {
         let again = lock.interrupted()?.is_some();
         lock.begin_restore(self.disk, note)?;
@@ -354,20 +358,20 @@ impl Restoring<'_> {
             let text = format!("{} run by now: end them", running.join(", "));
             return Err(StepError::new(Code::ProcessAppeared, text));
         }
-        store.swap(all).map_err(|e| StepError::new(Code::RestoreUnfinished, chain(&e)))?;
+        store.swap(all).map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))?;
         fail_point("restore.swapped");
         lock.end_restore(self.disk, note)
     }
 
     fn running(&self) -> Result<Vec<String>, StepError> {
         let found = members(&self.installation.server_dir, &self.installation.executable);
-        let found = found.map_err(|e| StepError::new(e.code(), chain(&e)))?;
-        Ok(found.iter().map(Member::describe).collect())
+        let found = found.map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
+        Ok(found.iter().map(InstallationProcess::describe).collect())
     }
 
-    fn discard(&self, all: &[Beside]) -> Result<(), StepError> {
+    fn discard(&self, all: &[RestoredCopy]) -> Result<(), StepError> {
         let gone = all.iter().try_for_each(|one| one.discard(self.disk));
-        gone.map_err(|e| StepError::new(Code::RestoreRefused, chain(&e)))
+        gone.map_err(|e| StepError::new(Code::RestoreRefused, error_chain(&e)))
     }
 }
 

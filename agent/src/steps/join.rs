@@ -10,24 +10,24 @@ use grayfin_types::{
     Code, NodeAlias,
     host::MemoryObject,
     host_sequence::{Step, node_state},
-    rule::rule,
+    reason::Observed,
+    rule::check_rule,
     text::{duration, millis},
     vouch::VouchedFact,
-    why::Probe,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
     checks::cannot_run,
-    probe::for_steps::{NodeHere, NodeLook},
+    probe::node_control::{LocalNode, NodeSelfReport},
     process::launch::Program,
-    step_context::{Context, Pauses, Seen, StepError, process_error},
+    step_context::{Backoff, Context, StepError, StepSummary, process_error},
     steps::{
         HostSteps, Precheck,
         account::site_program,
         quiesce::joined,
-        start::{Still, may_be},
+        start::{StartProgress, may_be},
         works_on_data,
     },
 };
@@ -57,16 +57,17 @@ impl HostSteps {
         Ok(Precheck::Ready)
     }
 
-    pub(crate) async fn join(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(crate) async fn join(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let mut pauses = self.pauses_until_logs_grow(ctx).await?;
-        let mut still = Still::new(ctx, ctx.remaining());
+        let mut still = StartProgress::new(ctx, ctx.remaining());
         let (mut ready, mut loaded) = (BTreeSet::new(), BTreeMap::new());
         let scopes = self.give_scopes(ctx).await;
         let mut unreadable_since = None;
         loop {
             let (mut waiting, mut unreadable) = (Vec::new(), 0);
             for node in self.nodes_here(ctx, |_| true).await? {
-                let look = ctx.until(self.nodes(ctx).look(ctx, &node, &self.marks(ctx)?)).await?;
+                let look =
+                    ctx.with_deadline(self.nodes(ctx).look(ctx, &node, &self.marks(ctx)?)).await?;
                 match self.check_node(ctx, &node, &look).await? {
                     None if self.still_loads(ctx, &node, &look, &mut loaded).await? => {
                         waiting.push((node, "its startup script has not run yet".to_owned()));
@@ -111,10 +112,11 @@ impl HostSteps {
         Ok(joined([ready, scopes, tied, in_service]))
     }
 
-    pub(super) async fn verify_join(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_join(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let mut count = 0;
         for node in self.nodes_here(ctx, |_| true).await? {
-            let look = ctx.until(self.nodes(ctx).look(ctx, &node, &self.marks(ctx)?)).await?;
+            let look =
+                ctx.with_deadline(self.nodes(ctx).look(ctx, &node, &self.marks(ctx)?)).await?;
             if let Some(why) = self.check_node(ctx, &node, &look).await? {
                 let text = format!("`{}`: {why}", node.spec.alias);
                 return Err(StepError::new(Code::JoinFailed, text));
@@ -128,8 +130,8 @@ impl HostSteps {
     async fn check_node(
         &self,
         ctx: &Context,
-        node: &NodeHere,
-        look: &NodeLook,
+        node: &LocalNode,
+        look: &NodeSelfReport,
     ) -> Result<Option<String>, StepError> {
         let alias = &node.spec.alias;
         let Some(process) = &node.process else {
@@ -146,15 +148,15 @@ impl HostSteps {
         }
         let target = &ctx.plan().target;
         match &look.version {
-            Probe::Known(version) if may_be(version, target) => {}
-            Probe::Known(version) => {
+            Observed::Known(version) if may_be(version, target) => {}
+            Observed::Known(version) => {
                 let text = format!(
                     "`{alias}` answers with {version}, not with {target}: the package is not what its name says. \
                      End the nodes of this host, put the software of {target} in its place by hand, and retry"
                 );
                 return Err(StepError::new(Code::VersionNotReached, text));
             }
-            Probe::Unknown(why) => {
+            Observed::Unknown(why) => {
                 let missing = format!("it does not tell its version: {why}");
                 if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Version, missing) {
                     return Ok(Some(missing));
@@ -162,16 +164,16 @@ impl HostSteps {
             }
         }
         match &look.ready {
-            Probe::Known(true) => {}
-            Probe::Known(false) => return Ok(Some("it is not ready yet".to_owned())),
-            Probe::Unknown(why) => {
+            Observed::Known(true) => {}
+            Observed::Known(false) => return Ok(Some("it is not ready yet".to_owned())),
+            Observed::Unknown(why) => {
                 let missing = format!("it may not be ready: {why}");
                 if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Readiness, missing) {
                     return Ok(Some(missing));
                 }
             }
         }
-        if let Some(Probe::Unknown(why)) = &look.leader {
+        if let Some(Observed::Unknown(why)) = &look.leader {
             return Ok(Some(format!("it names no leader: {why}")));
         }
         Ok(None)
@@ -183,16 +185,17 @@ impl HostSteps {
     async fn still_loads(
         &self,
         ctx: &Context,
-        node: &NodeHere,
-        look: &NodeLook,
+        node: &LocalNode,
+        look: &NodeSelfReport,
         loaded: &mut BTreeMap<NodeAlias, Instant>,
     ) -> Result<bool, StepError> {
-        let is_loading = look.start_marker == Probe::Known(false) && works_on_data(node.spec.role);
+        let is_loading =
+            look.start_marker == Observed::Known(false) && works_on_data(node.spec.role);
         if !is_loading || ctx.remaining() < TELLS_MEMORY * 2 {
             return Ok(false);
         }
         let alias = &node.spec.alias;
-        if ctx.until(self.nodes(ctx).runs_script(node, &self.marks(ctx)?)).await? {
+        if ctx.with_deadline(self.nodes(ctx).runs_script(node, &self.marks(ctx)?)).await? {
             loaded.remove(alias);
             return Ok(true);
         }
@@ -205,9 +208,9 @@ impl HostSteps {
         &self,
         ctx: &Context,
     ) -> Result<Option<Vec<MemoryObject>>, StepError> {
-        let (until, mut pauses) = (ctx.now() + TELLS_MEMORY, Pauses::default());
+        let (until, mut pauses) = (ctx.now() + TELLS_MEMORY, Backoff::default());
         loop {
-            match ctx.until(self.nodes(ctx).memory(ctx)).await? {
+            match ctx.with_deadline(self.nodes(ctx).memory(ctx)).await? {
                 Err(unknown) if unknown.code == Code::FactUnknown => {
                     if ctx.is_vouched(VouchedFact::Memory) || ignores_memory(ctx) {
                         return Ok(None);
@@ -231,7 +234,8 @@ impl HostSteps {
         }
         let soon = || ctx.now() + STARTUP_SCRIPT.min(ctx.remaining() / 2);
         let (mut deadline, mut script_runs) = (soon(), false);
-        let (mut pauses, mut still) = (Pauses::default(), Still::new(ctx, ctx.remaining()));
+        let (mut pauses, mut still) =
+            (Backoff::default(), StartProgress::new(ctx, ctx.remaining()));
         loop {
             let accepted = &ctx.plan().accepted_losses;
             let now = self.memory_now(ctx).await;
@@ -251,7 +255,7 @@ impl HostSteps {
                 deadline = soon();
             }
             if script_runs {
-                ctx.until(tokio::time::sleep(SCRIPT_PAUSE)).await?;
+                ctx.with_deadline(tokio::time::sleep(SCRIPT_PAUSE)).await?;
             } else {
                 pauses.pause(ctx).await?;
             }
@@ -290,10 +294,14 @@ impl HostSteps {
 
     /// Tells whether a startup script still runs. Some take half an hour, and before their end a node has no scheduled
     /// jobs.
-    async fn script_runs(&self, ctx: &Context, still: &mut Still) -> Result<bool, StepError> {
+    async fn script_runs(
+        &self,
+        ctx: &Context,
+        still: &mut StartProgress,
+    ) -> Result<bool, StepError> {
         let (marks, mut busy) = (self.marks(ctx)?, Vec::new());
         for node in self.nodes_here(ctx, works_on_data).await? {
-            if ctx.until(self.nodes(ctx).runs_script(&node, &marks)).await? {
+            if ctx.with_deadline(self.nodes(ctx).runs_script(&node, &marks)).await? {
                 busy.push(node);
             }
         }
@@ -310,7 +318,7 @@ fn ignores_memory(ctx: &Context) -> bool {
 /// Returns what is missing of a node, unless an operator vouches for it. That never counts for a silent node.
 fn unless_vouched(
     ctx: &Context,
-    look: &NodeLook,
+    look: &NodeSelfReport,
     fact: VouchedFact,
     missing: String,
 ) -> Option<String> {
@@ -326,7 +334,7 @@ fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> String {
 
 /// Objects that are missing and whose loss nobody accepted, as `node/kind/name`.
 fn lost(before: &[MemoryObject], now: &[MemoryObject], accepted: &[String]) -> Vec<String> {
-    let fine = |one: &String| rule("loss-noticed", accepted.contains(one));
+    let fine = |one: &String| check_rule("loss-noticed", accepted.contains(one));
     let missing = MemoryObject::missing(before, now).into_iter().map(MemoryObject::loss_name);
     missing.filter(|one| !fine(one)).collect()
 }
@@ -346,9 +354,9 @@ const HOOK: &str = "hook";
 /// What is left of the step's limit for what follows a hook.
 const MARGIN: Duration = Duration::from_secs(20);
 
-/// The journal's line about `before_stop`; the last one counts.
+/// The journal record of the `before_stop` hook; the last one counts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Ran {
+struct HookRecord {
     /// It ended well. Otherwise it was only about to begin, or `after_join` may have run since.
     ended: bool,
 }
@@ -356,7 +364,7 @@ struct Ran {
 impl HostSteps {
     /// Tells whether nothing of `before_stop` is left to do.
     pub(super) fn is_out_of_service(&self, ctx: &Context) -> Result<bool, StepError> {
-        let ran: Vec<Ran> = ctx.journalled(Step::Quiesce, HOOK)?;
+        let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, HOOK)?;
         let hooks = &ctx.installation().hooks;
         let none = hooks.before_stop.is_empty() && hooks.after_join.is_empty();
         Ok(none || ran.last().is_some_and(|ran| ran.ended))
@@ -376,9 +384,9 @@ impl HostSteps {
                 self.hook(ctx, name, command, "")?;
             }
         }
-        ctx.journal(HOOK, &Ran { ended: false })?;
+        ctx.journal(HOOK, &HookRecord { ended: false })?;
         let said = self.run_hook(ctx, "before_stop", &hooks.before_stop, "").await?;
-        ctx.journal(HOOK, &Ran { ended: true })?;
+        ctx.journal(HOOK, &HookRecord { ended: true })?;
         Ok(said)
     }
 
@@ -391,14 +399,14 @@ impl HostSteps {
     pub(super) async fn back_into_service(
         &self,
         ctx: &Context,
-        seen: Seen,
-    ) -> Result<Seen, StepError> {
-        let ran: Vec<Ran> = ctx.journalled(Step::Quiesce, HOOK)?;
+        seen: StepSummary,
+    ) -> Result<StepSummary, StepError> {
+        let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, HOOK)?;
         let Some(last) = ran.last() else { return Ok(seen) };
         let after_join = &ctx.installation().hooks.after_join;
         if last.ended && !after_join.is_empty() {
             // It may fail, or this life may end. Whoever retries takes the host out of service again.
-            ctx.journal(HOOK, &Ran { ended: false })?;
+            ctx.journal(HOOK, &HookRecord { ended: false })?;
         }
         let said = self.run_hook(ctx, "after_join", after_join, "undone").await?;
         Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
@@ -418,7 +426,8 @@ impl HostSteps {
         let program = self.hook(ctx, name, command, outcome)?;
         let limit = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
         let (began, helper) = (ctx.now(), self.helper(ctx));
-        let ended = ctx.until(helper.run(&program, "", limit.max(Duration::from_secs(1)))).await?;
+        let ended =
+            ctx.with_deadline(helper.run(&program, "", limit.max(Duration::from_secs(1)))).await?;
         let ended = ended.map_err(|e| {
             let error = process_error(&e, &format!("run the hook `{name}`"));
             StepError { code: Code::HookFailed, ..error }

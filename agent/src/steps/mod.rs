@@ -27,10 +27,10 @@
 //!    ctx.ask_permit(&nodes).await?`, then S4 by direct probes, then `ctx.going_down(…)?` (durable: from
 //!    here on the host counts as disturbed), then act at once, with no other entry in between.
 //! 4. **Stop when told.** Call [`Context::check`] between any two effects and wait with
-//!    [`Context::until`]; both end with an error when the deadline has passed or an operator aborted.
+//!    [`Context::with_deadline`]; both end with an error when the deadline has passed or an operator aborted.
 //!    A step may block its thread for a look or a small write; a task that it spawns needs `may_block_in` for that.
 //!    Longer work goes through [`Context::blocking`]. A thread that hangs is left behind, so files are changed only
-//!    through the step's own disk, and anything else within [`Context::change`] (see [`crate::file_work`]).
+//!    through the step's own disk, and anything else within [`Context::change`] (see [`crate::io_tracker`]).
 //! 5. **`verify` believes nothing that `execute` returned**; it looks again.
 //! 6. **`undo` is called for a step that began**, also if it did nothing yet, also twice. It ends with
 //!    proof that the step's effects are gone. `undo` of `Stop` starts what `Stop` and `Quiesce`
@@ -45,8 +45,8 @@ mod backup;
 mod guard;
 mod interlock;
 mod join;
+mod node_identity;
 mod quiesce;
-mod same_node;
 mod stage;
 mod start;
 mod stop;
@@ -61,29 +61,29 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    ClusterId, Code, NodeAlias, Token, host_sequence::Step, ids::NodeRole, rule::rule,
+    ClusterId, Code, NodeAlias, Token, host_sequence::Step, ids::NodeRole, rule::check_rule,
 };
 use tokio::time::Instant;
 
 use self::{interlock::Interlock, quiesce::joined, start::with_accepted, stop::DOWN};
 use crate::{
     config::Installation,
-    file_work::CallsDisk,
-    files::{self, Control, Disk, RealDisk},
-    packages::{self, Staged},
-    probe::for_steps::{NodeHere, Nodes},
+    files::{self, Disk, IoControl, RealDisk},
+    io_tracker::TrackedDisk,
+    packages::{self, StagedPackage},
+    probe::node_control::{LocalNode, NodeControl},
     process::{
         Helper, Scope,
-        installation::{Member, members},
+        installation::{InstallationProcess, members},
         launch::Launcher,
         units::Systemctl,
     },
-    step_context::{Context, Pauses, Seen, StepError, process_error},
+    step_context::{Backoff, Context, StepError, StepSummary, process_error},
 };
 
-pub use interlock::{Restoring, restore_in_place};
+pub use interlock::{RestoreContext, restore_in_place};
 
 /// What a look before a step found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,14 +121,14 @@ pub trait Executor: Send + Sync + 'static {
         &self,
         step: Step,
         ctx: &Context,
-    ) -> impl Future<Output = Result<Seen, StepError>> + Send;
+    ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
     /// Proves that `step` is done, from what is true on the host.
     fn verify(
         &self,
         step: Step,
         ctx: &Context,
-    ) -> impl Future<Output = Result<Seen, StepError>> + Send;
+    ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
     /// Takes back what `step` did. Called for `Upgrade`, `Backup`, `Stop` and `Quiesce`, in this
     /// order, only before the first-start intent, or after `undo` of `Start` has proven that nothing came of it.
@@ -136,7 +136,7 @@ pub trait Executor: Send + Sync + 'static {
         &self,
         step: Step,
         ctx: &Context,
-    ) -> impl Future<Output = Result<Seen, StepError>> + Send;
+    ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
     /// Cleans up after the lock was closed, or after a rollout's staging is not needed any more:
     /// retention of backups, unpacked packages. Failures are logged and change nothing.
@@ -183,24 +183,24 @@ pub const FAIL_POINTS: [&str; 21] = [
 /// Ends the process if a test wants it to end here; see [`FAIL_POINTS`].
 fn fail_point(name: &'static str) {
     debug_assert!(FAIL_POINTS.contains(&name), "{name} is not listed");
-    grayfin_proto::running::pass_fail_point(&[name]);
+    grayfin_proto::failpoint::pass_fail_point(&[name]);
 }
 
 /// Carries out steps on this host.
 #[derive(Clone)]
 pub struct HostSteps {
-    nodes: BTreeMap<ClusterId, Arc<dyn Nodes>>,
+    nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>,
     disk: Arc<dyn Disk>,
     launcher: Launcher,
-    /// The staged package that was read through last; see [`Proven`].
-    proven: Arc<Mutex<Option<Proven>>>,
+    /// The staged package that was read through last; see [`VerifiedStage`].
+    proven: Arc<Mutex<Option<VerifiedStage>>>,
     hashed: Arc<upgrade::Hashed>,
 }
 
-/// A staged package that the precheck has just read through. Its verification is next and need not read
-/// it again: that takes a second for a package of a gigabyte, under the lock.
+/// A staged package that the precheck has just verified. The step's own verification reuses this: reading a gigabyte
+/// again takes a second, under the lock.
 #[derive(Debug)]
-struct Proven {
+struct VerifiedStage {
     place: PathBuf,
     pub(crate) token: Token,
     files: u64,
@@ -215,7 +215,7 @@ impl std::fmt::Debug for HostSteps {
 
 impl HostSteps {
     /// Makes them for the nodes of every installation.
-    pub fn new(nodes: BTreeMap<ClusterId, Arc<dyn Nodes>>) -> Self {
+    pub fn new(nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>) -> Self {
         Self {
             nodes,
             disk: Arc::new(RealDisk),
@@ -240,18 +240,18 @@ impl HostSteps {
     /// The same with a disk on which nothing changes once this call is over.
     fn for_call(&self, ctx: &Context) -> Self {
         let (work, installation) = (ctx.files().clone(), Arc::clone(ctx.installation()));
-        let disk = Arc::new(CallsDisk { disk: Arc::clone(&self.disk), work, installation });
+        let disk = Arc::new(TrackedDisk { disk: Arc::clone(&self.disk), work, installation });
         Self { disk, ..self.clone() }
     }
 
     /// The nodes of the installation that is worked on.
-    pub(crate) fn nodes(&self, ctx: &Context) -> &dyn Nodes {
+    pub(crate) fn nodes(&self, ctx: &Context) -> &dyn NodeControl {
         let nodes = self.nodes.get(&ctx.installation().cluster);
         &**nodes.expect("each installation of the configuration has its nodes")
     }
 
     /// Every process of the installation, known node or not.
-    fn members(&self, ctx: &Context) -> Result<Vec<Member>, StepError> {
+    fn members(&self, ctx: &Context) -> Result<Vec<InstallationProcess>, StepError> {
         let installation = ctx.installation();
         members(&installation.server_dir, &installation.executable)
             .map_err(|e| process_error(&e, "look for processes of the installation"))
@@ -261,10 +261,10 @@ impl HostSteps {
     fn nothing_runs(&self, ctx: &Context) -> Result<(), StepError> {
         self.interlock(ctx).nothing_half_restored()?;
         let members = self.members(ctx)?;
-        if rule("nothing-runs", members.is_empty()) {
+        if check_rule("nothing-runs", members.is_empty()) {
             return Ok(());
         }
-        let shown: Vec<String> = members.iter().map(Member::describe).collect();
+        let shown: Vec<String> = members.iter().map(InstallationProcess::describe).collect();
         let text = format!("{} run while none may: end them", shown.join(", "));
         Err(StepError::new(Code::ProcessAppeared, text))
     }
@@ -283,9 +283,10 @@ impl HostSteps {
     }
 
     /// Opens the staged package of the plan.
-    fn staged(&self, ctx: &Context) -> Result<Option<Staged>, StepError> {
+    fn staged(&self, ctx: &Context) -> Result<Option<StagedPackage>, StepError> {
         let place = self.stage_place(ctx);
-        let staged = Staged::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
+        let staged =
+            StagedPackage::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
         let wanted = &ctx.plan().package.sha256;
         Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(wanted)))
     }
@@ -302,12 +303,12 @@ impl HostSteps {
         &self,
         ctx: &Context,
         wanted: impl Fn(NodeRole) -> bool,
-    ) -> Result<Vec<NodeHere>, StepError> {
+    ) -> Result<Vec<LocalNode>, StepError> {
         let was_stopped = ctx.captured::<bool>(DOWN)?.is_some();
         let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
-        let mut pauses = Pauses::default();
+        let mut pauses = Backoff::default();
         loop {
-            match ctx.until(self.nodes(ctx).here(ctx)).await? {
+            match ctx.with_deadline(self.nodes(ctx).here(ctx)).await? {
                 Ok(all) => {
                     return Ok(all.into_iter().filter(|node| wanted(node.spec.role)).collect());
                 }
@@ -321,9 +322,9 @@ impl HostSteps {
     }
 
     /// Makes pauses that end when a node of this host writes to its log.
-    async fn pauses_until_logs_grow(&self, ctx: &Context) -> Result<Pauses, StepError> {
+    async fn pauses_until_logs_grow(&self, ctx: &Context) -> Result<Backoff, StepError> {
         let here = self.nodes_here(ctx, |_| true).await?;
-        Ok(Pauses::until_lines_in(here.iter().filter_map(|node| node.log.as_deref())))
+        Ok(Backoff::until_lines_in(here.iter().filter_map(|node| node.log.as_deref())))
     }
 
     /// Those of them that have a process.
@@ -331,7 +332,7 @@ impl HostSteps {
         &self,
         ctx: &Context,
         wanted: impl Fn(NodeRole) -> bool,
-    ) -> Result<Vec<NodeHere>, StepError> {
+    ) -> Result<Vec<LocalNode>, StepError> {
         let mut here = self.nodes_here(ctx, wanted).await?;
         here.retain(|node| node.process.is_some());
         Ok(here)
@@ -361,7 +362,7 @@ impl Executor for HostSteps {
         found.unwrap_or_else(Precheck::Refused)
     }
 
-    async fn execute(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+    async fn execute(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.for_call(ctx);
         let done = match step {
             _ if ctx.plan().turn.is_some() => this.step_of_turn(step, ctx).await,
@@ -377,11 +378,11 @@ impl Executor for HostSteps {
         done.map_err(|error| with_accepted(ctx, error))
     }
 
-    async fn verify(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+    async fn verify(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.for_call(ctx);
         let done = match step {
             // They only look, and the tool should not wait after the last check.
-            _ if ctx.plan().turn.is_some() => Ok(Seen::default()),
+            _ if ctx.plan().turn.is_some() => Ok(StepSummary::default()),
             Step::Stage => this.verify_stage(ctx).await,
             Step::Guard => this.verify_guard(ctx).await,
             Step::Quiesce => this.verify_quiesce(ctx).await,
@@ -394,7 +395,7 @@ impl Executor for HostSteps {
         done.map_err(|error| with_accepted(ctx, error))
     }
 
-    async fn undo(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+    async fn undo(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.for_call(ctx);
         if step == Step::Start {
             return this.take_start_back(ctx).await;
@@ -425,13 +426,13 @@ impl Executor for HostSteps {
 }
 
 /// A control for work that blocks: it stops when the step has to.
-fn control(ctx: &Context) -> Control {
+fn control(ctx: &Context) -> IoControl {
     let ctx = ctx.clone();
-    Control::default().stopped_by(move || ctx.check().is_err())
+    IoControl::default().stopped_by(move || ctx.check().is_err())
 }
 
 /// The same, and it reports bytes of `total`.
-fn watched(ctx: &Context, total: u64) -> Control {
+fn watched(ctx: &Context, total: u64) -> IoControl {
     let watched = ctx.clone();
     control(ctx).watched(move |done| watched.progress(done, total, "bytes"))
 }
@@ -442,21 +443,21 @@ fn file_error(ctx: &Context, code: Code, error: &files::Error) -> StepError {
         return stopped(ctx);
     }
     let code = if error.is_no_space() { Code::DiskTooSmall } else { code };
-    StepError::new(code, chain(error))
+    StepError::new(code, error_chain(error))
 }
 
 fn package_error(ctx: &Context, error: &packages::Error) -> StepError {
     if matches!(error, packages::Error::Files(files::Error::Stopped)) {
         return stopped(ctx);
     }
-    StepError::new(error.code(), chain(error))
+    StepError::new(error.code(), error_chain(error))
 }
 
 fn backup_error(ctx: &Context, error: &crate::backup::Error) -> StepError {
     if matches!(error, crate::backup::Error::Files(files::Error::Stopped)) {
         return stopped(ctx);
     }
-    StepError::new(error.code(), chain(error))
+    StepError::new(error.code(), error_chain(error))
 }
 
 fn stopped(ctx: &Context) -> StepError {

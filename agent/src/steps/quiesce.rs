@@ -7,26 +7,26 @@ use grayfin_types::{
     Code,
     host::{MemoryObject, NodeSpec, ProcessIdentity},
     ids::NodeRole,
-    rule::broken,
+    reason::Observed,
+    rule::mutant_active,
     vouch::VouchedFact,
-    why::Probe,
 };
 use serde_json::Value;
 
 use crate::{
     checks::account::{changes_no_account, only_root_writes},
-    config::StopBy,
+    config::StopMethod,
     files::write_durably,
-    host::state_folders::Part,
-    probe::for_steps::NodeHere,
-    process::{HowRun, boot_id, units::UnitState},
-    step_context::{Context, Pauses, Seen, StepError, StopPermit, process_error},
+    host::state_folders::BackupSource,
+    probe::node_control::LocalNode,
+    process::{LaunchSpec, boot_id, units::UnitState},
+    step_context::{Backoff, Context, StepError, StepSummary, StopPermit, process_error},
     steps::{
         HostSteps, Precheck,
         account::{account_of, not_guessed},
         fail_point, file_error, names,
         start::{environment_file, start_command},
-        stop::{DOWN, ROUNDS_MAX, Whom, controls, going_down, tell_to_end},
+        stop::{DOWN, ROUNDS_MAX, UndoWait, controls, going_down, signal_to_stop},
         works_on_data,
     },
 };
@@ -46,8 +46,8 @@ const NOTHING_RUNS: &str = "no data node, no compute node and no DolphinDB agent
 impl HostSteps {
     pub(super) async fn check_quiesce(&self, ctx: &Context) -> Result<Precheck, StepError> {
         let here = self.nodes_here(ctx, goes_first).await?;
-        let prepared = ctx.captured::<Vec<HowRun>>(HOW)?.is_some()
-            && ctx.captured::<Vec<Part>>(PARTS)?.is_some()
+        let prepared = ctx.captured::<Vec<LaunchSpec>>(HOW)?.is_some()
+            && ctx.captured::<Vec<BackupSource>>(PARTS)?.is_some()
             && ctx.captured::<Vec<MemoryObject>>(MEMORY)?.is_some();
         let prepared = prepared && self.is_out_of_service(ctx)?;
         if prepared && here.iter().all(|node| node.process.is_none()) && self.kept(ctx).await? {
@@ -58,7 +58,7 @@ impl HostSteps {
 
     /// The vendor stops data nodes before their DolphinDB agent. That order is safe only where no controller starts them
     /// again. Elsewhere the agent goes first, unless it would take them along.
-    pub(super) async fn quiesce(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn quiesce(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         if ctx.captured::<bool>(DOWN)?.is_none() {
             // One may have ended since the guard looked: the host agent may have been away meanwhile.
             self.everything_runs(ctx).await?;
@@ -76,7 +76,7 @@ impl HostSteps {
             return Ok(joined([NOTHING_RUNS.to_owned(), out_of_service]));
         }
         let specs: Vec<NodeSpec> = working.iter().map(|node| node.spec.clone()).collect();
-        let flushed = ctx.until(self.nodes(ctx).flush(ctx, &specs)).await??;
+        let flushed = ctx.with_deadline(self.nodes(ctx).flush(ctx, &specs)).await??;
         seen.extend([out_of_service, flushed.0]);
         if let Err(why) = self.outlive_their_agent(ctx, &agents, &working).await? {
             seen.push(format!("the data nodes went before the DolphinDB agent: {why}"));
@@ -100,7 +100,7 @@ impl HostSteps {
         let nodes = ctx.plan().hosts.iter().flat_map(|host| &host.nodes);
         let controllers: Vec<NodeSpec> =
             nodes.filter(|node| node.role == NodeRole::Controller).cloned().collect();
-        ctx.until(self.nodes(ctx).restarts_are_off(&controllers)).await
+        ctx.with_deadline(self.nodes(ctx).restarts_are_off(&controllers)).await
     }
 
     /// Takes down what has come back: a watchdog of the site looks every minute, and data nodes may take longer to end.
@@ -128,13 +128,13 @@ impl HostSteps {
     async fn take_down_with_follower(
         &self,
         ctx: &Context,
-        working: &[NodeHere],
+        working: &[LocalNode],
     ) -> Result<String, StepError> {
         if working.is_empty() {
             return Ok(String::new());
         }
         self.let_go(ctx, working).await?;
-        tell_to_end(ctx, working)?;
+        signal_to_stop(ctx, working)?;
         let mut ending = Box::pin(self.see_end(ctx, working));
         let asking = Box::pin(self.follower_that_may_go(ctx));
         let follower = tokio::select! {
@@ -149,16 +149,18 @@ impl HostSteps {
     }
 
     /// Finds a controller of this host that follows another one, and that may go down now.
-    async fn follower_that_may_go(&self, ctx: &Context) -> Option<(StopPermit, NodeHere)> {
-        if matches!(ctx.installation().stop, StopBy::Script(_)) {
+    async fn follower_that_may_go(&self, ctx: &Context) -> Option<(StopPermit, LocalNode)> {
+        if matches!(ctx.installation().stop, StopMethod::Script(_)) {
             // It ends all that is left.
             return None;
         }
         for controller in self.running_here(ctx, |role| role == NodeRole::Controller).await.ok()? {
-            let look =
-                ctx.until(self.nodes(ctx).look(ctx, &controller, &Value::Null)).await.ok()?;
+            let look = ctx
+                .with_deadline(self.nodes(ctx).look(ctx, &controller, &Value::Null))
+                .await
+                .ok()?;
             let alias = controller.spec.alias.clone();
-            if matches!(look.leader, Some(Probe::Known(leader)) if leader != alias) {
+            if matches!(look.leader, Some(Observed::Known(leader)) if leader != alias) {
                 let (permit, _seen) = self.may_stop(ctx, &[alias]).await.ok()?;
                 return Some((permit, controller));
             }
@@ -171,13 +173,13 @@ impl HostSteps {
         &self,
         ctx: &Context,
         permit: StopPermit,
-        follower: NodeHere,
+        follower: LocalNode,
     ) -> Result<String, StepError> {
         let follower = [follower];
         if going_down(ctx, permit, &follower)?.is_err() {
             return Ok(String::new());
         }
-        tell_to_end(ctx, &follower)?;
+        signal_to_stop(ctx, &follower)?;
         let ended = self.see_end(ctx, &follower).await?;
         self.settle_units_of(ctx, |one| follower.iter().any(|node| node.spec == one.spec)).await?;
         Ok(ended)
@@ -188,8 +190,8 @@ impl HostSteps {
     async fn outlive_their_agent(
         &self,
         ctx: &Context,
-        agents: &[NodeHere],
-        working: &[NodeHere],
+        agents: &[LocalNode],
+        working: &[LocalNode],
     ) -> Result<Result<(), String>, StepError> {
         let how = self.how_run(ctx)?;
         let others: Vec<ProcessIdentity> =
@@ -198,7 +200,8 @@ impl HostSteps {
             let Some(process) = &agent.process else { continue };
             let how = how.iter().find(|one| one.spec.alias == agent.spec.alias);
             let unit = how.map_or("", |one| one.unit.as_str());
-            let spared = ctx.until(self.systemctl(ctx).spares(process, unit, &others)).await?;
+            let spared =
+                ctx.with_deadline(self.systemctl(ctx).spares(process, unit, &others)).await?;
             if spared.is_err() {
                 return Ok(spared);
             }
@@ -211,7 +214,7 @@ impl HostSteps {
     async fn take_agents_down(
         &self,
         ctx: &Context,
-        agents: &[NodeHere],
+        agents: &[LocalNode],
     ) -> Result<String, StepError> {
         let ended = self.take_down(ctx, agents).await?;
         if !agents.is_empty() {
@@ -223,7 +226,7 @@ impl HostSteps {
     async fn settle_units_of(
         &self,
         ctx: &Context,
-        wanted: impl Fn(&HowRun) -> bool,
+        wanted: impl Fn(&LaunchSpec) -> bool,
     ) -> Result<(), StepError> {
         let how = self.how_run(ctx)?;
         let units: Vec<&str> =
@@ -231,7 +234,7 @@ impl HostSteps {
         self.settle_units(ctx, |unit| units.contains(&unit)).await
     }
 
-    pub(super) async fn verify_quiesce(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_quiesce(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let here = self.nodes_here(ctx, goes_first).await?;
         let left = here.iter().filter(|node| node.process.is_some()).map(|node| &node.spec.alias);
         let left = names(left);
@@ -248,14 +251,14 @@ impl HostSteps {
     }
 
     /// Starts everything that went down here, and lets systemd start units again.
-    pub(super) async fn undo_quiesce(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn undo_quiesce(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let seen = self.bring_back(ctx).await?;
         // The nodes first: this may take a while.
         self.drop_early(ctx).await;
         Ok(seen)
     }
 
-    async fn bring_back(&self, ctx: &Context) -> Result<Seen, StepError> {
+    async fn bring_back(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.release_units(ctx).await?;
         if self.untouched(ctx).await? {
             return Ok("nothing was stopped".into());
@@ -265,7 +268,7 @@ impl HostSteps {
         // reason.
         self.start_controlling_nodes(ctx).await?;
         self.start_working_nodes(ctx).await?;
-        if self.told_are_gone(ctx, |_| true, Whom::All).await? {
+        if self.told_are_gone(ctx, |_| true, UndoWait::All).await? {
             self.start_controlling_nodes(ctx).await?;
             self.start_working_nodes(ctx).await?;
         }
@@ -275,13 +278,13 @@ impl HostSteps {
     /// Tells whether there is nothing to start again: nothing was stopped in this lock, and nothing
     /// has gone down for another reason (a reboot, in which masked units did not start).
     pub(super) async fn untouched(&self, ctx: &Context) -> Result<bool, StepError> {
-        if broken("stopped-is-started-again") {
+        if mutant_active("stopped-is-started-again") {
             return Ok(true);
         }
         if ctx.captured::<bool>(DOWN)?.is_some() {
             return Ok(false);
         }
-        if ctx.captured::<Vec<HowRun>>(HOW)?.is_none() {
+        if ctx.captured::<Vec<LaunchSpec>>(HOW)?.is_none() {
             return Ok(true);
         }
         Ok(self.nodes_here(ctx, |_| true).await?.iter().all(|node| node.process.is_some()))
@@ -289,11 +292,11 @@ impl HostSteps {
 
     /// Everything that cannot be found out any more once the nodes are down (S10).
     async fn capture_all(&self, ctx: &Context) -> Result<(), StepError> {
-        if ctx.captured::<Vec<HowRun>>(HOW)?.is_none() {
+        if ctx.captured::<Vec<LaunchSpec>>(HOW)?.is_none() {
             let how = self.look_how(ctx).await?;
             ctx.capture(HOW, &how)?;
         }
-        if ctx.captured::<Vec<Part>>(PARTS)?.is_none() {
+        if ctx.captured::<Vec<BackupSource>>(PARTS)?.is_none() {
             ctx.capture(PARTS, &self.select_parts(ctx).await?)?;
         }
         self.capture_same(ctx).await?;
@@ -307,15 +310,16 @@ impl HostSteps {
     /// Waits for nodes that load: the machine may have been restarted since the guard looked.
     async fn working_nodes_are_ready(&self, ctx: &Context) -> Result<(), StepError> {
         let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
-        let (begun, mut pauses) = (ctx.now(), Pauses::default());
+        let (begun, mut pauses) = (ctx.now(), Backoff::default());
         loop {
             let mut loading = Vec::new();
             for node in self.running_here(ctx, works_on_data).await? {
-                match ctx.until(self.nodes(ctx).look(ctx, &node, &Value::Null)).await?.ready {
-                    Probe::Known(true) => {}
-                    Probe::Unknown(_) if ctx.is_vouched(VouchedFact::Readiness) => {}
-                    Probe::Known(false) => loading.push(format!("`{}` loads", node.spec.alias)),
-                    Probe::Unknown(why) => loading.push(format!("`{}`: {why}", node.spec.alias)),
+                match ctx.with_deadline(self.nodes(ctx).look(ctx, &node, &Value::Null)).await?.ready
+                {
+                    Observed::Known(true) => {}
+                    Observed::Unknown(_) if ctx.is_vouched(VouchedFact::Readiness) => {}
+                    Observed::Known(false) => loading.push(format!("`{}` loads", node.spec.alias)),
+                    Observed::Unknown(why) => loading.push(format!("`{}`: {why}", node.spec.alias)),
                 }
             }
             if loading.is_empty() {
@@ -329,7 +333,7 @@ impl HostSteps {
         }
     }
 
-    async fn look_how(&self, ctx: &Context) -> Result<Vec<HowRun>, StepError> {
+    async fn look_how(&self, ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
         let failed = |e: crate::process::Error| process_error(&e, "see how the nodes run");
         let boot = boot_id().map_err(|e| {
             StepError::new(Code::FactUnknown, format!("read the machine's boot id: {e}"))
@@ -349,13 +353,13 @@ impl HostSteps {
                 None => systemctl.unit_of(identity).await.map_err(failed)?,
             };
             let how =
-                HowRun::of(spec, identity, &unit.unwrap_or_default(), &boot).map_err(failed)?;
+                LaunchSpec::of(spec, identity, &unit.unwrap_or_default(), &boot).map_err(failed)?;
             self.keep_environment(ctx, &how)?;
             all.push(how);
         }
         for (at, spec, unit) in down {
             let owner = account_of(ctx.installation(), &all)?;
-            all.insert(at, HowRun { unit, ..HowRun::assumed(&spec, owner, &boot) });
+            all.insert(at, LaunchSpec { unit, ..LaunchSpec::assumed(&spec, owner, &boot) });
         }
         // Checked before anything is stopped: a script that may not be run could not start the node again.
         for how in all.iter().filter(|how| how.unit.is_empty() && controls(how.spec.role)) {
@@ -368,7 +372,7 @@ impl HostSteps {
     }
 
     /// The environment goes into a file of its own that only root reads, and is removed with the lock.
-    fn keep_environment(&self, ctx: &Context, how: &HowRun) -> Result<(), StepError> {
+    fn keep_environment(&self, ctx: &Context, how: &LaunchSpec) -> Result<(), StepError> {
         let path = environment_file(ctx, &how.spec.alias);
         let bytes = serde_json::to_vec(&how.environment()).unwrap_or_default();
         write_durably(&*self.disk, &path, &bytes, 0o600)
@@ -376,14 +380,14 @@ impl HostSteps {
     }
 
     /// How the nodes ran, as captured.
-    pub(super) fn how_run(&self, ctx: &Context) -> Result<Vec<HowRun>, StepError> {
+    pub(super) fn how_run(&self, ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
         ctx.captured(HOW)?.ok_or_else(|| {
             StepError::new(Code::Internal, "how the nodes ran was not captured in this lock")
         })
     }
 
     /// What a backup consists of, as captured.
-    pub(super) fn parts(&self, ctx: &Context) -> Result<Vec<Part>, StepError> {
+    pub(super) fn parts(&self, ctx: &Context) -> Result<Vec<BackupSource>, StepError> {
         ctx.captured(PARTS)?.ok_or_else(|| {
             StepError::new(Code::Internal, "the parts of a backup were not captured in this lock")
         })
@@ -400,7 +404,7 @@ impl HostSteps {
         if ctx.captured::<Vec<UnitState>>(UNITS)?.is_none() {
             let mut before = Vec::new();
             for unit in units_of(&self.how_run(ctx)?) {
-                let state = ctx.until(systemctl.show(&unit)).await?.map_err(failed)?;
+                let state = ctx.with_deadline(systemctl.show(&unit)).await?.map_err(failed)?;
                 if state.load == "not-found" {
                     let text = format!(
                         "there is no systemd unit `{unit}`: correct `[installation.units]`"
@@ -412,7 +416,7 @@ impl HostSteps {
             ctx.capture(UNITS, &before)?;
         }
         for before in self.units_before(ctx)? {
-            ctx.until(systemctl.keep_down(&before)).await?.map_err(failed)?;
+            ctx.with_deadline(systemctl.keep_down(&before)).await?.map_err(failed)?;
         }
         Ok(())
     }
@@ -425,7 +429,7 @@ impl HostSteps {
     async fn kept(&self, ctx: &Context) -> Result<bool, StepError> {
         let Some(units) = ctx.captured::<Vec<UnitState>>(UNITS)? else { return Ok(false) };
         for before in units {
-            let now = ctx.until(self.systemctl(ctx).show(&before.name)).await?;
+            let now = ctx.with_deadline(self.systemctl(ctx).show(&before.name)).await?;
             let now = now.map_err(|e| process_error(&e, "look at a systemd unit"))?;
             if !before.is_kept_down(&now) {
                 return Ok(false);
@@ -437,7 +441,7 @@ impl HostSteps {
     /// Lets units be started again, as they could be before.
     pub(super) async fn release_units(&self, ctx: &Context) -> Result<(), StepError> {
         for before in self.units_before(ctx)? {
-            let released = ctx.until(self.systemctl(ctx).release(&before)).await?;
+            let released = ctx.with_deadline(self.systemctl(ctx).release(&before)).await?;
             released.map_err(|e| process_error(&e, "release a systemd unit"))?;
         }
         Ok(())
@@ -445,13 +449,13 @@ impl HostSteps {
 }
 
 /// What was seen, in one sentence.
-pub(super) fn joined(seen: impl IntoIterator<Item = String>) -> Seen {
+pub(super) fn joined(seen: impl IntoIterator<Item = String>) -> StepSummary {
     let seen: Vec<String> = seen.into_iter().filter(|words| !words.is_empty()).collect();
     seen.join("; ").into()
 }
 
 /// The units of the nodes, each once.
-pub(super) fn units_of(how: &[HowRun]) -> Vec<String> {
+pub(super) fn units_of(how: &[LaunchSpec]) -> Vec<String> {
     let mut units: Vec<String> =
         how.iter().map(|one| one.unit.clone()).filter(|unit| !unit.is_empty()).collect();
     units.sort();

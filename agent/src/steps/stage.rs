@@ -12,16 +12,19 @@ use grayfin_types::{Code, host::BackupClass, packages, plan::UpgradeMode, text::
 use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
 use crate::{
-    backup::{Store, make_folder, room},
+    backup::{BackupStore, make_folder, room},
     config::Installation,
-    files::{self, LookAt, Need, answers, open_file, remove_tree, settle_rename, shortages, shown},
-    host::state_folders::{InstallationSource, Part, find_parts, weigh},
-    packages::{Inspection, Staged, Unpack},
+    files::{
+        self, PathExt, SpaceRequirement, answers, open_file, remove_tree, settle_rename, shortages,
+        shown,
+    },
+    host::state_folders::{BackupSource, InstallationSource, find_parts, weigh},
+    packages::{Inspection, StagedPackage, UnpackOptions},
     process::Owner,
-    step_context::{Boxed, Context, Seen, StepError, process_error},
+    step_context::{Boxed, Context, StepError, StepSummary, process_error},
     steps::{
-        HostSteps, Precheck, Proven, backup_error, control, file_error, interlock::Interlock,
-        package_error, upgrade::OLD_PREFIX, watched,
+        HostSteps, Precheck, VerifiedStage, backup_error, control, file_error,
+        interlock::Interlock, package_error, upgrade::OLD_PREFIX, watched,
     },
 };
 
@@ -67,7 +70,7 @@ impl HostSteps {
     fn remember_proven(&self, ctx: &Context, files: u64) {
         let (place, token, at) = (self.stage_place(ctx), ctx.token(), ctx.now());
         let mut last = self.proven.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = Some(Proven { place, token, files, at });
+        *last = Some(VerifiedStage { place, token, files, at });
     }
 
     /// Files that the precheck of this very sequence has just read through; once.
@@ -79,7 +82,7 @@ impl HostSteps {
         (same && fresh).then_some(proven.files)
     }
 
-    pub(super) async fn stage(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn stage(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let package = self.have_package(ctx).await?;
         let this = self.clone();
         let (file, unpacked) = ctx
@@ -107,7 +110,7 @@ impl HostSteps {
         unpacked.await
     }
 
-    pub(super) async fn verify_stage(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_stage(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.clone();
         let seen = ctx
             .blocking(move |ctx| {
@@ -195,7 +198,12 @@ impl HostSteps {
         Ok(inspection)
     }
 
-    fn unpack(&self, ctx: &Context, package: &Path, total: u64) -> Result<Staged, StepError> {
+    fn unpack(
+        &self,
+        ctx: &Context,
+        package: &Path,
+        total: u64,
+    ) -> Result<StagedPackage, StepError> {
         let Interlock { open, held } = self.interlock(ctx);
         // If an earlier life ended while it changed executables, the only one may be in the old tree.
         let kept = self.old_tree(ctx).join(&ctx.installation().executable);
@@ -203,15 +211,16 @@ impl HostSteps {
         let owner = Owner::of_file(&executable)
             .map_err(|e| process_error(&e, "find the installation's owner"))?;
         let control = watched(ctx, total).paced(UNPACK_PACE);
-        let how = Unpack { disk: &*self.disk, control: &control, owner: (owner.uid, owner.gid) };
+        let how =
+            UnpackOptions { disk: &*self.disk, control: &control, owner: (owner.uid, owner.gid) };
         let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
-        Staged::make(&how, package, sha256, target, &self.stage_place(ctx))
+        StagedPackage::make(&how, package, sha256, target, &self.stage_place(ctx))
             .map_err(|e| package_error(ctx, &e))
     }
 
     /// Everything that a backup of this host would have, from the running configuration.
-    pub(super) async fn select_parts(&self, ctx: &Context) -> Result<Vec<Part>, StepError> {
-        let sources = ctx.until(self.nodes(ctx).sources(ctx)).await??;
+    pub(super) async fn select_parts(&self, ctx: &Context) -> Result<Vec<BackupSource>, StepError> {
+        let sources = ctx.with_deadline(self.nodes(ctx).sources(ctx)).await??;
         let installation = ctx.installation();
         let mut unit_files = Vec::new();
         for unit in installation.units.names.values() {
@@ -267,11 +276,11 @@ impl HostSteps {
         .await
     }
 
-    fn need(&self, path: &Path, purpose: &str, bytes: u64) -> Need {
-        Need { path: path.to_path_buf(), purpose: purpose.to_owned(), bytes }
+    fn need(&self, path: &Path, purpose: &str, bytes: u64) -> SpaceRequirement {
+        SpaceRequirement { path: path.to_path_buf(), purpose: purpose.to_owned(), bytes }
     }
 
-    fn enough(&self, ctx: &Context, needs: &[Need]) -> Result<(), StepError> {
+    fn enough(&self, ctx: &Context, needs: &[SpaceRequirement]) -> Result<(), StepError> {
         let floor = ctx.plan().policy.free_floor_bytes;
         let short = shortages(&*self.disk, needs, floor)
             .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
@@ -305,7 +314,7 @@ impl HostSteps {
             }
             volume_answers(ctx)?;
             if installation.backup_dir.is_folder() {
-                let store = Store { disk, folder: &installation.backup_dir };
+                let store = BackupStore { disk, folder: &installation.backup_dir };
                 store
                     .thin_out(
                         (&ctx.work().host, &installation.cluster),
@@ -328,7 +337,7 @@ impl HostSteps {
 }
 
 /// S14: after the first start of the new version it would be too late to find out.
-fn can_be_loaded(ctx: &Context, staged: &Staged) -> Result<(), StepError> {
+fn can_be_loaded(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
     let aside = ctx.plan().overrides.iter().any(|aside| aside.gate == CHECKS);
     let Some(why) = crate::packages::too_old_for(staged).filter(|_| !aside) else { return Ok(()) };
     let text = format!(
@@ -340,7 +349,7 @@ fn can_be_loaded(ctx: &Context, staged: &Staged) -> Result<(), StepError> {
 
 /// The room that a backup of these parts takes. What cannot be looked through cannot be copied either: with the nodes
 /// down it would be too late to find that out.
-fn backup_bytes(parts: &[Part]) -> Result<u64, StepError> {
+fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     let parts = weigh(parts);
     let unknown = parts.iter().find_map(|part| Some((&part.path, part.bytes.why_unknown()?)));
     let Some((path, why)) = unknown else { return Ok(room(&parts, BackupClass::Optional)) };
@@ -462,7 +471,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         std::fs::write(&file, [0_u8; 4096]).unwrap();
-        let part = |path: &Path| -> Part {
+        let part = |path: &Path| -> BackupSource {
             let part = serde_json::json!({
                 "id": "ctl43-raft", "node": "ctl43", "class": "must", "required": true,
                 "what": "Raft log", "path": path, "scope": "whole",

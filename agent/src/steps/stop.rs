@@ -12,12 +12,13 @@ use grayfin_types::{
 
 use crate::{
     checks::stop_script::ends_only_ours,
-    config::StopBy,
-    probe::for_steps::NodeHere,
+    config::StopMethod,
+    probe::node_control::LocalNode,
     process,
-    step_context::{Context, Seen, StepError, StopPermit, process_error},
+    step_context::{Context, StepError, StepSummary, StopPermit, process_error},
     steps::{
-        HostSteps, Precheck, account::site_program, fail_point, interlock::Lock, works_on_data,
+        HostSteps, Precheck, account::site_program, fail_point, interlock::InterlockState,
+        works_on_data,
     },
 };
 
@@ -47,7 +48,7 @@ impl HostSteps {
         Ok(Precheck::Ready)
     }
 
-    pub(crate) async fn stop(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(crate) async fn stop(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let begun = ctx.now();
         let mut count = 0;
         for _ in 0..ROUNDS_MAX {
@@ -63,8 +64,8 @@ impl HostSteps {
             }
             count += running.len();
             match &ctx.installation().stop {
-                StopBy::Signal => self.stop_by_signal(ctx, &running).await?,
-                StopBy::Script(script) => self.stop_by_script(ctx, script, &running).await?,
+                StopMethod::Signal => self.stop_by_signal(ctx, &running).await?,
+                StopMethod::Script(script) => self.stop_by_script(ctx, script, &running).await?,
             }
             // Whoever was quicker is seen in the next round.
             self.hold_executable(ctx).await?;
@@ -74,7 +75,7 @@ impl HostSteps {
         Err(StepError::new(Code::ProcessAppeared, text))
     }
 
-    pub(super) async fn verify_stop(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_stop(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.nothing_runs(ctx)?;
         Ok("no process of the installation runs".into())
     }
@@ -95,21 +96,21 @@ impl HostSteps {
 
     /// After a reboot the volume of the software may be mounted late.
     pub(super) async fn software_is_there(&self, ctx: &Context) -> Result<(), StepError> {
-        if self.interlock(ctx).look() == Lock::Neither {
+        if self.interlock(ctx).look() == InterlockState::Neither {
             self.data_are_there(ctx).await?;
         }
         Ok(())
     }
 
     /// Controllers up again, and the DolphinDB agent.
-    pub(super) async fn undo_stop(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn undo_stop(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.release_units(ctx).await?;
         if self.untouched(ctx).await? {
             return Ok("nothing was stopped".into());
         }
         self.put_executable_back(ctx).await?;
         self.start_controlling_nodes(ctx).await?;
-        if self.told_are_gone(ctx, controls, Whom::Unwatched).await? {
+        if self.told_are_gone(ctx, controls, UndoWait::Unwatched).await? {
             self.start_controlling_nodes(ctx).await?;
         }
         fail_point("step.stop.started_again");
@@ -119,8 +120,8 @@ impl HostSteps {
     /// Each controller goes on its own; a DolphinDB agent that runs again, or still (an older host agent
     /// stopped it here), with the first one. Data nodes that came back go first, with a permit and a guard of their
     /// own: the host agent may have been away since, and chunks may need them by now.
-    async fn stop_by_signal(&self, ctx: &Context, running: &[NodeHere]) -> Result<(), StepError> {
-        let role = |wanted: fn(NodeRole) -> bool| -> Vec<NodeHere> {
+    async fn stop_by_signal(&self, ctx: &Context, running: &[LocalNode]) -> Result<(), StepError> {
+        let role = |wanted: fn(NodeRole) -> bool| -> Vec<LocalNode> {
             running.iter().filter(|node| wanted(node.spec.role)).cloned().collect()
         };
         self.take_down(ctx, &role(|role| !controls(role))).await?;
@@ -138,7 +139,7 @@ impl HostSteps {
     pub(super) async fn take_down(
         &self,
         ctx: &Context,
-        nodes: &[NodeHere],
+        nodes: &[LocalNode],
     ) -> Result<String, StepError> {
         if nodes.is_empty() {
             return Ok(String::new());
@@ -148,12 +149,12 @@ impl HostSteps {
             self.could_start_again(ctx).await?;
         }
         self.let_go(ctx, nodes).await?;
-        tell_to_end(ctx, nodes)?;
+        signal_to_stop(ctx, nodes)?;
         self.see_end(ctx, nodes).await
     }
 
     /// Permit, guard and intent; again if the disk was so slow that the permit is too old by then. Act at once.
-    pub(super) async fn let_go(&self, ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
+    pub(super) async fn let_go(&self, ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
         let mut tries = 1;
         loop {
             let (permit, _seen) = self.may_stop(ctx, &aliases(nodes)).await?;
@@ -168,7 +169,7 @@ impl HostSteps {
     pub(super) async fn see_end(
         &self,
         ctx: &Context,
-        nodes: &[NodeHere],
+        nodes: &[LocalNode],
     ) -> Result<String, StepError> {
         let ended = end(ctx, &endings(nodes)).await;
         if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
@@ -188,7 +189,7 @@ impl HostSteps {
         &self,
         ctx: &Context,
         script: &[String],
-        running: &[NodeHere],
+        running: &[LocalNode],
     ) -> Result<(), StepError> {
         let installation = ctx.installation();
         let owner = self.account(ctx, script)?;
@@ -200,12 +201,12 @@ impl HostSteps {
         self.let_go(ctx, running).await?;
         fail_point("step.stop.going_down");
         let helper = self.helper(ctx);
-        let ran = ctx.until(helper.run(&program, "", SCRIPT_LIMIT)).await?;
+        let ran = ctx.with_deadline(helper.run(&program, "", SCRIPT_LIMIT)).await?;
         ran.map_err(|e| process_error(&e, "run the stop script"))?;
         // Its exit code says nothing (123 when there was nothing to do), so what it was to end is
         // waited for, and asked once more by identity.
         let what = endings(running);
-        tell(&what)?;
+        signal_all(&what)?;
         end(ctx, &what).await.map(drop)
     }
 
@@ -217,7 +218,7 @@ impl HostSteps {
         wanted: impl Fn(&str) -> bool,
     ) -> Result<(), StepError> {
         for unit in self.units_before(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
-            let stopped = ctx.until(self.systemctl(ctx).stop(&unit.name)).await?;
+            let stopped = ctx.with_deadline(self.systemctl(ctx).stop(&unit.name)).await?;
             stopped.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
         }
         Ok(())
@@ -225,23 +226,23 @@ impl HostSteps {
 }
 
 /// The act that follows [`going_down`].
-pub(super) fn tell_to_end(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
+pub(super) fn signal_to_stop(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     let is_first = ctx.step() == Step::Quiesce;
     fail_point(if is_first { "step.quiesce.going_down" } else { "step.stop.going_down" });
     nodes.iter().for_each(|node| ctx.node(&node.spec.alias, node_state::STOPPING));
-    tell(&endings(nodes))
+    signal_all(&endings(nodes))
 }
 
 /// The names of nodes.
-pub(super) fn aliases(nodes: &[NodeHere]) -> Vec<NodeAlias> {
+pub(super) fn aliases(nodes: &[LocalNode]) -> Vec<NodeAlias> {
     nodes.iter().map(|node| node.spec.alias.clone()).collect()
 }
 
 /// Those that have a process.
-fn endings(nodes: &[NodeHere]) -> Vec<Ending> {
-    let one = |node: &NodeHere| {
+fn endings(nodes: &[LocalNode]) -> Vec<StopTarget> {
+    let one = |node: &LocalNode| {
         let identity = node.process.clone()?;
-        Some(Ending { node: node.spec.alias.clone(), identity })
+        Some(StopTarget { node: node.spec.alias.clone(), identity })
     };
     nodes.iter().filter_map(one).collect()
 }
@@ -258,9 +259,9 @@ const STILL: Duration = Duration::from_secs(10);
 /// A controller that is known not to end gets this part of the time: it needs none to write out data.
 const DEAF_SHARE: u32 = 10;
 
-/// A process to be ended.
+/// A process to signal.
 #[derive(Debug, Clone)]
-struct Ending {
+struct StopTarget {
     /// Whose it is.
     pub(super) node: NodeAlias,
     /// Tells this process from any other one that gets its number later.
@@ -268,9 +269,9 @@ struct Ending {
 }
 
 /// Tells each to end, with SIGTERM. Who was told is durable before (`told`): undoing waits for them.
-fn tell(processes: &[Ending]) -> Result<(), StepError> {
+fn signal_all(processes: &[StopTarget]) -> Result<(), StepError> {
     for one in processes {
-        process::send_signal(&one.identity, process::Ending::Terminate)
+        process::send_signal(&one.identity, process::StopSignal::Terminate)
             .map_err(|e| process_error(&e, "end a process"))?;
     }
     Ok(())
@@ -278,12 +279,12 @@ fn tell(processes: &[Ending]) -> Result<(), StepError> {
 
 /// Waits until all that were told are gone, at most `stop_timeout_ms`; then SIGKILL where the plan allows
 /// it, else fails with the names of those that remain.
-async fn end(ctx: &Context, processes: &[Ending]) -> Result<String, StepError> {
+async fn end(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepError> {
     let begun = ctx.now();
     let failed = |e: process::Error| process_error(&e, "end a process");
     let policy = &ctx.plan().policy;
     // Those that are known not to end, and that an operator gave up by name.
-    let deaf = |one: &Ending| ctx.host_plan().may_kill.contains(&one.node);
+    let deaf = |one: &StopTarget| ctx.host_plan().may_kill.contains(&one.node);
     let limit = Duration::from_millis(policy.stop_timeout_ms);
     let limit = if processes.iter().all(deaf) { limit / DEAF_SHARE } else { limit };
     let patience = limit.min(ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2));
@@ -292,7 +293,7 @@ async fn end(ctx: &Context, processes: &[Ending]) -> Result<String, StepError> {
         let took = duration(millis(ctx.now().duration_since(begun)));
         return Ok(format!("{} ended after {took}", names(processes)));
     }
-    let outlived: Vec<Ending> =
+    let outlived: Vec<StopTarget> =
         left.iter().filter(|one| !policy.allow_kill && !deaf(one)).cloned().collect();
     if !outlived.is_empty() {
         let text = format!(
@@ -304,7 +305,7 @@ async fn end(ctx: &Context, processes: &[Ending]) -> Result<String, StepError> {
         return Err(StepError::new(Code::StopFailed, text));
     }
     for one in &left {
-        process::send_signal(&one.identity, process::Ending::Kill).map_err(failed)?;
+        process::send_signal(&one.identity, process::StopSignal::Kill).map_err(failed)?;
     }
     let shown = names(&left);
     let still = wait_gone(ctx, &left, KILL_MARGIN).await?;
@@ -321,9 +322,9 @@ async fn end(ctx: &Context, processes: &[Ending]) -> Result<String, StepError> {
 /// Waits for each, and says now and then who still runs; returns those that remain.
 async fn wait_gone(
     ctx: &Context,
-    processes: &[Ending],
+    processes: &[StopTarget],
     limit: Duration,
-) -> Result<Vec<Ending>, StepError> {
+) -> Result<Vec<StopTarget>, StepError> {
     let begun = ctx.now();
     let deadline = begun + limit;
     let mut left = processes.to_vec();
@@ -332,7 +333,7 @@ async fn wait_gone(
         let mut remain = Vec::new();
         for one in left {
             let waiting = tokio::time::timeout_at(until, process::gone(&one.identity));
-            match ctx.until(waiting).await? {
+            match ctx.with_deadline(waiting).await? {
                 Ok(gone) => gone.map_err(|e| process_error(&e, "wait for a process's end"))?,
                 Err(_) => remain.push(one),
             }
@@ -349,7 +350,7 @@ async fn wait_gone(
     }
 }
 
-fn names(processes: &[Ending]) -> String {
+fn names(processes: &[StopTarget]) -> String {
     let names: Vec<&str> = processes.iter().map(|one| one.node.as_str()).collect();
     names.join(", ")
 }
@@ -368,9 +369,9 @@ const SPARED: &str = "spared";
 /// Told to end, and did not for as long as the policy waits.
 const OUTLIVED: &str = "outlived-its-end";
 
-/// Whom undoing waits for.
+/// The nodes that a rollback waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Whom {
+pub(super) enum UndoWait {
     /// Those for whom nobody has waited to the end. While others of the host are still down, no time is
     /// spent on one that hears no signal.
     Unwatched,
@@ -400,7 +401,7 @@ fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(String, String), St
 pub(super) fn going_down(
     ctx: &Context,
     permit: StopPermit,
-    nodes: &[NodeHere],
+    nodes: &[LocalNode],
 ) -> Result<Result<(), StepError>, StepError> {
     let mut untold = Vec::new();
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
@@ -422,7 +423,7 @@ pub(super) fn going_down(
 }
 
 /// Makes durable that some of these nodes did not end for as long as the policy waits.
-fn outlived(ctx: &Context, nodes: &[NodeHere]) -> Result<(), StepError> {
+fn outlived(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
         ctx.capture(&key(OUTLIVED, process), &true)?;
     }
@@ -436,16 +437,16 @@ impl HostSteps {
         &self,
         ctx: &Context,
         wanted: impl Fn(NodeRole) -> bool,
-        whom: Whom,
+        whom: UndoWait,
     ) -> Result<bool, StepError> {
         let mut told = Vec::new();
         for node in self.nodes_here(ctx, wanted).await? {
             let Some(identity) = node.process else { continue };
             let is = |key: &str| ctx.captured::<bool>(key).map(|found| found.is_some());
             let is_told = is(&keys(ctx, &identity)?.0)?;
-            if is_told && (whom == Whom::All || !is(&key(OUTLIVED, &identity))?) {
+            if is_told && (whom == UndoWait::All || !is(&key(OUTLIVED, &identity))?) {
                 ctx.node(&node.spec.alias, "watched: it was told to end");
-                told.push(Ending { node: node.spec.alias.clone(), identity });
+                told.push(StopTarget { node: node.spec.alias.clone(), identity });
             }
         }
         if told.is_empty() {
@@ -465,19 +466,19 @@ mod tests {
         sync::Arc,
     };
 
-    use grayfin_types::host_sequence::Happened;
+    use grayfin_types::host_sequence::ReportKind;
 
     use super::*;
-    use crate::{process::identify, step_context::Stop, testing};
+    use crate::{process::identify, step_context::Canceller, testing};
 
     /// The clock runs ahead as soon as everybody waits.
     #[tokio::test(start_paused = true)]
     async fn who_takes_long_to_stop_is_named_with_the_time_that_is_left() {
         let mut child = process::waiting(&mut Command::new("cat"));
         let identity = identify(child.id()).unwrap().unwrap();
-        let double = Arc::new(testing::PlayedSurroundings::default());
+        let double = Arc::new(testing::FakeEnvironment::default());
         let ctx = double.context(testing::work(), Step::Quiesce);
-        let one = Ending { node: "node43".parse().unwrap(), identity };
+        let one = StopTarget { node: "node43".parse().unwrap(), identity };
         let left = wait_gone(&ctx, &[one], Duration::from_secs(25)).await.unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
@@ -486,12 +487,12 @@ mod tests {
             .passing()
             .into_iter()
             .filter_map(|(_, _, happened)| match happened {
-                Happened::Node { alias, state } => Some(format!("{alias} {state}")),
-                Happened::Started
-                | Happened::Progress { .. }
-                | Happened::Finished { .. }
-                | Happened::Failed { .. }
-                | Happened::State { .. } => None,
+                ReportKind::Node { alias, state } => Some(format!("{alias} {state}")),
+                ReportKind::Started
+                | ReportKind::Progress { .. }
+                | ReportKind::Finished { .. }
+                | ReportKind::Failed { .. }
+                | ReportKind::State { .. } => None,
             })
             .collect();
         assert_eq!(
@@ -512,17 +513,17 @@ mod tests {
         // Once it has said something, it does not end on the signal.
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let identity = identify(child.id()).unwrap().unwrap();
-        let nodes = [Ending { node: "node43".parse().unwrap(), identity }];
-        let ctx = Arc::new(testing::PlayedSurroundings::default())
-            .context(testing::work(), Step::Quiesce);
+        let nodes = [StopTarget { node: "node43".parse().unwrap(), identity }];
+        let ctx =
+            Arc::new(testing::FakeEnvironment::default()).context(testing::work(), Step::Quiesce);
         let limit = Duration::from_secs(1_200);
-        let ctx = ctx.for_step(Step::Quiesce, false, limit, Stop::default());
+        let ctx = ctx.for_step(Step::Quiesce, false, limit, Canceller::default());
         let writes_out = async {
             tokio::time::sleep(Duration::from_secs(300)).await;
             child.kill().unwrap();
             child.wait().unwrap();
         };
-        tell(&nodes).unwrap();
+        signal_all(&nodes).unwrap();
         let (ended, ()) = tokio::join!(end(&ctx, &nodes), writes_out);
         let ended = ended.unwrap();
         assert!(ended.starts_with("node43 ended after 5m"), "{ended}");

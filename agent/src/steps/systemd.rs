@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use grayfin_agent_core::entries::UNITS_DOWN;
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::ids::NodeRole;
 
 use crate::{
@@ -27,7 +27,7 @@ impl HostSteps {
         if own.is_empty() || ctx.captured::<Vec<String>>(TIED)?.is_some() {
             return Ok(());
         }
-        let tied = ctx.until(self.systemctl(ctx).stopped_with(&own)).await?;
+        let tied = ctx.with_deadline(self.systemctl(ctx).stopped_with(&own)).await?;
         let tied = tied.map_err(|e| process_error(&e, "ask which units stop with the nodes"))?;
         if !tied.is_empty() {
             ctx.capture(TIED, &tied)?;
@@ -42,16 +42,18 @@ impl HostSteps {
         let starting = async {
             for unit in &tied {
                 if let Err(error) = systemctl.start_again(unit).await {
-                    tracing::warn!(unit, error = chain(&error), "it does not start again");
+                    tracing::warn!(unit, error = error_chain(&error), "it does not start again");
                 }
             }
             tokio::time::sleep(FAILS_WITHIN).await;
         };
-        ctx.until(tokio::time::timeout(ctx.remaining() / 2, starting)).await?.ok();
+        ctx.with_deadline(tokio::time::timeout(ctx.remaining() / 2, starting)).await?.ok();
         let (mut up, mut down) = (Vec::new(), Vec::new());
         for unit in tied {
-            let runs =
-                ctx.until(systemctl.show(&unit)).await?.is_ok_and(|it| it.active == "active");
+            let runs = ctx
+                .with_deadline(systemctl.show(&unit))
+                .await?
+                .is_ok_and(|it| it.active == "active");
             if runs { &mut up } else { &mut down }.push(unit);
         }
         // Nothing depends on it.
@@ -80,7 +82,7 @@ impl HostSteps {
             ] {
                 let wave = nodes.extract_if(.., |node| roles.contains(&node.spec.role));
                 let wave: Vec<_> = wave.filter_map(|it| Some((it.spec, it.process?))).collect();
-                let given = ctx.until(scopes.give(&wave)).await?;
+                let given = ctx.with_deadline(scopes.give(&wave)).await?;
                 given.map_err(|e| process_error(&e, "ask systemd for a scope"))?;
             }
             Ok::<(), StepError>(())

@@ -1,24 +1,28 @@
 //! The steps of a turn that another tool takes. They only look: the host agent runs nothing of that tool, and starts no
 //! node after it.
 
-use grayfin_types::{Code, NodeAlias, host_sequence::Step, why::Probe};
+use grayfin_types::{Code, NodeAlias, host_sequence::Step, reason::Observed};
 use serde_json::Value;
 
 use crate::{
-    step_context::{Context, Pauses, Seen, StepError},
+    step_context::{Backoff, Context, StepError, StepSummary},
     steps::{HostSteps, guard::all_nodes},
 };
 
 impl HostSteps {
-    pub(super) async fn step_of_turn(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn step_of_turn(
+        &self,
+        step: Step,
+        ctx: &Context,
+    ) -> Result<StepSummary, StepError> {
         if step == Step::Guard {
             for other in ctx.beside() {
-                let judged = ctx.until(self.nodes(&other).guard(&other, &[])).await?;
+                let judged = ctx.with_deadline(self.nodes(&other).guard(&other, &[])).await?;
                 judged.map_err(|error| in_cluster(&other, &error))?;
             }
             return self.may_stop(ctx, &all_nodes(ctx)).await.map(|(_permit, seen)| seen);
         }
-        let mut pauses = Pauses::default();
+        let mut pauses = Backoff::default();
         loop {
             // After a reboot volumes and names may come late.
             let why = match self.all_are_up(ctx).await {
@@ -34,7 +38,7 @@ impl HostSteps {
         }
     }
 
-    async fn all_are_up(&self, ctx: &Context) -> Result<Seen, StepError> {
+    async fn all_are_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.are_up(ctx, all_nodes(ctx)).await?;
         for other in ctx.beside() {
             let up = async {
@@ -54,8 +58,9 @@ impl HostSteps {
             let why = match node {
                 None => "does not run",
                 Some(node) => {
-                    let look = ctx.until(self.nodes(ctx).look(ctx, node, &Value::Null)).await?;
-                    if look.ready == Probe::Known(true) {
+                    let look =
+                        ctx.with_deadline(self.nodes(ctx).look(ctx, node, &Value::Null)).await?;
+                    if look.ready == Observed::Known(true) {
                         continue;
                     }
                     "is not ready"

@@ -1,10 +1,10 @@
 //! Fills a ledger as years of turns do.
 
 use grayfin_agent_core::{
-    Body,
+    EntryBody,
     entries::{Authority, Order, Task},
-    fence::{self, Verdict},
-    host_sequence::{self, Action, Checked, Circumstances, Outcome, Success},
+    fence::{self, OrderVerdict},
+    host_sequence::{self, ActionOutcome, Circumstances, NextAction, PrecheckResult, Success},
 };
 use grayfin_types::{Incarnation, Term, Token, host_sequence::SequenceState, plan::Plan};
 
@@ -23,7 +23,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
     for other in plan.hosts.iter().filter(|it| it.host != *ledger.host()) {
         let (cluster, authority) = (plan.cluster.clone(), authority.clone());
         let held = Some(other.host.clone());
-        ledger.append(Body::Promised { cluster, token: next_token(), authority, held })?;
+        ledger.append(EntryBody::Promised { cluster, token: next_token(), authority, held })?;
     }
     let token = next_token();
     let order = |task: Task| {
@@ -32,7 +32,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
             let number = state.last_order(&cluster).next();
             let rollout = format!("turn-{token}").parse().expect("a good id");
             let order = Order { authority, cluster, number, token, rollout, task };
-            let Verdict::Record(body, answer) = fence::order(state, &order, BOOT_ID) else {
+            let OrderVerdict::Record(body, answer) = fence::order(state, &order, BOOT_ID) else {
                 unreachable!("it is the next order");
             };
             assert!(answer.accepted, "{answer:?}");
@@ -46,18 +46,20 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
     let mut outcome = None;
     while let Some(lock) = ledger.state(|state| state.lock.clone()) {
         let seen = Circumstances { boot_id: BOOT_ID, outcome: outcome.take() };
-        let write = |event| ledger.append(Body::Sequence { token, event }).map(drop);
+        let write = |event| ledger.append(EntryBody::Sequence { token, event }).map(drop);
         match host_sequence::next(&lock, &seen) {
-            Action::Rest if lock.state() == SequenceState::Lent => drop(order(Task::Retry)?),
-            Action::Rest => drop(order(Task::Close)?),
-            Action::Write(event) => write(event)?,
-            Action::Check(step) => outcome = Some(Outcome::Checked(step, Checked::Ready)),
-            Action::Run { intents, step, .. } => {
+            NextAction::Rest if lock.state() == SequenceState::Lent => drop(order(Task::Retry)?),
+            NextAction::Rest => drop(order(Task::Close)?),
+            NextAction::Write(event) => write(event)?,
+            NextAction::Check(step) => {
+                outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Ready))
+            }
+            NextAction::Run { intents, step, .. } => {
                 intents.into_iter().try_for_each(write)?;
                 let success = Success { seen: "as it should be".to_owned(), took_ms: 1 };
-                outcome = Some(Outcome::Ran(step, Ok(success)));
+                outcome = Some(ActionOutcome::Ran(step, Ok(success)));
             }
-            Action::Undo { .. } => unreachable!("nothing fails"),
+            NextAction::Undo { .. } => unreachable!("nothing fails"),
         }
     }
     Ok(())

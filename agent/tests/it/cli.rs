@@ -7,19 +7,19 @@ use std::{
 
 use crate::double::{self, CLUSTER, HOST, Site, coordinator::Coordinator, plan};
 use grayfin_agent::{
-    backup::{Header, Taking, take},
-    files::{Control, RealDisk},
+    backup::{BackupHeader, BackupRequest, take},
+    files::{IoControl, RealDisk},
     host::state_folders::{InstallationSource, NodeSource, select},
     ledger::{self, Ledger},
 };
 use grayfin_agent_core::{
-    Body,
-    entries::{Answer, Authority, BACKUP_TAKEN, Event, Order, Task},
-    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome},
+    EntryBody,
+    entries::{Authority, BACKUP_TAKEN, Event, Order, OrderResponse, Task},
+    host_sequence::{self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure},
 };
 use grayfin_proto::{
     certificates::{self, Identity},
-    running,
+    failpoint,
 };
 use grayfin_types::{Code, Incarnation, OrderNumber, Term, Token, host_sequence::Step};
 
@@ -101,16 +101,16 @@ fn the_fail_points_are_the_codes_own_list() {
 
 #[test]
 fn a_debug_build_says_which_test_switch_is_set() {
-    use grayfin_types::rule::Switch;
-    let said = |set: Option<Switch>| {
+    use grayfin_types::rule::TestSwitch;
+    let said = |set: Option<TestSwitch>| {
         let mut command = program();
-        for switch in Switch::ALL {
+        for switch in TestSwitch::ALL {
             command.env(switch.variable(), if Some(switch) == set { "7" } else { "" });
         }
         String::from_utf8(command.arg("--version").output().unwrap().stderr).unwrap()
     };
     assert_eq!(said(None), "");
-    for switch in Switch::ALL {
+    for switch in TestSwitch::ALL {
         let said = said(Some(switch));
         assert!(said.starts_with("!!! DEBUG BUILD"), "{said}");
         assert!(said.ends_with(&format!(" {}=7\n", switch.variable())), "{said}");
@@ -175,20 +175,20 @@ fn open_lock(site: &Site) {
         rollout: "r1".parse().unwrap(),
         task: Task::Run { plan: Box::new(plan()) },
     });
-    ledger.append(Body::Ordered { order, answer: Answer::yes(None), boot_id }).unwrap();
+    ledger.append(EntryBody::Ordered { order, answer: OrderResponse::yes(None), boot_id }).unwrap();
     let mut outcome = None;
     loop {
         let seen = Circumstances { boot_id: "b", outcome: outcome.take() };
         match ledger.state(|state| host_sequence::next(state.lock.as_ref().unwrap(), &seen)) {
-            Action::Write(event) => {
-                ledger.append(Body::Sequence { token: Token(5), event }).unwrap();
+            NextAction::Write(event) => {
+                ledger.append(EntryBody::Sequence { token: Token(5), event }).unwrap();
             }
-            Action::Check(step) => {
+            NextAction::Check(step) => {
                 let failure =
-                    Failure { step, code: Code::PackageMissing, message: "gone".to_owned() };
-                outcome = Some(Outcome::Checked(step, Checked::Refused(failure)));
+                    StepFailure { step, code: Code::PackageMissing, message: "gone".to_owned() };
+                outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Refused(failure)));
             }
-            Action::Rest => return,
+            NextAction::Rest => return,
             other => panic!("{other:?} after {}", Step::Stage),
         }
     }
@@ -225,7 +225,7 @@ fn back_up(site: &Site) -> std::path::PathBuf {
         apart: Vec::new(),
         unit_files: Vec::new(),
     };
-    let header = Header {
+    let header = BackupHeader {
         name: "b1".to_owned(),
         cluster: CLUSTER.parse().unwrap(),
         host: HOST.parse().unwrap(),
@@ -236,9 +236,9 @@ fn back_up(site: &Site) -> std::path::PathBuf {
         to: plan().target,
         parts: Vec::new(),
     };
-    take(&Taking {
+    take(&BackupRequest {
         disk: &RealDisk,
-        control: &Control::default(),
+        control: &IoControl::default(),
         backup_dir: site.path(),
         header,
         parts: &select(&installation, &[controller]),
@@ -258,10 +258,10 @@ fn a_restore_in_place_that_was_killed_is_done_again_before_anything_else() {
     let executable = site.path().join("server/dolphindb");
     let restore = |part: &str, place: &str| {
         let args = ["backup", "restore", "b1", "--in-place", "--part", part];
-        run(program().env(running::VARIABLE, place), &args, &config)
+        run(program().env(failpoint::VARIABLE, place), &args, &config)
     };
     let killed = restore("ctl43-raft", "restore.locked");
-    assert_eq!(killed.status.code(), Some(running::EXIT_CODE), "{killed:?}");
+    assert_eq!(killed.status.code(), Some(failpoint::EXIT_CODE), "{killed:?}");
     assert!(!executable.exists(), "nobody can start it");
     let other = restore("config", "");
     assert_eq!(other.status.code(), Some(1), "{other:?}");
@@ -309,11 +309,11 @@ fn a_backup_that_others_could_have_written_is_restored_only_after_a_yes() {
     // The host agent has taken it itself.
     open_lock(&site);
     let host = HOST.parse().unwrap();
-    let store = grayfin_agent::backup::Store { disk: &RealDisk, folder: site.path() };
+    let store = grayfin_agent::backup::BackupStore { disk: &RealDisk, folder: site.path() };
     let value = serde_json::json!({ "name": "b1", "digest": store.open("b1").unwrap().digest });
     let event = Event::Journal { step: Step::Backup, key: BACKUP_TAKEN.to_owned(), value };
     let ledger = Ledger::open(&site.path().join("state"), &host).unwrap();
-    ledger.append(Body::Sequence { token: Token(5), event }).unwrap();
+    ledger.append(EntryBody::Sequence { token: Token(5), event }).unwrap();
     let (known, _) = restore(&[]);
     assert_eq!((known.status.code(), said(&known)), (Some(0), String::new()));
 }

@@ -4,18 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use grayfin_agent::{
     step_context::{
-        Context, Coordination, Denied, PERMIT_FRESH_MAX, Records, Reporting, StepError, Stop, Why,
+        CancelReason, Canceller, Context, Coordination, PERMIT_FRESH_MAX, PermitDenied, Records,
+        Reporting, StepError,
     },
-    testing::{PlayedSurroundings, work},
+    testing::{FakeEnvironment, work},
 };
 use grayfin_agent_core::entries::Event;
 use grayfin_types::{
     Code, NodeAlias,
-    host_sequence::{Happened, Step},
+    host_sequence::{ReportKind, Step},
 };
 
-fn start() -> (Arc<PlayedSurroundings>, Context) {
-    let double = Arc::new(PlayedSurroundings::default());
+fn start() -> (Arc<FakeEnvironment>, Context) {
+    let double = Arc::new(FakeEnvironment::default());
     let ctx = double.context(work(), Step::Stop);
     (double, ctx)
 }
@@ -38,23 +39,23 @@ async fn a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later() {
     assert_eq!(ctx.going_down(go, Vec::new()).unwrap_err().code, Code::NoGo);
     assert_eq!(double.records().len(), 1);
 
-    double.deny(Denied { reasons: Vec::new(), why: "no".to_owned() });
+    double.deny(PermitDenied { reasons: Vec::new(), why: "no".to_owned() });
     assert_eq!(ctx.ask_permit(&nodes()).await.unwrap_err().code, Code::NoGo);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_goes_down_after_an_abort_or_the_limit() {
     let (double, whole) = start();
-    let stop = Stop::default();
+    let stop = Canceller::default();
     let ctx = whole.for_step(Step::Stop, false, Duration::from_secs(3), stop.clone());
     let go = ctx.ask_permit(&nodes()).await.unwrap();
-    stop.ask(Why::Aborted);
-    stop.ask(Why::Deadline);
-    assert_eq!(stop.asked(), Some(Why::Aborted), "the first reason stays");
+    stop.ask(CancelReason::Aborted);
+    stop.ask(CancelReason::Deadline);
+    assert_eq!(stop.asked(), Some(CancelReason::Aborted), "the first reason stays");
     assert_eq!(ctx.going_down(go, Vec::new()).unwrap_err().code, Code::Aborted);
     assert_eq!(ctx.ask_permit(&nodes()).await.unwrap_err().code, Code::Aborted);
 
-    let late = whole.for_step(Step::Stop, false, Duration::from_secs(3), Stop::default());
+    let late = whole.for_step(Step::Stop, false, Duration::from_secs(3), Canceller::default());
     let go = late.ask_permit(&nodes()).await.unwrap();
     tokio::time::advance(Duration::from_secs(4)).await;
     assert_eq!(late.going_down(go, Vec::new()).unwrap_err().code, Code::StepTimeout);
@@ -64,16 +65,19 @@ async fn nothing_goes_down_after_an_abort_or_the_limit() {
 #[tokio::test(start_paused = true)]
 async fn waiting_ends_with_the_limit_or_the_stop() {
     let (_, whole) = start();
-    let stop = Stop::default();
+    let stop = Canceller::default();
     let ctx = whole.for_step(Step::Backup, true, Duration::from_secs(3), stop.clone());
-    let forever = ctx.until(std::future::pending::<()>()).await;
+    let forever = ctx.with_deadline(std::future::pending::<()>()).await;
     let error = forever.unwrap_err();
     assert_eq!(error.code, Code::StepTimeout);
     assert!(error.message.contains("undoing step `backup`"), "{error}");
     assert!(ctx.remaining().is_zero());
-    stop.ask(Why::Aborted);
-    assert_eq!(ctx.until(std::future::pending::<()>()).await.unwrap_err().code, Code::Aborted);
-    assert_eq!(whole.until(async { 7 }).await, Ok(7));
+    stop.ask(CancelReason::Aborted);
+    assert_eq!(
+        ctx.with_deadline(std::future::pending::<()>()).await.unwrap_err().code,
+        Code::Aborted
+    );
+    assert_eq!(whole.with_deadline(async { 7 }).await, Ok(7));
 }
 
 #[tokio::test]
@@ -136,8 +140,8 @@ async fn reports_name_their_step() {
     let seen = double.passing();
     assert_eq!(seen.len(), 2);
     assert!(seen.iter().all(|(step, undo, _)| (*step, *undo) == (Step::Stop, false)));
-    assert!(matches!(&seen[1].2, Happened::Node { state, .. } if state == "stopping"));
-    let ports: Arc<PlayedSurroundings> = double;
+    assert!(matches!(&seen[1].2, ReportKind::Node { state, .. } if state == "stopping"));
+    let ports: Arc<FakeEnvironment> = double;
     let whole = Context::new(
         Arc::new(work()),
         Arc::clone(&ports) as Arc<dyn Records>,

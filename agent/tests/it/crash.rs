@@ -19,8 +19,8 @@ use crate::double::{
     coordinator::{Coordinator, World},
     plan,
 };
-use grayfin_agent::{config::Settings, ledger};
-use grayfin_proto::{running, v1::OrderKind};
+use grayfin_agent::{config::AgentConfig, ledger};
+use grayfin_proto::{failpoint, v1::OrderKind};
 use grayfin_types::{
     host_sequence::{SequenceState, Step},
     plan::Plan,
@@ -51,7 +51,7 @@ const ELSEWHERE: [(&str, &str); 7] = [
 #[test]
 fn child() {
     let Ok(config) = std::env::var(CHILD) else {
-        let error = Settings::load(Path::new("/nowhere/agent.toml")).unwrap_err();
+        let error = AgentConfig::load(Path::new("/nowhere/agent.toml")).unwrap_err();
         assert!(error.to_string().contains("`/nowhere/agent.toml`"), "{error}");
         return;
     };
@@ -76,15 +76,15 @@ fn start(site: &Site, fail_point: Option<&String>, stops: &[String]) -> Child {
     command
         .args(["--exact", "crash::child", "--nocapture"])
         .env(CHILD, site.path().join("agent.toml"))
-        .env_remove(running::VARIABLE)
+        .env_remove(failpoint::VARIABLE)
         .kill_on_drop(true)
         .stdout(Stdio::null())
         .stderr(log);
     if let Some(place) = fail_point {
-        command.env(running::VARIABLE, place);
+        command.env(failpoint::VARIABLE, place);
     }
     if !stops.is_empty() {
-        command.env(running::STOPS, stops.join(","));
+        command.env(failpoint::STOPS, stops.join(","));
     }
     let process = command.spawn().unwrap();
     std::fs::write(site.path().join("agent.pid"), process.id().unwrap().to_string()).unwrap();
@@ -222,7 +222,7 @@ async fn keep(site: Arc<Site>, blows: Blows) {
         let status = process.wait().await.unwrap();
         let log = log_of(&site);
         let log: Vec<_> = log.lines().filter(|line| !line.contains("TRACE")).collect();
-        assert_eq!(status.code(), Some(running::EXIT_CODE), "ended by itself: {log:#?}");
+        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "ended by itself: {log:#?}");
         process = start(&site, deaths.next(), &[]);
     }
 }
@@ -349,7 +349,7 @@ fn passed(log: &str) -> Vec<String> {
     let mut places = Vec::new();
     for line in log.lines() {
         let place = line
-            .split_once(running::TARGET)
+            .split_once(failpoint::TARGET)
             .and_then(|(_, after)| after.split_once("place=\""))
             .and_then(|(_, place)| place.split_once('"'));
         if let Some((place, _)) = place

@@ -4,8 +4,8 @@ use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
 use crate::common::{Host, wait_for};
 use grayfin_agent::{
-    backup::Store,
-    files::{Control, RealDisk},
+    backup::BackupStore,
+    files::{IoControl, RealDisk},
 };
 use grayfin_types::host_sequence::Step;
 
@@ -70,10 +70,10 @@ async fn the_backup_is_copied_while_the_nodes_still_run() {
     host.run(Step::Stop).await.unwrap();
     host.run(Step::Backup).await.unwrap();
     let folder = host.installation.backup_dir.clone();
-    let store = Store { disk: &RealDisk, folder: &folder };
+    let store = BackupStore { disk: &RealDisk, folder: &folder };
     let listed = store.list().unwrap();
     assert_eq!(listed.len(), 1);
-    store.verify(&listed[0].name, &Control::default()).unwrap();
+    store.verify(&listed[0].name, &IoControl::default()).unwrap();
     let tree = folder.join(&listed[0].name).join("tree");
     let after = files.map(|file| open(tree.join(file)));
     let inode = |file: &fs::File| file.metadata().unwrap().ino();

@@ -3,11 +3,11 @@
 use std::{fs, io};
 
 use grayfin_agent::{
-    backup::Store,
-    files::{Control, RealDisk},
+    backup::BackupStore,
+    files::{IoControl, RealDisk},
     process::launch::Program,
-    step_context::Stop,
-    steps::{Executor, Precheck, Restoring, restore_in_place},
+    step_context::Canceller,
+    steps::{Executor, Precheck, RestoreContext, restore_in_place},
     testing::Fault,
 };
 use grayfin_types::{Code, host_sequence::Step};
@@ -85,11 +85,11 @@ async fn with_its_metadata_restored_a_host_goes_back_after_all() {
     let software = host.software();
     host.start_all().await;
     without_a_way_back(&host).await;
-    let store = Store { disk: &RealDisk, folder: &host.installation.backup_dir };
+    let store = BackupStore { disk: &RealDisk, folder: &host.installation.backup_dir };
     let name = store.list().unwrap().remove(0).name;
-    let how = Restoring {
+    let how = RestoreContext {
         disk: &RealDisk,
-        control: &Control::default(),
+        control: &IoControl::default(),
         installation: &host.installation,
         lock: Some(host.token),
         at_work: false,
@@ -151,7 +151,8 @@ async fn a_volume_that_is_not_mounted_is_no_reason_to_go_on() {
     assert_eq!(error.code, Code::UndoImpossible, "{error}");
     left_down(&host);
     let error = within_some_limit("the data to be missed", async |limit| {
-        let ctx = host.context(Step::Guard).for_step(Step::Guard, false, limit, Stop::default());
+        let ctx =
+            host.context(Step::Guard).for_step(Step::Guard, false, limit, Canceller::default());
         let Precheck::Refused(error) = host.steps.precheck(Step::Guard, &ctx).await else {
             panic!("it goes on without the data");
         };

@@ -134,7 +134,8 @@ fn a_certificate_that_has_ended_is_told_before_anybody_refuses_it() {
     let site = Site::new();
     let host = HOST.parse().unwrap();
     let identity = Identity::HostAgent { host, generation: Generation(1) };
-    let terms = certificates::Terms { identity: &identity, clusters: &[], life: Duration::ZERO };
+    let terms =
+        certificates::CertParams { identity: &identity, clusters: &[], life: Duration::ZERO };
     let out = site.path().join("pki/ended");
     certificates::issue_as(&site.path().join("pki"), &terms, &out).unwrap();
     let own = site.files("agent");

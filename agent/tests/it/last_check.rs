@@ -12,11 +12,11 @@ use std::{
 use grayfin_agent::{
     ledger::Ledger,
     process::is_alive,
-    step_context::{Denied, PERMIT_FRESH_MAX},
+    step_context::{PERMIT_FRESH_MAX, PermitDenied},
 };
 use grayfin_agent_core::{
-    Body,
-    entries::{Answer, Authority, Event, Order, Task},
+    EntryBody,
+    entries::{Authority, Event, Order, OrderResponse, Task},
 };
 use grayfin_types::{
     Code, Generation, Incarnation, OrderNumber, Term, Token,
@@ -62,7 +62,7 @@ async fn nobody_gets_a_signal_on_a_permit_that_grew_old_while_its_entry_was_writ
             let (_never, disk) = std::sync::mpsc::channel::<()>();
             disk.recv_timeout(PERMIT_FRESH_MAX + Duration::from_millis(50)).unwrap_err();
             let why = "another host has died meanwhile".to_owned();
-            double.upgrade().unwrap().deny(Denied { reasons: Vec::new(), why });
+            double.upgrade().unwrap().deny(PermitDenied { reasons: Vec::new(), why });
         }
     });
     let error = host.run(Step::Quiesce).await.unwrap_err();
@@ -110,9 +110,13 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
         (OrderNumber(1), "r1".parse().unwrap(), Task::Run { plan: Box::new(plan) });
     let order = Box::new(Order { authority, cluster, number, token, rollout, task });
     ledger
-        .append(Body::Ordered { order, answer: Answer::yes(None), boot_id: String::new() })
+        .append(EntryBody::Ordered {
+            order,
+            answer: OrderResponse::yes(None),
+            boot_id: String::new(),
+        })
         .unwrap();
-    let write = move |event| assert!(ledger.append(Body::Sequence { token, event }).is_ok());
+    let write = move |event| assert!(ledger.append(EntryBody::Sequence { token, event }).is_ok());
     for step in [Step::Stage, Step::Guard] {
         write(Event::Started { step, attempt: 1 });
         write(Event::Finished {

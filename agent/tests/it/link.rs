@@ -16,9 +16,9 @@ use grayfin_types::{
     Code, Token,
     cluster::ClusterFacts,
     host::HostFacts,
-    host_sequence::{Happened, SequenceState, Step},
+    host_sequence::{ReportKind, SequenceState, Step},
     plan::{Plan, RecoveryPolicy},
-    temporary_settings::{Effect, TemporaryFacts, TemporarySettings},
+    temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings},
 };
 
 const NOTHING: Option<&Plan> = None;
@@ -53,12 +53,13 @@ async fn a_host_is_staged_upgraded_and_closed_and_all_of_it_is_reported() {
             world.reports.values().any(|report| {
                 report.token.0 == 5
                     && report.step == step
-                    && matches!(report.happened, Happened::Finished { .. })
+                    && matches!(report.happened, ReportKind::Finished { .. })
             })
         };
         assert!(Step::ALL.into_iter().all(done));
-        let node =
-            |r: &grayfin_types::host_sequence::Report| matches!(r.happened, Happened::Node { .. });
+        let node = |r: &grayfin_types::host_sequence::Report| {
+            matches!(r.happened, ReportKind::Node { .. })
+        };
         assert!(world.passing.iter().any(node), "passing reports come too");
     });
     assert_eq!(site.host().violations(), None);
@@ -275,7 +276,10 @@ async fn orders_that_cannot_be_read_are_refused_and_the_session_lives_on() {
 
 /// Asks for temporary settings and waits until they are confirmed.
 async fn asked(coordinator: &Coordinator, version: u64, lock: Option<u64>) -> TemporaryFacts {
-    let changes = vec![Effect::SuspendedRecovery, Effect::RestartInterval { original_s: 60 }];
+    let changes = vec![
+        TemporarySetting::SuspendedRecovery,
+        TemporarySetting::RestartInterval { original_s: 60 },
+    ];
     let asked = TemporarySettings { version, lock: lock.map(Token), changes };
     let wire = v1::TemporarySettings {
         authority: Some(coordinator.world(|world| world.authority())),
@@ -300,10 +304,14 @@ async fn confirmed(coordinator: &Coordinator, version: u64) -> TemporaryFacts {
 async fn a_host_agent_sets_and_restores_its_own_controller() {
     let (site, coordinator, agent) = connected().await;
     site.controller("1", 30);
-    let own = Effect::RestartInterval { original_s: 30 };
+    let own = TemporarySetting::RestartInterval { original_s: 30 };
     let said = asked(&coordinator, 1, Some(5)).await;
-    assert_eq!(said.changed, [Effect::SuspendedRecovery, own], "the value of this controller");
-    let made = [Effect::SuspendedRecovery, own].map(|effect| effect.to_string());
+    assert_eq!(
+        said.changed,
+        [TemporarySetting::SuspendedRecovery, own],
+        "the value of this controller"
+    );
+    let made = [TemporarySetting::SuspendedRecovery, own].map(|effect| effect.to_string());
     assert_eq!(site.told(), made);
     site.controller("2", 30);
     double::eventually("it is told again", || site.told().len() == 4).await;

@@ -6,7 +6,7 @@ use data_encoding::HEXLOWER;
 use grayfin_agent::packages::own_platform;
 use grayfin_proto::v1::PackageFile;
 use grayfin_types::packages::Platform;
-use grayfin_types::packages::{Arrival, file_name};
+use grayfin_types::packages::{TransferState, file_name};
 use sha2::{Digest, Sha256};
 
 use crate::double::{
@@ -28,7 +28,7 @@ fn offer(coordinator: &Coordinator, package: Option<(PackageFile, Vec<u8>)>) {
 }
 
 /// Waits for what the host agent says of its one package.
-async fn says(coordinator: &Coordinator, what: &str, is_it: impl Fn(&Arrival) -> bool) {
+async fn says(coordinator: &Coordinator, what: &str, is_it: impl Fn(&TransferState) -> bool) {
     let said = |world: &mut World| {
         let one = world.shelf.said.first()?;
         is_it(&one.arrival).then_some(())
@@ -44,14 +44,14 @@ async fn a_package_is_fetched_in_pieces_and_a_new_host_agent_goes_on_where_the_l
     coordinator.world(|world| world.shelf.stops_at = Some(half));
     let (package, bytes) = package(own_platform(), &bytes);
     offer(&coordinator, Some((package.clone(), bytes.clone())));
-    says(&coordinator, "half of it", |it| *it == Arrival::Coming { bytes: half }).await;
+    says(&coordinator, "half of it", |it| *it == TransferState::Coming { bytes: half }).await;
     let target = site.path().join(&package.file);
     assert!(!target.exists(), "it has its name only when it is whole");
     agent.kill().await;
 
     coordinator.world(|world| world.shelf.stops_at = None);
     let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
-    says(&coordinator, "all of it", |it| *it == Arrival::There).await;
+    says(&coordinator, "all of it", |it| *it == TransferState::There).await;
     assert!(fs::read(&target).unwrap() == bytes);
     let expected: Vec<u64> = (0..6).map(|piece| piece * PIECE as u64).collect();
     assert_eq!(coordinator.world(|world| world.shelf.asked.clone()), expected, "nothing twice");
@@ -72,14 +72,14 @@ async fn a_file_that_was_put_there_by_hand_stays_whatever_is_added_or_removed() 
     says(
         &coordinator,
         "a complaint",
-        |it| matches!(it, Arrival::Stuck { why } if why.contains(&right.file)),
+        |it| matches!(it, TransferState::Stuck { why } if why.contains(&right.file)),
     )
     .await;
     fs::write(&target, &bytes).unwrap();
-    says(&coordinator, "it to be there", |it| *it == Arrival::There).await;
+    says(&coordinator, "it to be there", |it| *it == TransferState::There).await;
     let other = if own_platform() == Platform::Arm64 { Platform::Linux64 } else { Platform::Arm64 };
     offer(&coordinator, Some(package(other, b"for others")));
-    says(&coordinator, "it to be for others", |it| *it == Arrival::OtherPlatform).await;
+    says(&coordinator, "it to be for others", |it| *it == TransferState::OtherPlatform).await;
     assert_eq!(fs::read(&target).unwrap(), bytes);
     assert!(coordinator.world(|world| world.shelf.asked.is_empty()));
     agent.kill().await;
@@ -90,7 +90,8 @@ async fn a_package_that_is_removed_while_it_comes_leaves_nothing_behind() {
     let (site, coordinator, agent) = connected().await;
     coordinator.world(|world| world.shelf.stops_at = Some(PIECE as u64));
     offer(&coordinator, Some(package(own_platform(), &[7; 3 * PIECE])));
-    says(&coordinator, "a piece of it", |it| *it == Arrival::Coming { bytes: PIECE as u64 }).await;
+    says(&coordinator, "a piece of it", |it| *it == TransferState::Coming { bytes: PIECE as u64 })
+        .await;
     let parts = || {
         let all = fs::read_dir(site.path()).unwrap().flatten();
         all.filter(|one| one.path().extension().is_some_and(|it| it == "part")).count()

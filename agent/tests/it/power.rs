@@ -18,11 +18,11 @@ use std::{
 
 use crate::common::{Host, NEW};
 use grayfin_agent::{
-    backup::{BeforeStop, Store, copy_before_stop, make_folder},
-    files::{Attributes, Control, RealDisk, walk},
-    host::state_folders::Part,
-    step_context::{Seen, StepError},
-    steps::{Executor, Precheck, Restoring, restore_in_place},
+    backup::{BackupStore, PrecopyRequest, copy_before_stop, make_folder},
+    files::{Attributes, IoControl, RealDisk, walk},
+    host::state_folders::BackupSource,
+    step_context::{StepError, StepSummary},
+    steps::{Executor, Precheck, RestoreContext, restore_in_place},
     testing::{Fault, FaultyDisk},
 };
 use grayfin_types::{Code, Token, host_sequence::Step, plan::UpgradeMode};
@@ -74,7 +74,7 @@ impl Site {
     /// back. `between` looks at what the next life finds.
     async fn at_each_operation(
         &self,
-        act: impl AsyncFn() -> Result<Seen, StepError>,
+        act: impl AsyncFn() -> Result<StepSummary, StepError>,
         between: impl Fn(&str),
         proof: impl AsyncFn(&str),
     ) {
@@ -137,13 +137,13 @@ impl Site {
     /// What a lock copies while its nodes still run.
     fn copy_early(&self) -> Result<(), StepError> {
         let (installation, ctx) = (&self.host.installation, self.host.context(Step::Quiesce));
-        let parts: Vec<Part> = ctx.captured("backup-parts")?.unwrap();
+        let parts: Vec<BackupSource> = ctx.captured("backup-parts")?.unwrap();
         let failed =
             |e: &dyn std::error::Error| StepError::new(Code::BackupIncomplete, e.to_string());
         make_folder(&*self.disk, &installation.backup_dir).map_err(|e| failed(&e))?;
-        let copied = copy_before_stop(&BeforeStop {
+        let copied = copy_before_stop(&PrecopyRequest {
             disk: &*self.disk,
-            control: &Control::default(),
+            control: &IoControl::default(),
             backup_dir: &installation.backup_dir,
             host: &ctx.work().host,
             cluster: &installation.cluster,
@@ -218,7 +218,7 @@ async fn a_backup_that_counts_is_whole_and_so_is_the_interlock() {
     host.run_to(Step::Stop).await;
     let software = host.software();
     let folder = host.installation.backup_dir.clone();
-    let store = Store { disk: &RealDisk, folder: &folder };
+    let store = BackupStore { disk: &RealDisk, folder: &folder };
     let wal = host.work_file("data/ctl43/raft/raftWAL");
     let is_copied = Cell::new(false);
     let back_up = async || {
@@ -246,7 +246,9 @@ async fn a_backup_that_counts_is_whole_and_so_is_the_interlock() {
                 .collect();
             assert!(!whole.is_empty(), "{what}");
             for name in whole {
-                store.verify(&name, &Control::default()).unwrap_or_else(|e| panic!("{what}: {e}"));
+                store
+                    .verify(&name, &IoControl::default())
+                    .unwrap_or_else(|e| panic!("{what}: {e}"));
             }
             site.undo(Step::Backup, what).await;
             site.disk.lose_power().unwrap();
@@ -341,7 +343,7 @@ async fn what_the_sites_script_copied_is_durable_before_it_counts() {
 async fn restore_at_each_operation(site: &Site, held: bool) {
     let host = &site.host;
     let folder = host.installation.backup_dir.clone();
-    let store = Store { disk: &RealDisk, folder: &folder };
+    let store = BackupStore { disk: &RealDisk, folder: &folder };
     let name = store.list().unwrap().remove(0).name;
     let parts = ["ctl43-raft", "node43-chunkMeta"].map(str::to_owned);
     let files = [
@@ -351,10 +353,10 @@ async fn restore_at_each_operation(site: &Site, held: bool) {
     let read = || files.clone().map(|path| fs::read_to_string(path).unwrap_or_default());
     let (old, newer) = (read(), ["newer", "newer"]);
     let restore = |parts: &[String], lock, at_work| {
-        let control = Control::default();
+        let control = IoControl::default();
         let (disk, installation) = (&*site.disk, &host.installation);
-        let open = &|store: &Store<'_>, name: &str| store.open(name);
-        let how = Restoring { disk, control: &control, installation, lock, at_work, open };
+        let open = &|store: &BackupStore<'_>, name: &str| store.open(name);
+        let how = RestoreContext { disk, control: &control, installation, lock, at_work, open };
         restore_in_place(&how, &name, parts).map_err(|e| e.code)
     };
     assert_eq!(restore(&parts, None, false), Err(Code::RestoreRefused), "no lock");
@@ -455,8 +457,8 @@ async fn what_a_host_backed_up_is_restored_as_it_was_and_each_flipped_bit_is_nam
         std::os::unix::fs::chown(wal, Some(1234), Some(4321)).unwrap();
     }
     host.run_to(Step::Backup).await;
-    let (folder, control) = (host.installation.backup_dir.clone(), Control::default());
-    let store = Store { disk: &RealDisk, folder: &folder };
+    let (folder, control) = (host.installation.backup_dir.clone(), IoControl::default());
+    let store = BackupStore { disk: &RealDisk, folder: &folder };
     let name = store.list().unwrap().remove(0).name;
     let backup = store.open(&name).unwrap();
     store.restore_to(&backup, &[], &host.path("scratch"), &control).unwrap();

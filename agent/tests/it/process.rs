@@ -9,11 +9,11 @@ use std::{
 };
 
 use grayfin_agent::process::{
-    Ending, Error, Helper, HowRun, Presence, Scope, gone,
+    Error, Helper, LaunchSpec, Presence, Scope, StopSignal, gone,
     installation::{members, with_terminals},
     launch::{Launcher, Program},
     presence, send_signal,
-    units::{Kept, Systemctl},
+    units::{InhibitMethod, Systemctl},
 };
 use grayfin_types::{
     host::{NodeSpec, ProcessIdentity},
@@ -70,7 +70,7 @@ impl Installation {
 
     async fn end(&self) {
         for member in members(&self.server(), "testnode").unwrap() {
-            send_signal(&member.identity, Ending::Kill).unwrap();
+            send_signal(&member.identity, StopSignal::Kill).unwrap();
             gone(&member.identity).await.unwrap();
         }
     }
@@ -124,7 +124,7 @@ async fn a_started_node_is_in_no_way_ours() {
     assert_eq!(fs::read_to_string(mask).unwrap().trim(), "0027");
     assert_eq!(fs::read_to_string(one.server().join("work/files")).unwrap().trim(), "321");
 
-    let how = HowRun::of(&spec(), &node, "", "boot").unwrap();
+    let how = LaunchSpec::of(&spec(), &node, "", "boot").unwrap();
     assert_eq!(how.umask, 0o027);
     assert!(how.limits.contains(&("Max open files".into(), Some(321), Some(4321))));
     assert!(how.environment().contains(&("TERM".into(), "xterm".into())));
@@ -163,7 +163,7 @@ async fn a_terminal_is_no_node_of_the_installation() {
     launcher().start(&one.program(&terminal), &output).await.unwrap();
     let terminal = wait_for("the terminal", || all().into_iter().next()).await;
     assert_eq!(members(&one.server(), "testnode").unwrap(), []);
-    send_signal(&terminal.identity, Ending::Kill).unwrap();
+    send_signal(&terminal.identity, StopSignal::Kill).unwrap();
     gone(&terminal.identity).await.unwrap();
 }
 
@@ -306,7 +306,7 @@ async fn a_unit_is_masked_stopped_unmasked_and_started() {
     let before = systemctl.show("a.service").await.unwrap();
     assert_eq!((before.main_pid, before.file.as_str()), (7, "enabled"));
     let kept = systemctl.keep_down(&before).await.unwrap();
-    assert_eq!(kept, Kept::Masked);
+    assert_eq!(kept, InhibitMethod::Masked);
     let masked = systemctl.show("a.service").await.unwrap();
     assert_eq!(masked.load, "masked");
     let refused = systemctl.start("a.service").await;
@@ -317,7 +317,7 @@ async fn a_unit_is_masked_stopped_unmasked_and_started() {
     assert_eq!(systemctl.show("a.service").await.unwrap().active, "active");
     // Masked by somebody else before us: left so.
     let kept = systemctl.keep_down(&masked).await.unwrap();
-    assert_eq!(kept, Kept::WasMasked);
+    assert_eq!(kept, InhibitMethod::WasMasked);
     systemctl.release(&masked).await.unwrap();
 }
 
@@ -333,7 +333,7 @@ async fn a_unit_that_cannot_be_masked_is_disabled() {
         let before = systemctl.show("b.service").await.unwrap();
         assert!(!before.is_kept_down(&before), "{words}");
         let kept = systemctl.keep_down(&before).await.unwrap();
-        assert_eq!(kept, Kept::Disabled, "{words}");
+        assert_eq!(kept, InhibitMethod::Disabled, "{words}");
         let now = systemctl.show("b.service").await.unwrap();
         assert!(now.file == "disabled" && before.is_kept_down(&now), "{now:?}");
         systemctl.release(&before).await.unwrap();
@@ -350,7 +350,7 @@ async fn a_unit_that_no_boot_starts_is_left_as_it_is() {
     let text = "LoadState=loaded\nActiveState=active\nUnitFileState=static\nLocal=old\n";
     unit_file(dir.path(), "c.service", text);
     let before = systemctl.show("c.service").await.unwrap();
-    assert_eq!(systemctl.keep_down(&before).await.unwrap(), Kept::Left);
+    assert_eq!(systemctl.keep_down(&before).await.unwrap(), InhibitMethod::Left);
     let now = systemctl.show("c.service").await.unwrap();
     assert!(now == before && before.is_kept_down(&now), "{now:?}");
     systemctl.release(&before).await.unwrap();
@@ -361,7 +361,7 @@ async fn a_unit_that_no_boot_starts_is_left_as_it_is() {
 async fn a_failure_of_systemctl_counts_only_if_the_unit_is_not_as_wanted() {
     let dir = tempfile::tempdir().unwrap();
     let systemctl = stand_in_systemctl(dir.path());
-    for (local, kept) in [("no", Kept::Masked), ("7.9", Kept::Disabled)] {
+    for (local, kept) in [("no", InhibitMethod::Masked), ("7.9", InhibitMethod::Disabled)] {
         let text = format!(
             "LoadState=loaded\nActiveState=active\nUnitFileState=enabled\nLocal={local}\n\
              Grumbles=mask disable stop unmask enable start\n"

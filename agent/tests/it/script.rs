@@ -10,7 +10,7 @@ use crate::{
     common::{Host, NEW},
     programs::write_program,
 };
-use grayfin_agent::{step_context::Stop, steps::Executor};
+use grayfin_agent::{step_context::Canceller, steps::Executor};
 use grayfin_types::{Code, host_sequence::Step, plan::UpgradeMode};
 
 /// Reads the three answers as the vendor's script does and checks them.
@@ -67,7 +67,7 @@ async fn upgrade(host: &Host) -> Result<(), Code> {
 
 async fn upgrade_within(host: &Host, limit: Duration) -> Result<(), Code> {
     let ctx = host.context(Step::Upgrade);
-    let ctx = ctx.for_step(Step::Upgrade, false, limit, Stop::default());
+    let ctx = ctx.for_step(Step::Upgrade, false, limit, Canceller::default());
     host.steps.execute(Step::Upgrade, &ctx).await.map_err(|e| e.code)?;
     host.steps.verify(Step::Upgrade, &ctx).await.map(drop).map_err(|e| e.code)
 }

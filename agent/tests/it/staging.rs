@@ -3,7 +3,7 @@
 use std::{fs, sync::Arc};
 
 use grayfin_agent::{
-    files::{Control, RealDisk, hash_file},
+    files::{IoControl, RealDisk, hash_file},
     packages::{Inspection, find, inspect},
     steps::Executor,
     testing::{Fault, FaultyDisk},
@@ -18,7 +18,7 @@ async fn the_package_is_hashed_once() {
     let package = find(&host.installation.package_dir, &NEW.parse().unwrap()).unwrap();
     let counting = || Arc::new(FaultyDisk::new(host.dir.path(), Fault::default()));
     let (once, staging) = (counting(), counting());
-    hash_file(&*once, &package.path, &Control::default()).unwrap();
+    hash_file(&*once, &package.path, &IoControl::default()).unwrap();
     let steps = host.steps.clone().with_disk(staging.clone());
     steps.execute(Step::Stage, &host.context(Step::Stage)).await.unwrap();
     assert_eq!(staging.reads(), once.reads());
@@ -28,7 +28,7 @@ async fn the_package_is_hashed_once() {
 async fn what_a_preflight_has_found_counts_only_for_the_same_bytes() {
     let host = Host::up().await;
     let package = find(&host.installation.package_dir, &NEW.parse().unwrap()).unwrap();
-    let found = inspect(&RealDisk, &package.path, &package.version, &Control::default()).unwrap();
+    let found = inspect(&RealDisk, &package.path, &package.version, &IoControl::default()).unwrap();
     let ctx = host.context(Step::Stage);
     // The size that it names tells whose findings were used.
     let stage = async |known: Inspection| {

@@ -9,17 +9,17 @@ use std::{
 };
 
 use grayfin_agent::{
-    checks::{self, Asked},
-    host::Running,
-    probe::for_steps::Nodes,
+    checks::{self, StartChecks},
+    host::RunningNode,
+    probe::node_control::NodeControl,
     process::{self, installation::members},
-    step_context::{Boxed, Context, Coordination, Denied, StepError, Stop, Work},
+    step_context::{Boxed, Canceller, Context, Coordination, PermitDenied, StepError, StepInput},
     steps::Executor,
-    testing::PlayedSurroundings,
+    testing::FakeEnvironment,
 };
 use grayfin_types::{
     Code, NodeAlias,
-    host_sequence::{Happened, Step},
+    host_sequence::{ReportKind, Step},
     plan::Package,
 };
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -28,7 +28,7 @@ use crate::common::{Host, NODE_MS, specs, wait_for};
 
 /// Coordinators that give a controller its temporary settings again, at the second attempt.
 struct Again {
-    double: Arc<PlayedSurroundings>,
+    double: Arc<FakeEnvironment>,
     /// Which nodes ran at each attempt.
     ran: Mutex<Vec<Vec<String>>>,
 }
@@ -36,23 +36,23 @@ struct Again {
 impl Coordination for Again {
     fn ask_permit<'a>(
         &'a self,
-        work: &'a Work,
+        work: &'a StepInput,
         nodes: &'a [NodeAlias],
         limit: Duration,
-    ) -> Boxed<'a, Result<(), Denied>> {
+    ) -> Boxed<'a, Result<(), PermitDenied>> {
         self.double.ask_permit(work, nodes, limit)
     }
 
     fn fetch_package<'a>(
         &'a self,
-        work: &'a Work,
+        work: &'a StepInput,
         package: &'a Package,
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>> {
         self.double.fetch_package(work, package, target)
     }
 
-    fn set_again<'a>(&'a self, work: &'a Work) -> Boxed<'a, Result<(), String>> {
+    fn set_again<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
         let place = &work.installation;
         let run = members(&place.server_dir, &place.executable).unwrap();
         let runs = |alias: &String| run.iter().any(|member| member.arguments.contains(alias));
@@ -71,10 +71,10 @@ async fn a_controller_has_its_temporary_settings_before_any_other_node_starts() 
     host.double.set_first_start(true);
     let ctx = host.context(Step::Start);
     let of = ctx.work();
-    let work = Work::clone(of);
+    let work = StepInput::clone(of);
     let again = Arc::new(Again { double: host.double.clone(), ran: Mutex::default() });
     let ctx = Context::new(Arc::new(work), host.double.clone(), again.clone(), host.double.clone());
-    let ctx = ctx.for_step(Step::Start, false, Duration::from_secs(60), Stop::default());
+    let ctx = ctx.for_step(Step::Start, false, Duration::from_secs(60), Canceller::default());
     host.steps.execute(Step::Start, &ctx).await.unwrap();
     assert_eq!(*again.ran.lock().unwrap(), [["ctl43"], ["ctl43"]]);
     assert_eq!(host.count(), 3);
@@ -97,7 +97,7 @@ async fn a_slow_start_tells_what_the_node_is_doing() {
     tokio::time::resume();
 
     let said = host.double.passing().into_iter().filter_map(|(_, _, happened)| match happened {
-        Happened::Node { alias, state } if alias.as_str() == "ctl43" => Some(state),
+        ReportKind::Node { alias, state } if alias.as_str() == "ctl43" => Some(state),
         _ => None,
     });
     let said: Vec<String> = said.collect();
@@ -119,7 +119,7 @@ async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_sta
     let mut host = Host::up().await;
     host.run_to(Step::Start).await;
     let node = host.running("node43").await;
-    process::send_signal(&node, process::Ending::Kill).unwrap();
+    process::send_signal(&node, process::StopSignal::Kill).unwrap();
     process::gone(&node).await.unwrap();
     // No clock is ahead of this.
     let words = "2100-01-01 00:00:00.000 <ERROR> :The port is taken.\n";
@@ -150,11 +150,11 @@ async fn a_dolphindb_agent_that_may_open_fewer_files_than_its_node_is_found_befo
     let sources = host.fake.sources(&host.context(Step::Guard)).await.unwrap();
     let nodes = sources.into_iter().map(|source| {
         let process = host.process(source.spec.alias.as_str()).unwrap();
-        Running { source, process, unit: None }
+        RunningNode { source, process, unit: None }
     });
-    let nodes: Vec<Running> = nodes.collect();
+    let nodes: Vec<RunningNode> = nodes.collect();
     let few = || {
-        let found = checks::obstacles(&host.installation, &[], &nodes, &Asked::default());
+        let found = checks::obstacles(&host.installation, &[], &nodes, &StartChecks::default());
         found.sure.iter().any(|it| it.subject == "node43" && it.detail.contains("may open only 64"))
     };
     assert!(!few());

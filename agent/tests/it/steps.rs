@@ -7,12 +7,12 @@ use crate::{
     programs::write_program,
 };
 use grayfin_agent::{
-    backup::Store,
-    config::StopBy,
-    files::{Control, RealDisk},
-    probe::for_steps::Nodes,
+    backup::BackupStore,
+    config::StopMethod,
+    files::{IoControl, RealDisk},
+    probe::node_control::NodeControl,
     process::{self, Presence, launch::Program, presence},
-    step_context::{Denied, StepError, Stop, Why},
+    step_context::{CancelReason, Canceller, PermitDenied, StepError},
     steps::{Executor, Precheck},
     testing::Fault,
 };
@@ -55,10 +55,10 @@ async fn a_host_goes_through_the_whole_sequence() {
     let old = host.path("srv/.grayfin-old-server-7");
     assert!(old.join("testnode").exists() && old.join("lib200810.so").exists());
     let backups = host.installation.backup_dir.clone();
-    let store = Store { disk: &RealDisk, folder: &backups };
+    let store = BackupStore { disk: &RealDisk, folder: &backups };
     let listed = store.list().unwrap();
     assert_eq!(listed.len(), 1);
-    store.verify(&listed[0].name, &Control::default()).unwrap();
+    store.verify(&listed[0].name, &IoControl::default()).unwrap();
 
     // The guard's own look, and down actions: the agent, the data node, the controller.
     let asked: Vec<usize> = host.double.asked().iter().map(Vec::len).collect();
@@ -114,7 +114,7 @@ async fn undoing_after_each_step_brings_the_old_version_back() {
 async fn without_a_go_nothing_is_stopped() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
-    host.double.deny(Denied { reasons: vec![], why: "the link is cut".into() });
+    host.double.deny(PermitDenied { reasons: vec![], why: "the link is cut".into() });
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert_eq!(error.code, Code::NoGo);
     assert_eq!(host.count(), 3);
@@ -194,7 +194,7 @@ async fn a_guard_that_refuses_half_way_spares_the_controller() {
 #[tokio::test]
 async fn a_stop_script_runs_only_if_it_ends_this_hosts_controller() {
     let mut host = Host::new("testnode");
-    host.installation.stop = StopBy::Script(vec!["sh".into(), "stop.sh".into()]);
+    host.installation.stop = StopMethod::Script(vec!["sh".into(), "stop.sh".into()]);
     let word = format!("onlyThisTest{}", std::process::id());
     let start = host.work_file("startController.sh");
     let text = fs::read_to_string(&start).unwrap();
@@ -223,7 +223,7 @@ async fn a_data_node_that_came_back_is_stopped_with_a_permit_or_not_at_all() {
     host.run_to(Step::Quiesce).await;
     host.fake.ask_start(&host.context(Step::Stop), &[]).await;
     let node = host.running("node43").await;
-    host.double.deny(Denied { reasons: vec![], why: "the link is cut".into() });
+    host.double.deny(PermitDenied { reasons: vec![], why: "the link is cut".into() });
     let error = host.run(Step::Stop).await.unwrap_err();
     assert_eq!(error.code, Code::NoGo);
     assert_eq!(presence(&node).unwrap(), Presence::Same);
@@ -489,7 +489,7 @@ async fn nothing_is_stopped_beside_a_node_that_has_ended_by_itself() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
     let controller = host.running("ctl43").await;
-    process::send_signal(&controller, process::Ending::Kill).unwrap();
+    process::send_signal(&controller, process::StopSignal::Kill).unwrap();
     process::gone(&controller).await.unwrap();
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert_eq!(error.code, Code::NodeDown, "{error}");
@@ -565,7 +565,7 @@ async fn a_lie_another_home_and_a_lost_table_are_noticed_at_join() {
     host.fake.set(|inner| inner.memory.clear());
     // The rest of a short limit is all that is waited for a startup script.
     let join = async |limit: Duration| {
-        let ctx = host.context(Step::Join).for_step(Step::Join, false, limit, Stop::default());
+        let ctx = host.context(Step::Join).for_step(Step::Join, false, limit, Canceller::default());
         host.steps.execute(Step::Join, &ctx).await
     };
     let error = within_some_limit("the loss to be told", async |limit| {
@@ -586,13 +586,13 @@ async fn an_abort_ends_a_wait_at_once() {
     host.policy.stop_timeout_ms = 600_000;
     host.run_to(Step::Guard).await;
     wait_for("the node's trap", || host.work_file("pid-node43").exists().then_some(())).await;
-    let stop = Stop::default();
+    let stop = Canceller::default();
     let ctx = host.context(Step::Quiesce);
     let ctx = ctx.for_step(Step::Quiesce, false, Duration::from_secs(600), stop.clone());
     let steps = host.steps.clone();
     let running = tokio::spawn(async move { steps.execute(Step::Quiesce, &ctx).await });
     wait_for("the stop", || (!host.double.asked().is_empty()).then_some(())).await;
-    stop.ask(Why::Aborted);
+    stop.ask(CancelReason::Aborted);
     let error: StepError = running.await.unwrap().unwrap_err();
     assert_eq!(error.code, Code::Aborted);
 }
@@ -610,14 +610,14 @@ async fn what_was_told_to_end_is_up_again_only_after_it_has_ended() {
         let trap = host.work_file(&format!("pid-{slow}"));
         wait_for("the node's trap", || trap.exists().then_some(())).await;
         host.run_to(before).await;
-        let stop = Stop::default();
+        let stop = Canceller::default();
         let ctx = host.context(step);
         let ctx = ctx.for_step(step, false, Duration::from_secs(60), stop.clone());
         let steps = host.steps.clone();
         let running = tokio::spawn(async move { steps.execute(step, &ctx).await });
         let ending = host.work_file(&format!("ending-{slow}"));
         wait_for("the signal", || ending.exists().then_some(())).await;
-        stop.ask(Why::Aborted);
+        stop.ask(CancelReason::Aborted);
         assert_eq!(running.await.unwrap().unwrap_err().code, Code::Aborted);
         assert_eq!(presence(&old).unwrap(), Presence::Same, "{slow} is on its way down");
         tokio::join!(host.undo_from(step), host.let_end(slow));
@@ -741,7 +741,7 @@ async fn a_controller_that_an_operator_gave_up_is_killed_and_nobody_else() {
     })
     .await;
     let node = host.running("node43").await;
-    process::send_signal(&node, process::Ending::Kill).unwrap();
+    process::send_signal(&node, process::StopSignal::Kill).unwrap();
     process::gone(&node).await.unwrap();
     host.run(Step::Quiesce).await.unwrap();
     host.run(Step::Stop).await.unwrap();

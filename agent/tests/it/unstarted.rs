@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::symlink, time::Instant};
 
 use grayfin_types::{
     Code,
-    host_sequence::{Happened, Step},
+    host_sequence::{ReportKind, Step},
 };
 
 use crate::common::{Host, OLD, version_of};
@@ -46,7 +46,7 @@ async fn a_start_that_failed_before_the_program_began_can_be_taken_back() {
     assert_eq!(error.code, Code::StartFailed);
     assert!(error.message.contains("controller.nohup"), "{error}");
     let told = host.double.passing().into_iter().any(|(_, _, happened)| {
-        matches!(happened, Happened::Node { state, .. } if state.contains("controller.nohup"))
+        matches!(happened, ReportKind::Node { state, .. } if state.contains("controller.nohup"))
     });
     assert!(told, "it is said at once");
 
@@ -99,7 +99,7 @@ async fn what_passes_after_a_while_keeps_no_node_down() {
     host.run(Step::Start).await.unwrap();
     let troubles =
         host.double.passing().into_iter().filter_map(|(_, _, happened)| match happened {
-            Happened::Failed { code: Code::StartFailed, message } => Some(message),
+            ReportKind::Failed { code: Code::StartFailed, message } => Some(message),
             _ => None,
         });
     let troubles: Vec<String> = troubles.collect();

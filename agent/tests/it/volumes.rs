@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::common::{Host, within_some_limit};
-use grayfin_agent::{step_context::Stop, steps::Executor};
+use grayfin_agent::{step_context::Canceller, steps::Executor};
 use grayfin_types::{Code, host_sequence::Step};
 
 #[tokio::test]
@@ -20,7 +20,7 @@ async fn nothing_is_started_while_data_of_a_node_are_not_there() {
         fs::rename(&folder, &away).unwrap();
         let error = within_some_limit("the data to be missed", async |limit| {
             let ctx = host.context(Step::Start);
-            let ctx = ctx.for_step(Step::Start, false, limit, Stop::default());
+            let ctx = ctx.for_step(Step::Start, false, limit, Canceller::default());
             let error = host.steps.execute(Step::Start, &ctx).await.unwrap_err();
             (error.code != Code::StepTimeout).then_some(error)
         });

@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, HostId, Incarnation, OrderNumber, RolloutId, Token,
-    events::{Body, Event},
+    events::{Event, EventBody},
+    reason::{HasReasons, Reason},
     rollout::{HostPhase, RolloutState},
-    rule::broken,
-    why::{HasReasons, Reason},
+    rule::mutant_active,
 };
 
 use crate::{
     Hasher,
     state::{
         CanaryPhase, HostLock, HostRun, LockStage, OrderKind, State,
-        commands::{Cmd, Response, Stamped},
+        commands::{Cmd, Response, StampedCmd},
     },
 };
 
@@ -35,7 +35,7 @@ pub struct Applied {
 }
 
 /// Applies a command.
-pub fn apply(state: &mut State, command: &Stamped, hasher: Hasher<'_>) -> Applied {
+pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> Applied {
     change(state, command.at_ms, hasher, |applier| {
         applier.signed_with.clone_from(&command.signed_with);
         applier.request_digest.clone_from(&command.request_digest);
@@ -73,7 +73,7 @@ pub(crate) struct Applier<'a> {
     pub(crate) at_ms: u64,
     /// Serial number of the certificate of the person who wishes it.
     pub(crate) signed_with: String,
-    /// See [`Stamped::request_digest`].
+    /// See [`StampedCmd::request_digest`].
     pub(crate) request_digest: String,
     hasher: Hasher<'a>,
     events: Vec<Event>,
@@ -131,7 +131,7 @@ impl Applier<'_> {
             Cmd::Former {} => Response::ignored("debts are not made any more"),
             Cmd::LeaderSeen { rollout, leader } => self.leader_seen(rollout, leader),
             Cmd::Waiting { rollout, reasons } => {
-                if broken("no-release-by-time") {
+                if mutant_active("no-release-by-time") {
                     self.release_overdue(rollout);
                 }
                 self.waiting(rollout, reasons)
@@ -144,7 +144,7 @@ impl Applier<'_> {
     }
 
     /// Emits an operator's act in the log of every rollout that is not final.
-    pub(crate) fn emit_act_everywhere(&mut self, by: &str, body: &Body) {
+    pub(crate) fn emit_act_everywhere(&mut self, by: &str, body: &EventBody) {
         for rollout in self.active() {
             self.emit_act(&rollout, by, body.clone());
         }
@@ -156,17 +156,17 @@ impl Applier<'_> {
     }
 
     /// Appends what the person who wishes this command has done, with the certificate that was used.
-    pub(crate) fn emit_act(&mut self, rollout: &RolloutId, by: &str, body: Body) {
+    pub(crate) fn emit_act(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
         self.append(rollout, by, self.signed_with.clone(), body);
     }
 
     /// Appends an event to a rollout's log.
-    pub(crate) fn emit(&mut self, rollout: &RolloutId, by: &str, body: Body) {
+    pub(crate) fn emit(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
         self.append(rollout, by, String::new(), body);
     }
 
     /// Nothing follows the final state.
-    fn append(&mut self, rollout: &RolloutId, by: &str, signed_with: String, body: Body) {
+    fn append(&mut self, rollout: &RolloutId, by: &str, signed_with: String, body: EventBody) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         if entry.ended_ms.is_some() {
             return;
@@ -201,7 +201,7 @@ impl Applier<'_> {
         if to.is_final() {
             self.clean_up(rollout);
         }
-        self.emit(rollout, "coordinator", Body::State { state: to });
+        self.emit(rollout, "coordinator", EventBody::State { state: to });
         if to.is_final()
             && let Some(entry) = self.state.rollouts.get_mut(rollout)
         {
@@ -232,7 +232,7 @@ impl Applier<'_> {
         }
         entry.waiting.clone_from(&reasons);
         entry.waiting_since_ms = (!reasons.is_empty()).then_some(self.at_ms);
-        self.emit(rollout, "coordinator", Body::Waiting { reasons });
+        self.emit(rollout, "coordinator", EventBody::Waiting { reasons });
     }
 
     /// Drops orders that nobody needs once a rollout is final, and stops a canary that still runs.
@@ -352,14 +352,14 @@ impl Applier<'_> {
         self.state.incarnation = incarnation;
         self.state.lease = None;
         self.state.last_token = Token(self.state.last_token.0.saturating_add(TOKEN_LEAP));
-        if broken("lock-ends-with-restore") {
+        if mutant_active("lock-ends-with-restore") {
             return Response::Done;
         }
         for held in self.state.locks.values_mut() {
             held.restored_since |= held.stage != LockStage::Asking;
         }
         for id in self.active() {
-            let body = Body::Operator { action: "abort".to_owned(), reason: why.to_owned() };
+            let body = EventBody::Operator { action: "abort".to_owned(), reason: why.to_owned() };
             self.emit(&id, "coordinator", body);
             self.abort(&id);
         }
@@ -402,11 +402,11 @@ pub struct Violation {
     pub detail: String,
 }
 
-struct Checker {
+struct InvariantChecker {
     found: Vec<Violation>,
 }
 
-impl Checker {
+impl InvariantChecker {
     fn expect(&mut self, id: &'static str, holds: bool, detail: impl FnOnce() -> String) {
         if !holds {
             self.found.push(Violation { id, detail: detail() });
@@ -416,7 +416,7 @@ impl Checker {
 
 /// Checks a state by itself.
 pub fn check_invariants(state: &State) -> Vec<Violation> {
-    let mut checker = Checker { found: Vec::new() };
+    let mut checker = InvariantChecker { found: Vec::new() };
     check_locks(state, &mut checker);
     check_outboxes(state, &mut checker);
     check_rollouts(state, &mut checker);
@@ -425,14 +425,14 @@ pub fn check_invariants(state: &State) -> Vec<Violation> {
 
 /// Checks a step from a state whose last token was `before`.
 pub fn check_step(before: Token, state: &State) -> Vec<Violation> {
-    let mut checker = Checker { found: Vec::new() };
+    let mut checker = InvariantChecker { found: Vec::new() };
     checker.expect("I3", state.last_token >= before, || {
         format!("the last token went from {before} to {}", state.last_token)
     });
     checker.found
 }
 
-fn check_locks(state: &State, checker: &mut Checker) {
+fn check_locks(state: &State, checker: &mut InvariantChecker) {
     let mut covered: BTreeMap<&ClusterId, &HostLock> = BTreeMap::new();
     for (cluster, held) in &state.locks {
         if held.stage != LockStage::Asking {
@@ -462,7 +462,7 @@ fn check_locks(state: &State, checker: &mut Checker) {
     }
 }
 
-fn check_outboxes(state: &State, checker: &mut Checker) {
+fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
     for enrolment in state.hosts.with_orders() {
         for (cluster, outbox) in &enrolment.outboxes {
             let mut before = OrderNumber(0);
@@ -503,7 +503,7 @@ fn check_outboxes(state: &State, checker: &mut Checker) {
     }
 }
 
-fn check_rollouts(state: &State, checker: &mut Checker) {
+fn check_rollouts(state: &State, checker: &mut InvariantChecker) {
     let mut busy = BTreeSet::new();
     let locks: BTreeMap<&RolloutId, &HostLock> =
         state.locks.values().map(|held| (&held.rollout, held)).collect();

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, DdbVersion, HostId,
     known_problems::{Assessment, Evidence, Risk, Severity},
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::gates::{
-    Gate, Input,
+    Gate, GateInput,
     known_problems::{self, WHOLE_CLUSTER, assessed, is_other_line, runs, versions},
     misfits, package_of,
-    proofs::{self, Known},
+    proofs::{self, PathEvidence},
 };
 
 type Versions = BTreeMap<DdbVersion, Vec<HostId>>;
@@ -35,14 +35,14 @@ fn other_line(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
 
 /// Below level 4 the vendor does not promise that old and new nodes work together, and below level 3
 /// the old version reads the files only after a stop in good order.
-fn levels(input: &Input<'_>, versions: &Versions) -> Vec<Risk> {
+fn levels(input: &GateInput<'_>, versions: &Versions) -> Vec<Risk> {
     let (mut unproven, mut way_back) = (Vec::new(), Vec::new());
     let (mut others, mut proven) = (BTreeMap::new(), false);
     for (from, hosts) in versions {
         if is_other_line(from, input.target) || from.release() >= input.target.release() {
             continue;
         }
-        let Known { compatibility, ask, lacking } = proofs::known(input, from);
+        let PathEvidence { compatibility, ask, lacking } = proofs::known(input, from);
         if compatibility.evidence.is_none() {
             unproven.extend(runs(from, hosts));
             others.extend(lacking);
@@ -119,7 +119,7 @@ fn hosts(versions: &Versions, concerned: impl Fn(&DdbVersion) -> bool) -> Vec<Ev
 }
 
 /// What the gates about the software say already: an older target, another build variant, the licence.
-fn gates(input: &Input<'_>) -> Vec<Risk> {
+fn gates(input: &GateInput<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for gate in [Gate::Downgrade, Gate::Variant, Gate::Licence] {
         for why in gate.evaluate(input).reasons() {
@@ -182,7 +182,7 @@ fn consequence(of: Code) -> (&'static str, &'static str) {
 }
 
 /// What host agents found worth knowing before nodes are started again. It stands against nothing.
-fn next_start(input: &Input<'_>) -> Vec<Risk> {
+fn next_start(input: &GateInput<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
@@ -211,11 +211,11 @@ fn next_start(input: &Input<'_>) -> Vec<Risk> {
 }
 
 /// Plugins run inside the server, so they must be built for its release.
-fn plugins(input: &Input<'_>) -> Vec<Risk> {
+fn plugins(input: &GateInput<'_>) -> Vec<Risk> {
     let (mut wrong, mut open, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
-        if let Probe::Unknown(why) = &facts.plugins {
+        if let Observed::Unknown(why) = &facts.plugins {
             unknown.push(plugin(host, "plugins", why));
             continue;
         }
@@ -272,7 +272,7 @@ fn plugin(host: &HostId, name: &str, value: &str) -> Evidence {
 }
 
 /// Assesses the path from what the input's hosts run to its target.
-pub fn assess(input: &Input<'_>) -> Assessment {
+pub fn assess(input: &GateInput<'_>) -> Assessment {
     let (versions, unknown) = versions(input);
     let from: Vec<DdbVersion> = versions.keys().cloned().collect();
     let compatibility = proofs::worst(input);

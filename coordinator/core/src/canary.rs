@@ -5,7 +5,7 @@
 
 use grayfin_types::{
     HostId, OrderNumber, RolloutId, Token,
-    events::Body,
+    events::EventBody,
     plan::CanaryOrder,
     rollout::{CanaryStatus, RolloutState},
 };
@@ -13,10 +13,10 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     data_loss,
-    decide::Work,
-    gates::{self, Gate, Moment},
+    decide::RolloutDecider,
+    gates::{self, Gate, GatePhase},
     state::{
-        CanaryPhase, Check, OrderBody, OrderKind, Rollout, WriterStatus,
+        CanaryPhase, OrderBody, OrderKind, ReadBackRound, Rollout, WriterStatus,
         commands::{CanaryReported, Cmd, Response},
     },
     windows::is_postponed,
@@ -125,7 +125,7 @@ impl Applier<'_> {
             let body = entry.canary_order();
             let number = enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryCheck, id, body);
             let before = before.remove(&host).and_then(|check| check.result.or(check.before));
-            entry.canary.checks.insert(host, Check { number, result: None, before });
+            entry.canary.checks.insert(host, ReadBackRound { number, result: None, before });
         }
         Response::Done
     }
@@ -193,7 +193,7 @@ impl Applier<'_> {
     fn tell_canary(&mut self, id: &RolloutId) {
         if let Some(entry) = self.state.rollouts.get(id) {
             let canary = entry.canary_status(None);
-            self.emit(id, "coordinator", Body::Canary { canary });
+            self.emit(id, "coordinator", EventBody::Canary { canary });
         }
     }
 }
@@ -201,7 +201,7 @@ impl Applier<'_> {
 // ----
 // Where the canary writes, and when it moves.
 
-impl Work<'_> {
+impl RolloutDecider<'_> {
     /// Keeps a writer running at the full rate, on a host that is neither held nor about to be.
     pub(crate) fn canary(&mut self, avoid: Option<&HostId>) {
         self.keep_writer(avoid, false);
@@ -225,7 +225,8 @@ impl Work<'_> {
     pub(crate) fn canary_without_next_host(&mut self) {
         let canary = &self.rollout.canary;
         let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_begun();
-        let findings = gates::ask([Gate::Window, Gate::Campaign], &self.input(Moment::Grant, None));
+        let findings =
+            gates::ask([Gate::Window, Gate::Campaign], &self.input(GatePhase::Grant, None));
         if rests || canary.idle || is_postponed(&gates::against(&findings)) {
             self.canary_waits(None);
         } else {

@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     Code, HostId, RolloutId, Token,
-    events::Body,
+    events::EventBody,
     host_sequence::{SequenceState, Step},
     rollout::{HostPhase, RolloutState},
     vouch::Vouch,
@@ -14,35 +14,35 @@ use crate::{
     locks::is_untrusted,
     operator_actions,
     state::{
-        CloseAs, HostRun, LockStage, OrderBody, OrderKind, Staging,
-        commands::{Action, Control, Response, wrong},
+        CloseAs, HostRun, LockStage, OrderBody, OrderKind, StagingProgress,
+        commands::{Control, ControlAction, Response, wrong},
     },
 };
 
 impl Applier<'_> {
     pub(crate) fn control(&mut self, control: &Control) -> Response {
-        if let Action::AttestPoweredOff { host, token } = &control.action {
+        if let ControlAction::AttestPoweredOff { host, token } = &control.action {
             return self.declare_dead(control, host, *token);
         }
-        if let Action::Readmit { host, ledger, floor, closes } = &control.action {
+        if let ControlAction::Readmit { host, ledger, floor, closes } = &control.action {
             return self.readmit(control, host, ledger, *floor, *closes);
         }
         let id = &control.rollout;
         let Some(entry) = self.state.rollouts.get(id) else {
             return no_rollout(id);
         };
-        if control.action == Action::AcknowledgeLoss {
+        if control.action == ControlAction::AcknowledgeLoss {
             return self.acknowledge_loss(control);
         }
         let is_turn = entry.plan.turn.is_some();
-        if entry.state.is_final() && control.action != Action::GiveBack {
+        if entry.state.is_final() && control.action != ControlAction::GiveBack {
             let ended = entry.state;
             let again = format!(
                 "`grayfin rollout start {} --to {}` begins another one and skips the hosts that are done",
                 entry.cluster, entry.plan.target
             );
             let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
-            if matches!(control.action, Action::Abort | Action::Retry)
+            if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
                 && let Some(answer) = self.bring_up_broken(id, &control.action)
             {
                 return answer;
@@ -59,23 +59,23 @@ impl Applier<'_> {
             return wrong(format!("rollout `{id}` has ended ({ended}): {next}"));
         }
         let answer = match &control.action {
-            Action::Pause => self.pause(id),
-            Action::Resume => self.resume(id),
-            Action::Abort => self.abort(id),
-            Action::Retry => self.retry(id),
-            Action::GiveBack => self.give_back(id),
-            Action::Skip { .. } | Action::RollbackHost if is_turn => {
+            ControlAction::Pause => self.pause(id),
+            ControlAction::Resume => self.resume(id),
+            ControlAction::Abort => self.abort(id),
+            ControlAction::Retry => self.retry(id),
+            ControlAction::GiveBack => self.give_back(id),
+            ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => {
                 wrong(format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"))
             }
-            Action::Skip { host } => self.skip(id, host.as_ref(), control),
-            Action::RollbackHost => self.rollback_host(id),
-            Action::BreakLock { token } => return self.break_lock(id, *token, control),
-            Action::Vouch { host, vouches, resume } => {
+            ControlAction::Skip { host } => self.skip(id, host.as_ref(), control),
+            ControlAction::RollbackHost => self.rollback_host(id),
+            ControlAction::BreakLock { token } => return self.break_lock(id, *token, control),
+            ControlAction::Vouch { host, vouches, resume } => {
                 return self.vouch_and_go_on(control, host, vouches, *resume);
             }
-            Action::AttestPoweredOff { .. } | Action::Readmit { .. } | Action::AcknowledgeLoss => {
-                Response::Done
-            }
+            ControlAction::AttestPoweredOff { .. }
+            | ControlAction::Readmit { .. }
+            | ControlAction::AcknowledgeLoss => Response::Done,
         };
         if answer == Response::Done {
             self.tell(control);
@@ -85,7 +85,7 @@ impl Applier<'_> {
 
     fn tell(&mut self, control: &Control) {
         let action = control.action.word().to_owned();
-        let body = Body::Operator { action, reason: control.reason.clone() };
+        let body = EventBody::Operator { action, reason: control.reason.clone() };
         self.emit_act(&control.rollout, &control.by, body);
     }
 
@@ -110,7 +110,7 @@ impl Applier<'_> {
         for vouch in vouches {
             self.vouch(id, host, vouch);
         }
-        let action = if resume { Action::Resume } else { Action::Retry };
+        let action = if resume { ControlAction::Resume } else { ControlAction::Retry };
         let answer = match state {
             RolloutState::Halted => self.retry(id),
             RolloutState::Paused if resume => self.resume(id),
@@ -189,12 +189,12 @@ impl Applier<'_> {
         let held = self.state.locks.get(&cluster).filter(|h| h.stage == LockStage::Held);
         if held.is_some_and(|held| held.restored_since) {
             // The rollout was ended then: what is tried again is bringing this host up.
-            return self.end(id, &Action::Retry);
+            return self.end(id, &ControlAction::Retry);
         }
         let held = held.map(|h| (h.host.clone(), h.token));
         for run in &mut entry.hosts {
-            if matches!(run.staging, Staging::Failed { .. }) && !run.ended() {
-                run.staging = Staging::Ordered;
+            if matches!(run.staging, StagingProgress::Failed { .. }) && !run.ended() {
+                run.staging = StagingProgress::Ordered;
                 if let Some(enrolment) = self.state.hosts.get_mut(&run.host) {
                     enrolment.push(&cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
                 }
@@ -214,11 +214,11 @@ impl Applier<'_> {
     }
 
     pub(crate) fn abort(&mut self, id: &RolloutId) -> Response {
-        self.end(id, &Action::Abort)
+        self.end(id, &ControlAction::Abort)
     }
 
     /// Ends a rollout, once its locked host is up.
-    fn end(&mut self, id: &RolloutId, action: &Action) -> Response {
+    fn end(&mut self, id: &RolloutId, action: &ControlAction) -> Response {
         if self.state_of(id) == Some(RolloutState::Aborting) {
             return Response::Done;
         }
@@ -262,7 +262,7 @@ impl Applier<'_> {
             return wrong(format!("the rollout is {}: there is no host to leave out", entry.state));
         }
         let chosen = named.cloned().or_else(|| {
-            let failed = |h: &&HostRun| matches!(h.staging, Staging::Failed { .. });
+            let failed = |h: &&HostRun| matches!(h.staging, StagingProgress::Failed { .. });
             let in_turn = entry.host_in_turn();
             in_turn.or_else(|| entry.hosts.iter().find(failed)).map(|h| h.host.clone())
         });
@@ -318,7 +318,7 @@ impl Applier<'_> {
     fn leave_out(&mut self, id: &RolloutId, host: &HostId, reason: String) {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
         let cluster = entry.cluster.clone();
-        let failed = |run: &HostRun| matches!(run.staging, Staging::Failed { .. });
+        let failed = |run: &HostRun| matches!(run.staging, StagingProgress::Failed { .. });
         let mut was_why = false;
         if let Some(run) = entry.host_mut(host) {
             run.left_out();
@@ -329,7 +329,7 @@ impl Applier<'_> {
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.drop_orders(&cluster, |o| &o.rollout == id && o.kind == OrderKind::Stage);
         }
-        self.emit(id, "coordinator", Body::Skipped { host: host.clone(), reason });
+        self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
         // What else halted it is not over because a host is left out.
         if halted && was_why && !others_failed && self.state.lock_of(id).is_none() {
             self.go_on(id);
@@ -410,8 +410,8 @@ fn word(state: Option<RolloutState>) -> String {
 
 /// Returns the order that brings a host up whose rollout ends, or has ended. An abort goes back where the new version
 /// was not started, also after a person has opened that way again. Only a retry goes on without it.
-pub(crate) fn order_up(run: &HostRun, action: &Action) -> (OrderKind, OrderBody) {
-    if matches!(action, Action::Retry) && operator_actions::is_left_down(run) {
+pub(crate) fn order_up(run: &HostRun, action: &ControlAction) -> (OrderKind, OrderBody) {
+    if matches!(action, ControlAction::Retry) && operator_actions::is_left_down(run) {
         (OrderKind::Retry, OrderBody::Plan)
     } else {
         (OrderKind::Abort, OrderBody::Nothing)

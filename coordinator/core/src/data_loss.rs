@@ -4,15 +4,15 @@
 
 use grayfin_types::{
     ClusterId, Code, RolloutId,
+    reason::Reason,
     rollout::{DataLoss, LossAcknowledgement},
     text::count,
-    why::Reason,
 };
 
 use crate::{
     apply::Applier,
     state::{
-        Check, HostRun, Rollout, State,
+        HostRun, ReadBackRound, Rollout, State,
         commands::{Control, Response, wrong},
     },
 };
@@ -27,7 +27,7 @@ pub(crate) fn record(rollout: &mut Rollout) {
             }
             rollout.hosts.iter_mut().for_each(HostRun::fails_check);
         }
-        None if canary.checked() && canary.checks.values().all(Check::complete) => {
+        None if canary.checked() && canary.checks.values().all(ReadBackRound::complete) => {
             rollout.loss = None;
         }
         None => {}

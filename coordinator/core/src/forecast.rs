@@ -6,7 +6,7 @@ use grayfin_types::{
     host::BackupPart,
     plan::{HostPlan, Plan},
     rollout::HostPhase,
-    situation::Estimate,
+    status_view::Estimate,
     text::some,
 };
 
@@ -18,9 +18,9 @@ const DOWN_BASE_MS: u64 = 30_000;
 /// Bytes a millisecond that a backup copies and verifies: 100 MB a second, a plain disk.
 const BACKUP_BYTES_PER_MS: u64 = 100_000;
 
-/// What a host's time is taken from.
+/// The basis of a host's estimated duration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Basis {
+enum EstimateSource {
     /// Other hosts of the same rollout.
     Others(usize),
     /// The same host, in an earlier rollout.
@@ -64,7 +64,7 @@ impl<'a> Forecast<'a> {
         hosts: impl IntoIterator<Item = &'h HostPlan>,
         passed_ms: u64,
     ) -> Estimate {
-        let (mut ms, mut bases): (u64, Vec<Basis>) = Default::default();
+        let (mut ms, mut bases): (u64, Vec<EstimateSource>) = Default::default();
         for host in hosts {
             let (own_ms, basis) = self.of(host);
             ms = ms.saturating_add(own_ms);
@@ -72,33 +72,33 @@ impl<'a> Forecast<'a> {
                 bases.push(basis);
             }
         }
-        let words: Vec<String> = bases.iter().map(|basis| self.words(basis)).collect();
+        let words: Vec<String> = bases.iter().map(|basis| self.describe(basis)).collect();
         Estimate { ms: ms.saturating_sub(passed_ms), basis: words.join("; ") }
     }
 
-    fn of(&self, host: &HostPlan) -> (u64, Basis) {
+    fn of(&self, host: &HostPlan) -> (u64, EstimateSource) {
         if let Some((mean, many)) = self.mean {
-            return (mean, Basis::Others(many));
+            return (mean, EstimateSource::Others(many));
         }
         let before = self
             .earlier
             .iter()
             .find_map(|rollout| Some((took_ms(rollout.host(&host.host)?)?, rollout.id.clone())));
         if let Some((ms, id)) = before {
-            return (ms, Basis::Before(id));
+            return (ms, EstimateSource::Before(id));
         }
         let policy = &self.plan.policy;
         let waits_ms = policy.leader_settled_ms.max(policy.soak_ms);
-        (down_ms(&host.backup).saturating_add(waits_ms), Basis::Sizes)
+        (down_ms(&host.backup).saturating_add(waits_ms), EstimateSource::Sizes)
     }
 
-    fn words(&self, basis: &Basis) -> String {
+    fn describe(&self, basis: &EstimateSource) -> String {
         match basis {
-            Basis::Others(many) => {
+            EstimateSource::Others(many) => {
                 format!("as long as {} of this rollout took", some(*many, "host"))
             }
-            Basis::Before(id) => format!("as long as the same hosts took in rollout {id}"),
-            Basis::Sizes => {
+            EstimateSource::Before(id) => format!("as long as the same hosts took in rollout {id}"),
+            EstimateSource::Sizes => {
                 "estimated from the size of the backups and the waits in between".to_owned()
             }
         }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, OrderNumber, RolloutId, Term, Token,
-    events::Body,
+    events::EventBody,
     host_sequence::{SequenceState, Step},
     lost_state::Readmit,
+    reason::Reason,
     rollout::HostPhase,
-    rule::{broken, rule},
-    why::Reason,
+    rule::{check_rule, mutant_active},
 };
 
 use crate::{
@@ -44,7 +44,7 @@ impl Applier<'_> {
         }
         self.state.lease = Some(Lease { coordinator, term });
         for rollout in self.active() {
-            self.emit(&rollout, "coordinator", Body::Lease { coordinator, term: term.0 });
+            self.emit(&rollout, "coordinator", EventBody::Lease { coordinator, term: term.0 });
         }
         Response::Done
     }
@@ -93,7 +93,7 @@ impl Applier<'_> {
         entry.own = hello.ledger.as_ref().map_or(entry.own, |said| said.own);
         entry.stale_ledger = amnesia(entry, hello).or_else(|| unaccounted(entry, witness.as_ref()));
         if entry.stale_ledger.is_none() {
-            entry.heard(hello.ledger_position, chain(hello));
+            entry.heard(hello.ledger_position, ledger_hash(hello));
             entry.floor = hello.ledger.as_ref().map_or(entry.floor, |said| said.floor);
             hello.agent_version.clone_into(&mut entry.agent_version);
             for (cluster, last) in &hello.last_orders {
@@ -212,7 +212,7 @@ fn fresh(hello: &Enrol, floor: Token, given: BTreeMap<ClusterId, OrderNumber>) -
     let known = |cluster| hello.last_orders.get(cluster).copied().unwrap_or_default();
     let behind = given.iter().any(|(cluster, last)| known(cluster) < *last);
     let takes_floor = hello.ledger.as_ref().is_some_and(|said| behind || said.floor < floor)
-        && !broken("new-ledger-takes-floor");
+        && !mutant_active("new-ledger-takes-floor");
     let readmit = Readmit {
         act: format!("enrolment {}", hello.generation),
         floor,
@@ -240,7 +240,7 @@ fn fresh(hello: &Enrol, floor: Token, given: BTreeMap<ClusterId, OrderNumber>) -
     }
 }
 
-fn chain(hello: &Enrol) -> &str {
+fn ledger_hash(hello: &Enrol) -> &str {
     hello.ledger.as_ref().map_or("", |said| &said.chain)
 }
 
@@ -248,7 +248,7 @@ fn chain(hello: &Enrol) -> &str {
 /// coordinators nor its own ledger know (S8): one of them was restored, and the host may be disturbed.
 fn unaccounted(known: &Enrolment, witness: Option<&Witness>) -> Option<String> {
     let witness = witness.filter(|w| w.token > known.allotted.max(known.own))?;
-    (!broken("witnesses-heard")).then(|| {
+    (!mutant_active("witnesses-heard")).then(|| {
         format!(
             "`{}` promised token {} away so that it could be held, of which neither its ledger nor these coordinators know: its ledger, or their state, was restored from an older copy",
             witness.by, witness.token
@@ -257,7 +257,7 @@ fn unaccounted(known: &Enrolment, witness: Option<&Witness>) -> Option<String> {
 }
 
 fn amnesia(known: &Enrolment, hello: &Enrol) -> Option<String> {
-    if broken("ledger-not-older") {
+    if mutant_active("ledger-not-older") {
         return None;
     }
     if known.ledger_id != hello.ledger_id {
@@ -274,7 +274,7 @@ fn amnesia(known: &Enrolment, hello: &Enrol) -> Option<String> {
     }
     if let Some(mark) = &known.mark {
         let proof = hello.ledger.as_ref().and_then(|said| said.proof.as_ref());
-        if !rule("ledger-not-regrown", proof == Some(mark)) {
+        if !check_rule("ledger-not-regrown", proof == Some(mark)) {
             let said = if proof.is_some() {
                 "holds something else"
             } else {

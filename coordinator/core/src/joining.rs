@@ -3,14 +3,15 @@
 //! A token is used up in the same moment in which its host gets its generation, so that of two who try at
 //! once only one joins.
 
-use grayfin_types::{Code, Generation, HostId, events::Body};
+use grayfin_types::{Code, Generation, HostId, events::EventBody};
 
 use crate::{
     apply::Applier,
     state::{
-        Act, Admits, GroupAct, HostLock, JoinToken, Joined, TOKEN_SHOWN_MS, TOKENS_KEPT, Used,
+        GroupAction, GroupChangeRecord, HostLock, JoinRecord, JoinToken, TOKEN_SHOWN_MS,
+        TOKENS_KEPT, TokenScope, TokenUse,
         commands::{Enrol, Response},
-        joining::{Admission, CoordinatorsWish, Join, Party},
+        joining::{Admission, GroupChangeRequest, Join, Joiner},
     },
 };
 
@@ -90,7 +91,7 @@ impl Applier<'_> {
         }
         let admits = token.admits.clone();
         let joined = match (&join.party, admits) {
-            (Party::Host { name, machine, addresses, replace }, Admits::Host(only)) => {
+            (Joiner::Host { name, machine, addresses, replace }, TokenScope::Host(only)) => {
                 if let Some(only) = only.filter(|only| only != name) {
                     return refused(format!("the token is for host `{only}`, not for `{name}`"));
                 }
@@ -101,22 +102,23 @@ impl Applier<'_> {
                 let (machine, addresses) = (machine.clone(), addresses.clone());
                 let known = self.state.joining.hosts.get(name);
                 let allotted = known.map(|it| it.allotted).unwrap_or_default();
-                let joined = Joined { generation: next, machine, addresses, allotted, left: false };
+                let joined =
+                    JoinRecord { generation: next, machine, addresses, allotted, left: false };
                 self.state.joining.hosts.insert(name.clone(), joined);
                 name.to_string()
             }
-            (Party::Coordinator(id), Admits::Coordinator) => {
+            (Joiner::Coordinator(id), TokenScope::Coordinator) => {
                 if !self.state.joining.coordinators.insert(*id) {
                     return Response::ignored("the number was given to another one meanwhile");
                 }
-                Used::by_coordinator(*id)
+                TokenUse::by_coordinator(*id)
             }
-            (Party::Host { .. }, Admits::Coordinator) => {
+            (Joiner::Host { .. }, TokenScope::Coordinator) => {
                 return refused(
                     "the token is for a coordinator: `grayfin setup --join HOST:PORT` takes it",
                 );
             }
-            (Party::Coordinator(_), Admits::Host(_)) => {
+            (Joiner::Coordinator(_), TokenScope::Host(_)) => {
                 return refused(
                     "the token is for a host: `grayfin token create --coordinator` makes one for a coordinator",
                 );
@@ -124,17 +126,17 @@ impl Applier<'_> {
         };
         if let Some(token) = self.state.joining.tokens.get_mut(&join.token) {
             let (key, at_ms) = (join.key.clone(), self.at_ms);
-            token.used = Some(Used { by: joined, key, at_ms });
+            token.used = Some(TokenUse { by: joined, key, at_ms });
         }
         Response::Done
     }
 
     /// Whoever used a token may have lost the answer, and asks again with the same key: for the same place, within
     /// the token's time, and until another machine has taken that place.
-    fn asks_again(&self, token: &JoinToken, used: &Used, join: &Join) -> bool {
+    fn asks_again(&self, token: &JoinToken, used: &TokenUse, join: &Join) -> bool {
         let same = match &join.party {
-            Party::Host { name, .. } => used.by == name.as_str(),
-            Party::Coordinator(_) => used.coordinator().is_some(),
+            Joiner::Host { name, .. } => used.by == name.as_str(),
+            Joiner::Coordinator(_) => used.coordinator().is_some(),
         };
         let mut others = self.state.joining.tokens.values().filter_map(|it| it.used.as_ref());
         let replaced = others.any(|it| it.by == used.by && it.at_ms > used.at_ms);
@@ -208,12 +210,12 @@ impl Applier<'_> {
         }
         let allotted = known.allotted.max(known.own);
         let generation = self.state.generation_of(host).unwrap_or_default();
-        let left = Joined { generation, allotted, left: true, ..Joined::default() };
+        let left = JoinRecord { generation, allotted, left: true, ..JoinRecord::default() };
         self.state.joining.hosts.insert(host.clone(), left);
         self.state.hosts.remove(host);
         self.refresh_promises();
         let (action, reason) = (format!("remove host {host}"), reason.to_owned());
-        self.emit_act_everywhere(by, &Body::Operator { action, reason });
+        self.emit_act_everywhere(by, &EventBody::Operator { action, reason });
         Response::Done
     }
 
@@ -236,10 +238,10 @@ impl Applier<'_> {
 // Changes of the coordinators' own group, recorded before the engine is told.
 
 impl Applier<'_> {
-    pub(crate) fn coordinators(&mut self, wish: &CoordinatorsWish) -> Response {
+    pub(crate) fn coordinators(&mut self, wish: &GroupChangeRequest) -> Response {
         let group = &mut self.state.coordinators;
         match wish.what {
-            GroupAct::Add if group.removed.contains(&wish.id) => {
+            GroupAction::Add if group.removed.contains(&wish.id) => {
                 return Response::refused(
                     Code::GroupChange,
                     format!(
@@ -248,23 +250,23 @@ impl Applier<'_> {
                     ),
                 );
             }
-            GroupAct::Remove => {
+            GroupAction::Remove => {
                 group.removed.insert(wish.id);
             }
-            GroupAct::Revoke => {
+            GroupAction::Revoke => {
                 let both = [&wish.certificate, &wish.holder];
                 group.revoked.extend(both.into_iter().filter(|it| !it.is_empty()).cloned());
                 // What a thief said of others' ledgers proves nothing. The host's own agent says it again.
                 let host = host_of(&wish.holder);
                 self.state.witnessed.retain(|_, word| Some(word.by.as_str()) != host);
             }
-            GroupAct::Add | GroupAct::TransferLead => {}
-            GroupAct::Restore | GroupAct::ForceRecover => {
+            GroupAction::Add | GroupAction::TransferLead => {}
+            GroupAction::Restore | GroupAction::ForceRecover => {
                 let why = "this is done to the files of a stopped coordinator";
                 return Response::refused(Code::GroupChange, why);
             }
         }
-        group.record(Act {
+        group.record(GroupChangeRecord {
             at_ms: self.at_ms,
             by: wish.by.clone(),
             signed_with: self.signed_with.clone(),
@@ -274,12 +276,12 @@ impl Applier<'_> {
             certificate: wish.certificate.clone(),
             reason: wish.reason.clone(),
         });
-        let action = if wish.what == GroupAct::Revoke {
+        let action = if wish.what == GroupAction::Revoke {
             format!("revoke certificate {}", wish.certificate)
         } else {
             format!("coordinator {} {}", wish.what, wish.id)
         };
-        let body = Body::Operator { action, reason: wish.reason.clone() };
+        let body = EventBody::Operator { action, reason: wish.reason.clone() };
         self.emit_act_everywhere(&wish.by, &body);
         Response::Done
     }

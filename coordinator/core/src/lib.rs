@@ -6,7 +6,7 @@
 //!   and holds until it is fresh (S9).
 //! - [`decide()`] says what should happen next: commands to propose, and what to ask for. [`permit()`] answers a host
 //!   agent that wants to take nodes down. Both go by the [`gates`].
-//! - [`situation`] says all of that in words: the model that every view draws.
+//! - [`status_view`] says all of that in words: the model that every view draws.
 //!
 //! The driver (in `grayfin-coordinator`) does the rest: it puts observations into the view, calls
 //! [`View::tick`] and `decide`, proposes the commands, and sends what is wanted. Nothing here
@@ -41,9 +41,9 @@ pub mod plan;
 mod proofs;
 pub mod requests;
 mod rollout;
-pub mod situation;
 mod staging;
 pub mod state;
+pub mod status_view;
 mod temporary_settings;
 pub mod turns;
 pub mod view;
@@ -55,7 +55,7 @@ pub use decide::{Decision, decide};
 pub use permit::permit;
 pub use state::{
     State,
-    commands::{Cmd, Response, Stamped},
+    commands::{Cmd, Response, StampedCmd},
 };
 pub use view::View;
 

@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
-    events::Body,
+    events::EventBody,
     host_sequence::SequenceState,
     plan::PauseAfter,
+    reason::{Finding, Reason},
     rollout::{HostPhase, RolloutState},
-    rule::{broken, rule},
-    temporary_settings::Effect,
-    why::{Finding, Reason},
+    rule::{check_rule, mutant_active},
+    temporary_settings::TemporarySetting,
 };
 
 use crate::{
     apply::Applier,
     state::{
-        CloseAs, HostLock, Hosts, LockStage, OrderBody, OrderKind, PermitRecord, Promise, Staging,
-        State,
-        commands::{GoDecided, PromiseAnswered, Response},
+        CloseAs, HostLock, Hosts, LockStage, OrderBody, OrderKind, PermitRecord, Promise,
+        StagingProgress, State,
+        commands::{PermitDecision, PromiseAnswered, Response},
     },
     windows,
 };
@@ -31,7 +31,7 @@ use crate::{
 pub fn covers(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<ClusterId> {
     let mut covers: BTreeSet<ClusterId> =
         state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
-    if broken("one-lock-over-both-clusters") {
+    if mutant_active("one-lock-over-both-clusters") {
         covers.clear();
     }
     covers.insert(cluster.clone());
@@ -71,7 +71,7 @@ pub fn conflict<'a>(
 
 /// Returns whose promises are missing: of those asked, and of those that enrolled since.
 pub fn missing(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
-    if broken("every-promise-needed") {
+    if mutant_active("every-promise-needed") {
         return Vec::new();
     }
     let promised: BTreeSet<(&HostId, &ClusterId)> =
@@ -81,7 +81,7 @@ pub fn missing(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
         .filter(|(host, cluster)| !promised.contains(&(host, cluster)))
         .filter(|(host, _)| {
             let was_broken = state.broken.iter().any(|b| &b.host == host);
-            !(was_broken && broken("break-closes-nothing"))
+            !(was_broken && mutant_active("break-closes-nothing"))
         })
         .collect()
 }
@@ -131,9 +131,9 @@ impl Applier<'_> {
         };
         let ready = entry.host(host).is_some_and(|run| {
             matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged)
-                && rule("prepared-before-lock", matches!(run.staging, Staging::Done))
+                && check_rule("prepared-before-lock", matches!(run.staging, StagingProgress::Done))
         });
-        let paused = entry.state == RolloutState::Paused && broken("pause-between-hosts");
+        let paused = entry.state == RolloutState::Paused && mutant_active("pause-between-hosts");
         if entry.state != RolloutState::Running && !paused || !ready {
             return Response::ignored("the rollout or the host is not ready for a lock");
         }
@@ -168,7 +168,7 @@ impl Applier<'_> {
         if let Some(run) = self.run_mut(rollout, host) {
             run.lock_asked(token);
         }
-        self.emit(rollout, "coordinator", Body::TokenAllotted { host: host.clone(), token });
+        self.emit(rollout, "coordinator", EventBody::TokenAllotted { host: host.clone(), token });
         Response::Allotted { token }
     }
 
@@ -226,13 +226,13 @@ impl Applier<'_> {
         if promise.promised {
             return Response::Done;
         }
-        promise.promised = rule("refusal-is-no-promise", answer.promised);
+        promise.promised = check_rule("refusal-is-no-promise", answer.promised);
         promise.refusal = (!answer.promised)
             .then(|| (answer.code.unwrap_or(Code::PromiseMissing), answer.why.clone()));
         if answer.promised {
             let (host, token) = (answer.host.clone(), answer.token);
             let by = format!("host {host}");
-            self.emit(&rollout, &by, Body::Promised { host, token });
+            self.emit(&rollout, &by, EventBody::Promised { host, token });
         }
         Response::Done
     }
@@ -244,14 +244,14 @@ impl Applier<'_> {
         token: Token,
         reason: &str,
         findings: &[Finding],
-        skipped: &[(NodeAlias, Effect)],
+        skipped: &[(NodeAlias, TemporarySetting)],
     ) -> Response {
         let Some(entry) = self.state.rollouts.get(rollout) else {
             return Response::ignored("no such rollout");
         };
         let cluster = entry.cluster.clone();
         let runs = entry.state == RolloutState::Running
-            || entry.state == RolloutState::Paused && broken("pause-between-hosts");
+            || entry.state == RolloutState::Paused && mutant_active("pause-between-hosts");
         if !runs {
             return Response::ignored("the rollout does not run");
         }
@@ -286,15 +286,15 @@ impl Applier<'_> {
         }
         self.order_vouches(rollout, host);
         let findings = findings.to_vec();
-        self.emit(rollout, "coordinator", Body::Gates { host: Some(host.clone()), findings });
+        self.emit(rollout, "coordinator", EventBody::Gates { host: Some(host.clone()), findings });
         self.tell_in_force(rollout, &cluster, skipped);
         let (host, reason) = (host.clone(), reason.to_owned());
-        self.emit(rollout, "coordinator", Body::Granted { host, token, reason });
+        self.emit(rollout, "coordinator", EventBody::Granted { host, token, reason });
         self.set_waiting(rollout, Vec::new());
         Response::Done
     }
 
-    pub(crate) fn go(&mut self, decided: &GoDecided) -> Response {
+    pub(crate) fn go(&mut self, decided: &PermitDecision) -> Response {
         let denied = |why: &str| Response::Go {
             allowed: false,
             reasons: vec![Reason::new(
@@ -311,7 +311,7 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get_mut(&decided.rollout) else {
             return denied("there is no such rollout");
         };
-        let drives = rule(
+        let drives = check_rule(
             "abort-stops-nothing-more",
             matches!(entry.state, RolloutState::Running | RolloutState::Paused),
         );
@@ -326,7 +326,7 @@ impl Applier<'_> {
         let too_late = decided.reasons.iter().any(|why| windows::is_for_later(why.code));
         run.permit_answered(record, too_late);
         if !repeat {
-            let body = Body::Go {
+            let body = EventBody::Go {
                 host: decided.host.clone(),
                 token: decided.token,
                 action: decided.action.clone(),
@@ -361,7 +361,11 @@ impl Applier<'_> {
         if is_untrusted(self.state, host) {
             return Response::ignored("the host agent is read-only, or does not know the lock");
         }
-        self.emit(rollout, "coordinator", Body::HostVerified { host: host.clone(), soaked_ms });
+        self.emit(
+            rollout,
+            "coordinator",
+            EventBody::HostVerified { host: host.clone(), soaked_ms },
+        );
         self.order_close(rollout, host, CloseAs::Done);
         self.set_waiting(rollout, Vec::new());
         Response::Done
@@ -427,7 +431,7 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         let cluster = entry.cluster.clone();
         self.state.locks.remove(&cluster);
-        if broken("close-ends-one-lock") {
+        if mutant_active("close-ends-one-lock") {
             self.state.locks.clear();
         }
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
@@ -435,9 +439,9 @@ impl Applier<'_> {
             enrolment.drop_orders(&cluster, |order| order.token == token);
         }
         let skipped = entry.host_mut(host).and_then(|run| run.released(self.at_ms));
-        self.emit(rollout, "coordinator", Body::Released { host: host.clone(), token });
+        self.emit(rollout, "coordinator", EventBody::Released { host: host.clone(), token });
         if let Some(reason) = skipped {
-            self.emit(rollout, "coordinator", Body::Skipped { host: host.clone(), reason });
+            self.emit(rollout, "coordinator", EventBody::Skipped { host: host.clone(), reason });
         }
         self.pause_after(rollout, host);
     }
@@ -473,7 +477,7 @@ impl Applier<'_> {
 /// said before (S8).
 fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
     hosts.get(host).is_some_and(|e| e.stale_ledger.is_some())
-        && !broken("old-ledger-decides-nothing")
+        && !mutant_active("old-ledger-decides-nothing")
 }
 
 /// Tells whether what a host's agent says of a lock in force there counts for nothing (S8): it is

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, Code, HostId, LedgerId, OrderNumber, RolloutId, Token,
-    events::Body,
+    events::EventBody,
     host::{HostFacts, ProcessState},
     host_sequence::SequenceState,
     lost_state::Readmit,
     plan::Policy,
+    reason::{Observed, Reason},
     rollout::RolloutState,
-    rule::{broken, rule},
+    rule::{check_rule, mutant_active},
     text::duration,
-    why::{Probe, Reason},
 };
 
 use crate::{
@@ -20,9 +20,9 @@ use crate::{
     control::order_up,
     operator_actions::{self, looks_again, start_agent},
     state::{
-        BrokenLock, CanaryPhase, Enrolment, Gone, LockStage, OrderBody, OrderKind, Readmission,
-        Staging, State,
-        commands::{Action, Control, Enrol, Response, wrong},
+        BrokenLock, CanaryPhase, DeadHostRecord, Enrolment, LockStage, OrderBody, OrderKind,
+        Readmission, StagingProgress, State,
+        commands::{Control, ControlAction, Enrol, Response, wrong},
     },
     view::View,
 };
@@ -39,7 +39,7 @@ pub fn prove(
     cluster: &ClusterId,
     host: &HostId,
     now_ms: u64,
-) -> Result<Action, Vec<Reason>> {
+) -> Result<ControlAction, Vec<Reason>> {
     let enrolment = state.hosts.get(host).filter(|e| e.clusters.contains(cluster));
     let Some(enrolment) = enrolment else {
         return Err(vec![Reason::new(
@@ -74,7 +74,7 @@ pub fn prove(
     }
     let closes = enrolment.clusters.iter().find_map(|own| view.open_lock(host, own));
     let (host, ledger) = (host.clone(), connection.ledger_id.clone());
-    Ok(Action::Readmit { host, ledger, floor, closes })
+    Ok(ControlAction::Readmit { host, ledger, floor, closes })
 }
 
 /// Says why a host is not readmitted.
@@ -131,8 +131,8 @@ fn nodes_of(facts: &HostFacts) -> Vec<Reason> {
     for node in &facts.nodes {
         let alias = node.spec.alias.as_str();
         match (&node.process, &node.version) {
-            (ProcessState::Running(_), Probe::Known(_)) => {}
-            (ProcessState::Running(_), Probe::Unknown(why)) => {
+            (ProcessState::Running(_), Observed::Known(_)) => {}
+            (ProcessState::Running(_), Observed::Unknown(why)) => {
                 down(alias, format!("it does not answer: {why}"));
             }
             (ProcessState::Absent, _) => down(alias, format!("it has {}", node.no_process())),
@@ -225,7 +225,7 @@ impl Applier<'_> {
         let closed = closes.map(|token| format!(", lock {token} closed")).unwrap_or_default();
         let reason = format!("`{host}` with token floor {floor}{closed}: {}", control.reason);
         let action = control.action.word().to_owned();
-        self.emit_act_everywhere(&control.by, &Body::Operator { action, reason });
+        self.emit_act_everywhere(&control.by, &EventBody::Operator { action, reason });
     }
 
     /// The host agent says hello: if it has taken its readmission in, it is whole from here on.
@@ -256,7 +256,8 @@ impl Applier<'_> {
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
         for rollout in self.state.rollouts.values().filter(|r| !r.state.is_final()) {
             let (id, cluster) = (&rollout.id, &rollout.cluster);
-            let waits = rollout.host(host).is_some_and(|run| run.staging == Staging::Ordered);
+            let waits =
+                rollout.host(host).is_some_and(|run| run.staging == StagingProgress::Ordered);
             if waits && !enrolment.awaits(cluster, id, OrderKind::Stage) {
                 enrolment.push(cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
             }
@@ -289,7 +290,7 @@ impl Applier<'_> {
         let Some(held) = self.state.lock_of(id) else {
             return wrong(format!("rollout `{id}` has no lock"));
         };
-        if !rule("break-names-token", held.token == token) {
+        if !check_rule("break-names-token", held.token == token) {
             return Response::refused(
                 Code::TokenStale,
                 format!("the lock has token {}, not {token}: see `grayfin lock show`", held.token),
@@ -301,7 +302,7 @@ impl Applier<'_> {
         } else {
             self.move_to_broken(id, &host, token);
         }
-        let body = Body::Operator {
+        let body = EventBody::Operator {
             action: control.action.word().to_owned(),
             reason: format!("token {token} of `{host}`: {}", control.reason),
         };
@@ -341,7 +342,11 @@ impl Applier<'_> {
 
     /// A broken lock's host that failed does nothing without an order: this one lets it undo, or come
     /// up where there is no way back. It takes nothing down.
-    pub(crate) fn bring_up_broken(&mut self, id: &RolloutId, action: &Action) -> Option<Response> {
+    pub(crate) fn bring_up_broken(
+        &mut self,
+        id: &RolloutId,
+        action: &ControlAction,
+    ) -> Option<Response> {
         let broken = self.state.broken.iter().find(|b| &b.rollout == id && !b.settled)?.clone();
         let (kind, body) = order_up(self.state.rollouts.get(id)?.host(&broken.host)?, action);
         let enrolment = self.state.hosts.get_mut(&broken.host)?;
@@ -384,7 +389,8 @@ impl Applier<'_> {
         if let Some(gone) = &enrolment.gone {
             return wrong(format!("`{}` declared `{host}` dead already", gone.by));
         }
-        if let Some(held) = self.state.in_force(host).filter(|_| !broken("attested-host-not-held"))
+        if let Some(held) =
+            self.state.in_force(host).filter(|_| !mutant_active("attested-host-not-held"))
         {
             return Response::refused(
                 Code::LockOpen,
@@ -395,7 +401,7 @@ impl Applier<'_> {
             );
         }
         let known = operator_actions::tokens_of(self.state, host);
-        if !rule("attestation-names-token", known.contains(&token)) {
+        if !check_rule("attestation-names-token", known.contains(&token)) {
             let words: Vec<String> = known.iter().map(ToString::to_string).collect();
             return Response::refused(
                 Code::TokenStale,
@@ -414,7 +420,7 @@ impl Applier<'_> {
         self.drop_all_asking(host);
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
         let (by, reason) = (control.by.clone(), control.reason.clone());
-        enrolment.gone = Some(Gone { by, reason, at_ms: self.at_ms });
+        enrolment.gone = Some(DeadHostRecord { by, reason, at_ms: self.at_ms });
         for outbox in enrolment.outboxes.values_mut() {
             outbox.pending.clear();
         }
@@ -447,10 +453,10 @@ impl Applier<'_> {
     /// Records in a rollout's log who declared a host dead, and why.
     pub(crate) fn tell_gone(&mut self, id: &RolloutId, host: &HostId) {
         let gone = self.state.hosts.get(host).and_then(|e| e.gone.clone());
-        let Some(Gone { by, reason, .. }) = gone else { return };
+        let Some(DeadHostRecord { by, reason, .. }) = gone else { return };
         let reason = format!("`{host}` is powered off: {reason}");
         let action = "attest-powered-off".to_owned();
-        self.emit(id, &by, Body::Operator { action, reason });
+        self.emit(id, &by, EventBody::Operator { action, reason });
     }
 }
 

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, RolloutId,
     fleet::{CampaignState, ClusterState},
-    notices::{NOTICE_FORM, Notice, Occasion},
+    notices::{NOTICE_FORM, Notice, NoticeKind},
+    reason::{Reason, Responsible},
     rollout::RolloutState,
-    why::{Reason, Who},
 };
 
 use crate::{
     apply::Applier,
     state::{
-        Campaign, Member, Rollout, State, WAITING_MAX,
-        commands::{NoticeAct, Response},
+        Campaign, CampaignMember, Rollout, State, WAITING_MAX,
+        commands::{NoticeAction, Response},
     },
 };
 
@@ -34,7 +34,7 @@ const fn ends_by_itself(code: Code) -> bool {
 
 /// Tells whether this stays until a person does something.
 fn needs_person(reason: &Reason) -> bool {
-    reason.code.who() != Who::Itself
+    reason.code.who() != Responsible::Itself
 }
 
 /// Since when each rollout has needed a person, as far as the leader has seen.
@@ -42,17 +42,17 @@ fn needs_person(reason: &Reason) -> bool {
 /// The state only says since when a rollout has waited for exactly these reasons. Some of them come and go, such as
 /// facts that are too old for a moment, while the host that somebody has to start stays down.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Waits {
+pub struct WaitTracker {
     since_ms: BTreeMap<RolloutId, u64>,
     /// The id of the notice of what the campaign needs a person for, and since when it does.
     campaign: Option<(String, u64)>,
 }
 
-impl Waits {
+impl WaitTracker {
     /// Returns the waits that have lasted for `after_ms` and were not told yet. What a rollout waits for afterwards is
     /// told once it has lasted as long. Call it again and again while this coordinator leads; `now_ms` is the wall
     /// clock, as in the state.
-    pub fn overdue(&mut self, state: &State, now_ms: u64, after_ms: u64) -> Vec<NoticeAct> {
+    pub fn overdue(&mut self, state: &State, now_ms: u64, after_ms: u64) -> Vec<NoticeAction> {
         let mut needed = BTreeMap::new();
         let mut late = Vec::new();
         for rollout in state.rollouts.values() {
@@ -69,7 +69,7 @@ impl Waits {
                 Some(_) | None => first_ms,
             };
             if now_ms.saturating_sub(counts_from_ms) >= after_ms {
-                late.push(NoticeAct::Overdue { rollout: rollout.id.clone(), since_ms });
+                late.push(NoticeAction::Overdue { rollout: rollout.id.clone(), since_ms });
             }
         }
         self.since_ms = needed;
@@ -91,8 +91,9 @@ impl Waits {
 
 /// Makes the notice of what a campaign needs a person for. After each act of an operator it is another one.
 fn of_campaign(campaign: &Campaign) -> Option<Notice> {
-    let lacks_package =
-        |it: &Member| it.state == ClusterState::Waiting && it.found.blocked && !it.found.supplied;
+    let lacks_package = |it: &CampaignMember| {
+        it.state == ClusterState::Waiting && it.found.blocked && !it.found.supplied
+    };
     let stands = match campaign.state() {
         CampaignState::Halted => true,
         CampaignState::Checking => campaign.members.values().any(lacks_package),
@@ -118,7 +119,7 @@ fn of_campaign(campaign: &Campaign) -> Option<Notice> {
     Some(Notice {
         form: NOTICE_FORM,
         id: format!("{}-{last_ms}-{code}", campaign.id),
-        event: Occasion::Waiting,
+        event: NoticeKind::Waiting,
         text: format!("The campaign to {} {why}", campaign.target),
         remedy: remedy.to_owned(),
         cluster: None,
@@ -140,7 +141,7 @@ fn stands_since(rollout: &Rollout) -> Option<u64> {
 }
 
 /// Makes the notice of what has just happened to a rollout.
-fn of(rollout: &Rollout, event: Occasion, at_ms: u64) -> Notice {
+fn of(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
     let loss = crate::data_loss::unacknowledged(rollout);
     let reason = loss.as_ref().or_else(|| reason(rollout, event));
     let host = rollout.host_in_turn().map(|run| run.host.clone());
@@ -148,8 +149,8 @@ fn of(rollout: &Rollout, event: Occasion, at_ms: u64) -> Notice {
         form: NOTICE_FORM,
         // The event log's number is unique and grows; a wait is told between two events.
         id: match event {
-            Occasion::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
-            Occasion::Halted | Occasion::Ended | Occasion::Test => {
+            NoticeKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
+            NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Test => {
                 format!("{}-{}", rollout.id, rollout.last_seq)
             }
         },
@@ -167,15 +168,15 @@ fn of(rollout: &Rollout, event: Occasion, at_ms: u64) -> Notice {
 }
 
 /// What stands against the rollout: for a wait the first thing that needs a person, if there is one.
-fn reason(rollout: &Rollout, event: Occasion) -> Option<&Reason> {
+fn reason(rollout: &Rollout, event: NoticeKind) -> Option<&Reason> {
     match event {
-        Occasion::Halted | Occasion::Ended => rollout.halted.as_ref(),
-        Occasion::Waiting => {
+        NoticeKind::Halted | NoticeKind::Ended => rollout.halted.as_ref(),
+        NoticeKind::Waiting => {
             let all = &rollout.waiting;
             let stays = || all.iter().find(|reason| !ends_by_itself(reason.code));
             all.iter().find(|reason| needs_person(reason)).or_else(stays).or_else(|| all.first())
         }
-        Occasion::Test => None,
+        NoticeKind::Test => None,
     }
 }
 
@@ -200,7 +201,7 @@ pub(crate) fn vouched<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
     format!("; an operator vouched for {}", hosts.join(", "))
 }
 
-fn text(rollout: &Rollout, event: Occasion, reason: Option<&Reason>) -> String {
+fn text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
     let what = match &rollout.plan.turn {
         Some(turn) => format!("In {}, the {turn}", rollout.cluster),
         None => format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target),
@@ -217,9 +218,9 @@ fn text(rollout: &Rollout, event: Occasion, reason: Option<&Reason>) -> String {
         }
     });
     match event {
-        Occasion::Halted => format!("{what} has halted and needs you{because}"),
-        Occasion::Waiting => format!("{what} does not go on{because}"),
-        Occasion::Ended | Occasion::Test => match rollout.state {
+        NoticeKind::Halted => format!("{what} has halted and needs you{because}"),
+        NoticeKind::Waiting => format!("{what} does not go on{because}"),
+        NoticeKind::Ended | NoticeKind::Test => match rollout.state {
             RolloutState::Succeeded if rollout.plan.turn.is_some() => {
                 format!("{what} is over: every node is up")
             }
@@ -248,10 +249,10 @@ fn text(rollout: &Rollout, event: Occasion, reason: Option<&Reason>) -> String {
 // What the site is to be told is stored with what happened, so that no change of the leader loses it.
 
 impl Applier<'_> {
-    pub(crate) fn notice(&mut self, act: &NoticeAct) -> Response {
+    pub(crate) fn notice(&mut self, act: &NoticeAction) -> Response {
         match act {
-            NoticeAct::Overdue { rollout, since_ms } => self.overdue(rollout, *since_ms),
-            NoticeAct::Told { ids } => {
+            NoticeAction::Overdue { rollout, since_ms } => self.overdue(rollout, *since_ms),
+            NoticeAction::Told { ids } => {
                 self.state.notices.pending.retain(|notice| !ids.contains(&notice.id));
                 Response::Done
             }
@@ -261,9 +262,9 @@ impl Applier<'_> {
     /// A rollout has just come to a state; some are worth a notice.
     pub(crate) fn note_state(&mut self, rollout: &RolloutId, to: RolloutState) {
         if to == RolloutState::Halted {
-            self.tell_site(rollout, Occasion::Halted);
+            self.tell_site(rollout, NoticeKind::Halted);
         } else if to.is_final() {
-            self.tell_site(rollout, Occasion::Ended);
+            self.tell_site(rollout, NoticeKind::Ended);
             self.state.notices.waits.remove(rollout);
         }
     }
@@ -276,11 +277,11 @@ impl Applier<'_> {
             return Response::ignored("it does not wait any more, or that was told");
         }
         self.state.notices.waits.insert(id.clone(), since_ms);
-        self.tell_site(id, Occasion::Waiting);
+        self.tell_site(id, NoticeKind::Waiting);
         Response::Done
     }
 
-    fn tell_site(&mut self, id: &RolloutId, event: Occasion) {
+    fn tell_site(&mut self, id: &RolloutId, event: NoticeKind) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let notice: Notice = of(rollout, event, self.at_ms);
         let pending = &mut self.state.notices.pending;

@@ -6,13 +6,13 @@ use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
     host_sequence::{SequenceState, Step},
     ids::NodeRole,
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
-    why::Reason,
 };
 
 use crate::{
     data_loss,
-    state::{HostLock, HostRun, Rollout, Staging, State},
+    state::{HostLock, HostRun, Rollout, StagingProgress, State},
 };
 
 /// Says with which commands an operator goes on after a halt.
@@ -127,8 +127,10 @@ pub fn possible(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
 }
 
 fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
-    let unstaged =
-        rollout.hosts.iter().any(|h| !h.ended() && matches!(h.staging, Staging::Failed { .. }));
+    let unstaged = rollout
+        .hosts
+        .iter()
+        .any(|h| !h.ended() && matches!(h.staging, StagingProgress::Failed { .. }));
     match rollout.host_in_turn() {
         Some(run) if is_busy(run) => vec![RolloutAction::Watch, RolloutAction::Abort],
         Some(run) => match run.sequence() {

@@ -2,46 +2,46 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId,
-    events::Body,
-    packages::{Arrival, HostCopy, PackageLine, parse_name},
+    events::EventBody,
+    packages::{HostCopy, PackageLine, TransferState, parse_name},
     plan::Package,
 };
 
 use crate::{
     apply::Applier,
     gates::{
-        Input,
+        GateInput,
         software::{arrival, is_needed, of_version},
     },
     state::{
-        Added, State,
-        commands::{PackageAct, PackageWish, Response},
+        PackageRecord, State,
+        commands::{PackageAction, PackageRequest, Response},
     },
     view::View,
 };
 
-/// A package that a host agent is told of.
+/// A package that a host agent may download.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Offered {
+pub struct PackageOffer {
     /// For the installation of this cluster.
     pub cluster: ClusterId,
     /// File name.
     pub file: String,
     /// What it is.
-    pub package: Added,
+    pub package: PackageRecord,
     /// The installation may be upgraded to it: it is to be fetched.
     pub needed: bool,
 }
 
 /// Returns all packages, for each cluster of a host.
-pub fn offered(state: &State, view: &View, host: &HostId) -> Vec<Offered> {
+pub fn offered(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer> {
     let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
     let mut all = Vec::new();
     for cluster in clusters.into_iter().flatten() {
         for (file, package) in &state.packages {
             let needed = is_needed(view, host, cluster, file).unwrap_or(false);
             let (cluster, file) = (cluster.clone(), file.clone());
-            all.push(Offered { cluster, file, package: package.clone(), needed });
+            all.push(PackageOffer { cluster, file, package: package.clone(), needed });
         }
     }
     all
@@ -49,7 +49,7 @@ pub fn offered(state: &State, view: &View, host: &HostId) -> Vec<Offered> {
 
 /// Lists every package with how far it is at each host. The coordinators' own copies are not known here.
 pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
-    let line = |(file, package): (&String, &Added)| {
+    let line = |(file, package): (&String, &PackageRecord)| {
         let (_, version) = parse_name(file)?;
         let hosts = state.hosts.values().filter(|enrolment| enrolment.gone.is_none());
         let copies = hosts.flat_map(|enrolment| {
@@ -75,10 +75,12 @@ pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
 }
 
 /// Returns the package that a plan will have once it is on the hosts.
-pub(crate) fn coming(input: &Input<'_>) -> Option<Package> {
+pub(crate) fn coming(input: &GateInput<'_>) -> Option<Package> {
     let fits = |file: &str| {
         let mut hosts = input.hosts.iter();
-        hosts.any(|host| arrival(input.view, host, input.cluster, file) != Arrival::OtherPlatform)
+        hosts.any(|host| {
+            arrival(input.view, host, input.cluster, file) != TransferState::OtherPlatform
+        })
     };
     let (file, added) = of_version(input.state, input.target).find(|(file, _)| fits(file))?;
     Some(Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes })
@@ -91,20 +93,20 @@ pub(crate) fn coming(input: &Input<'_>) -> Option<Package> {
 const ADDED_MAX: usize = 50;
 
 impl Applier<'_> {
-    pub(crate) fn package(&mut self, wish: &PackageWish) -> Response {
+    pub(crate) fn package(&mut self, wish: &PackageRequest) -> Response {
         let file = &wish.file;
         let (word, done) = match &wish.what {
-            PackageAct::Add { sha256, bytes } => ("add", self.add_package(wish, sha256, *bytes)),
-            PackageAct::Remove => ("remove", self.remove_package(file)),
+            PackageAction::Add { sha256, bytes } => ("add", self.add_package(wish, sha256, *bytes)),
+            PackageAction::Remove => ("remove", self.remove_package(file)),
         };
         if done == Response::Done {
             let (action, reason) = (format!("package {word} {file}"), wish.reason.clone());
-            self.emit_act_everywhere(&wish.by, &Body::Operator { action, reason });
+            self.emit_act_everywhere(&wish.by, &EventBody::Operator { action, reason });
         }
         done
     }
 
-    fn add_package(&mut self, wish: &PackageWish, sha256: &str, bytes: u64) -> Response {
+    fn add_package(&mut self, wish: &PackageRequest, sha256: &str, bytes: u64) -> Response {
         let file = &wish.file;
         if parse_name(file).is_none() {
             return Response::refused(Code::BadRequest, format!("`{file}` is no package's name"));
@@ -130,7 +132,7 @@ impl Applier<'_> {
             );
         }
         let (sha256, by, at_ms) = (sha256.to_owned(), wish.by.clone(), self.at_ms);
-        self.state.packages.insert(file.clone(), Added { sha256, bytes, by, at_ms });
+        self.state.packages.insert(file.clone(), PackageRecord { sha256, bytes, by, at_ms });
         Response::Done
     }
 

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, Token, cluster::ClusterNode, ids::NodeRole,
-    rollout::RolloutState, rule::broken, why::Reason,
+    ClusterId, Code, HostId, NodeAlias, Token, cluster::ClusterNode, ids::NodeRole, reason::Reason,
+    rollout::RolloutState, rule::mutant_active,
 };
 
 use crate::{
-    gates::{self, Input, Moment},
+    gates::{self, GateInput, GatePhase},
     locks, operator_actions,
     state::{
         HostLock, LockStage, Rollout, State,
-        commands::{Cmd, GoDecided},
+        commands::{Cmd, PermitDecision},
     },
     temporary_settings::unprotected,
     turns,
@@ -67,7 +67,7 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
     } else {
         evaluate(state, view, held, rollout, ask, now_ms)
     };
-    let record = Cmd::Go(GoDecided {
+    let record = Cmd::Go(PermitDecision {
         rollout: rollout.id.clone(),
         host: ask.host.clone(),
         token: ask.token,
@@ -105,11 +105,11 @@ fn evaluate(
     now_ms: u64,
 ) -> Vec<Reason> {
     match rollout.state {
-        RolloutState::Paused if broken("pause-lets-host-finish") => {
+        RolloutState::Paused if mutant_active("pause-lets-host-finish") => {
             return vec![no_go(ask, "the rollout is paused")];
         }
         RolloutState::Running | RolloutState::Paused => {}
-        RolloutState::Aborting if broken("abort-stops-nothing-more") => {}
+        RolloutState::Aborting if mutant_active("abort-stops-nothing-more") => {}
         RolloutState::Aborting => {
             let remedy = "the host agent brings back what it stopped";
             let host = ask.host.to_string();
@@ -126,7 +126,7 @@ fn evaluate(
         }
     }
     let mut input =
-        Input::of_rollout(state, view, rollout, Moment::Permit, Some(&held.host), now_ms);
+        GateInput::of_rollout(state, view, rollout, GatePhase::Permit, Some(&held.host), now_ms);
     let own = match input.nodes_of(&ask.host) {
         Ok(own) => own,
         Err(why) => return vec![why],
@@ -152,17 +152,17 @@ fn evaluate(
     let disturbed = run.is_none_or(|run| run.disturbed());
     let begins = !disturbed || untouched && !follows_data_nodes(nodes, &own, &ask.nodes);
     if begins {
-        input.moment = Moment::FirstPermit;
+        input.moment = GatePhase::FirstPermit;
     }
     let mut against = gates::against(&gates::ask_all(&input));
     against.extend(turns::not_renewed(view, rollout, now_ms));
-    if begins && !broken("promise-gone-with-ledger") {
+    if begins && !mutant_active("promise-gone-with-ledger") {
         against.extend(lost_promises(state, held));
     }
     // Since the grant a controller may have been restarted, or the settings given up because the host was left
     // alone and is tried again.
     let again = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
-    if (begins || again) && !broken("settings-before-stop") {
+    if (begins || again) && !mutant_active("settings-before-stop") {
         against.extend(unprotected(state, view, rollout, held.token, now_ms));
     }
     against

@@ -8,24 +8,24 @@ use grayfin_types::{
     host::{BackupClass, HostFacts},
     ids::NodeRole,
     plan::{
-        HostPlan, Override, Package, Plan, PlanAnswer, PlanRequest, Policy, RecoveryPolicy,
-        StaysAlive, Turn, UpgradeMode,
+        HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest, PlanResponse, Policy,
+        RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
-    situation::Preflight,
-    why::{Decision, Finding, Probe, Reason},
+    reason::{Decision, Finding, Observed, Reason},
+    status_view::Preflight,
 };
 
 use crate::{
     Hasher, assess,
     decide::next_host,
     gates::{
-        self, Gate, Input, Moment, WITHOUT_SHOULD, is_target, known_problems, package_of, proofs,
-        version_of,
+        self, Gate, GateInput, GatePhase, WITHOUT_SHOULD, is_target, known_problems, package_of,
+        proofs, version_of,
     },
     operator_actions::start_agent,
     packages,
-    situation::lists,
     state::State,
+    status_view::lists,
     turns,
     view::View,
 };
@@ -42,7 +42,7 @@ pub fn build(
     policy: &Policy,
     hasher: Hasher<'_>,
     now_ms: u64,
-) -> PlanAnswer {
+) -> PlanResponse {
     let target = match target_of(state, view, request) {
         Ok(target) => target,
         Err(why) => return stopped("target", why),
@@ -61,11 +61,11 @@ pub fn build(
         })
         .collect();
     let (done, todo) = split(state, view, request, &target);
-    let input = Input {
+    let input = GateInput {
         state,
         view,
         now_ms,
-        moment: Moment::Start,
+        moment: GatePhase::Start,
         cluster: &request.cluster,
         policy: &policy,
         target: &target,
@@ -83,15 +83,15 @@ pub fn build(
     let plan = make(&input, request, &overrides, &done, hasher);
     let ready = plan.is_some() && findings.iter().all(gates::lets_start);
     let assessment = request.turn.is_none().then(|| assess::assess(&input));
-    let answer = PlanAnswer { plan, findings, ready, assessment, preflight: None };
+    let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let preflight =
         Preflight { notes: noticed_meanwhile(&input), ..lists::preflight_of(state, &answer) };
-    PlanAnswer { preflight: Some(preflight), ..answer }
+    PlanResponse { preflight: Some(preflight), ..answer }
 }
 
 /// Returns the version that is asked for; for a turn, the one that its host runs.
 pub fn target_of(state: &State, view: &View, request: &PlanRequest) -> Result<DdbVersion, Reason> {
-    let Some(Turn { host, .. }) = &request.turn else {
+    let Some(MaintenanceTurn { host, .. }) = &request.turn else {
         return request.target.parse::<DdbVersion>().map_err(|error| {
             let remedy = name_a_version(state, view, request);
             Reason::new(Code::UnknownVersion, &request.target, error.to_string(), remedy)
@@ -117,7 +117,7 @@ pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
         host.backup.retain(|part| part.class != BackupClass::Optional);
     }
     for part in bare.hosts.iter_mut().flat_map(|h| &mut h.backup) {
-        part.bytes = Probe::Known(None);
+        part.bytes = Observed::Known(None);
     }
     hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
 }
@@ -135,7 +135,7 @@ fn merged(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
         // In the configuration it only means that nobody chose: every shipped `coordinator.toml` has it. Copies need
         // `--recovery allow`. Where DolphinDB makes none, there is nothing to suspend.
         let facts = view.clusters.get(&request.cluster).and_then(|cluster| cluster.facts.as_ref());
-        let off = facts.is_some_and(|seen| seen.value.recovery_wait_ms == Probe::Known(0));
+        let off = facts.is_some_and(|seen| seen.value.recovery_wait_ms == Observed::Known(0));
         policy.recovery = if off { RecoveryPolicy::Allow } else { RecoveryPolicy::Suspend };
     }
     policy.allow_kill |= request.allow_kill;
@@ -157,7 +157,7 @@ fn name_a_version(state: &State, view: &View, request: &PlanRequest) -> String {
 }
 
 /// Answers for a cluster that nobody knows. One reason is enough: all else is unknown because of it.
-fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanAnswer {
+fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanResponse {
     let known: BTreeSet<String> =
         state.hosts.values().flat_map(|e| &e.clusters).map(|c| format!("`{c}`")).collect();
     let known = if known.is_empty() {
@@ -185,11 +185,11 @@ fn blocks(gate: &str, reason: Reason) -> Finding {
 }
 
 /// Answers that there is no plan, for one reason.
-fn stopped(gate: &str, reason: Reason) -> PlanAnswer {
+fn stopped(gate: &str, reason: Reason) -> PlanResponse {
     let findings = vec![blocks(gate, reason)];
     let answer =
-        PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    PlanAnswer { preflight: Some(lists::bare_preflight(&answer)), ..answer }
+        PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
+    PlanResponse { preflight: Some(lists::bare_preflight(&answer)), ..answer }
 }
 
 /// An override must name a gate that can be set aside. Otherwise an operator would believe that a rule no
@@ -229,14 +229,15 @@ fn split(
 
 /// Tells whether a host needs nothing: every node answers with the target, and so says the disk.
 fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
-    let answers = |probe: &Probe<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
+    let answers =
+        |probe: &Observed<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
     !facts.nodes.is_empty()
         && facts.nodes.iter().all(|n| answers(&n.version))
         && facts.installed.known().is_none_or(|v| is_target(v, target))
 }
 
 fn make(
-    input: &Input<'_>,
+    input: &GateInput<'_>,
     request: &PlanRequest,
     overrides: &[Override],
     done: &[HostId],
@@ -260,7 +261,7 @@ fn make(
         let replicas = kept.next().flatten().and_then(|least| u32::try_from(least).ok());
         let host = host_plan(input, host, leader, leads.as_ref(), done.contains(host))?;
         let mode = host.mode.filter(|mode| request.mode_of_hosts && *mode != request.mode);
-        let stays = StaysAlive { replicas_min: replicas, ..host.stays };
+        let stays = RemainingCapacity { replicas_min: replicas, ..host.stays };
         hosts.push(HostPlan { stays, mode, ..host });
     }
     if hosts.is_empty() {
@@ -289,7 +290,7 @@ fn make(
 }
 
 /// Returns the nodes that an operator accepts as they are.
-fn accepted_down(input: &Input<'_>) -> Option<Vec<NodeAlias>> {
+fn accepted_down(input: &GateInput<'_>) -> Option<Vec<NodeAlias>> {
     let word = input.overrides.iter().any(|one| one.gate == Gate::NodesUp.name());
     let down = gates::nodes_down(input).unwrap_or_default();
     let names: BTreeSet<NodeAlias> = down.into_iter().map(|down| down.alias).collect();
@@ -297,7 +298,7 @@ fn accepted_down(input: &Input<'_>) -> Option<Vec<NodeAlias>> {
 }
 
 /// Returns the package whose digest every host must match.
-fn pinned(input: &Input<'_>, done: &[HostId]) -> Option<Package> {
+fn pinned(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
     let none = Package { file: String::new(), sha256: String::new(), bytes: 0 };
     if input.turn.is_some() {
         return Some(none);
@@ -319,7 +320,7 @@ fn pinned(input: &Input<'_>, done: &[HostId]) -> Option<Package> {
 }
 
 fn host_plan(
-    input: &Input<'_>,
+    input: &GateInput<'_>,
     host: &HostId,
     leader: Option<&NodeAlias>,
     leads: Option<&HostId>,
@@ -370,7 +371,7 @@ fn host_plan(
 }
 
 /// Says why a host comes first that is upgraded as it is, and what is at stake there.
-fn first(input: &Input<'_>, host: &HostId) -> String {
+fn first(input: &GateInput<'_>, host: &HostId) -> String {
     if input.has_ended_data_nodes(host) && gates::copies_are_down(input) {
         format!("{}. {}", next_host::DOWN, gates::at_stake(input, host))
     } else {
@@ -379,7 +380,7 @@ fn first(input: &Input<'_>, host: &HostId) -> String {
 }
 
 /// Counts what stays alive while a host is down; 0 where it is not known.
-fn stays(input: &Input<'_>, host: &HostId) -> StaysAlive {
+fn stays(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
     let nodes = input.nodes().unwrap_or_default();
     let alive = input.alive().unwrap_or_default();
     let own = input.nodes_of(host).unwrap_or_default();
@@ -398,7 +399,7 @@ fn stays(input: &Input<'_>, host: &HostId) -> StaysAlive {
         (format!("{} {}", group.kind, group.id), number(left.stay), number(left.of))
     });
     // Replicas are counted for all hosts at once.
-    StaysAlive {
+    RemainingCapacity {
         controllers,
         controllers_of,
         data_nodes,
@@ -418,7 +419,7 @@ const CLIENTS: &str = "programs that know only one node fail while its host is d
 const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
 
 /// Says it, one sentence for each thing.
-fn noticed_meanwhile(input: &Input<'_>) -> Vec<String> {
+fn noticed_meanwhile(input: &GateInput<'_>) -> Vec<String> {
     let mut notes = vec![CLIENTS.to_owned()];
     notes.extend(tied_units(input));
     let Ok(facts) = input.cluster_facts() else { return notes };
@@ -431,7 +432,7 @@ fn noticed_meanwhile(input: &Input<'_>) -> Vec<String> {
 }
 
 /// Units that systemd stops together with nodes; hosts with the same ones share a sentence.
-fn tied_units(input: &Input<'_>) -> Vec<String> {
+fn tied_units(input: &GateInput<'_>) -> Vec<String> {
     let mut hosts: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
     for host in input.hosts {
         let notes = input.host_facts(host).into_iter().flat_map(|facts| &facts.notes);
@@ -452,7 +453,7 @@ fn tied_units(input: &Input<'_>) -> Vec<String> {
 }
 
 /// Compute groups that have nodes on one host alone. A query runs on the nodes of one group, and users may be bound to it.
-fn compute_groups(input: &Input<'_>) -> Vec<String> {
+fn compute_groups(input: &GateInput<'_>) -> Vec<String> {
     let owners = input.hosts_of_nodes();
     let mut groups: BTreeMap<&str, BTreeSet<Option<&HostId>>> = BTreeMap::new();
     for node in input.nodes().unwrap_or_default() {
@@ -479,7 +480,7 @@ fn unseen_members(facts: &ClusterFacts) -> Vec<String> {
     };
     let mut unseen: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for group in progress {
-        if let Probe::Unknown(why) = &group.behind {
+        if let Observed::Unknown(why) = &group.behind {
             unseen.entry(why).or_default().push(format!("{} {}", group.kind, group.id));
         }
     }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     ClusterId, HostId, RolloutId,
     plan::Plan,
-    proofs::{EvidenceKind, Uses},
+    proofs::{EvidenceKind, FeaturesInUse},
     rollout::RolloutState,
-    rule::broken,
+    rule::mutant_active,
     text::duration,
 };
 
@@ -15,9 +15,9 @@ use crate::{
     apply::Applier,
     gates::proofs,
     state::{
-        PROVEN_MAX, Pair, Processes, Proven, Trial, TrialStage,
+        PROVEN_MAX, Processes, ProofRecord, Trial, TrialStage, VersionPair,
         commands::Response,
-        proofs::{TrialFact, TrialSeen},
+        proofs::{TrialFact, TrialObservation},
     },
 };
 
@@ -30,7 +30,7 @@ impl Applier<'_> {
         if kind == Some(EvidenceKind::Site) {
             // The gate lets nobody begin so without an operator's yes.
             for from in plan.hosts.iter().filter_map(|host| host.from.as_ref()) {
-                let pair = Pair::new(from, &plan.target);
+                let pair = VersionPair::new(from, &plan.target);
                 if !proofs.agreed.contains(&pair) && proofs.proven.iter().any(|it| it.pair == pair)
                 {
                     proofs.agreed.push(pair);
@@ -81,7 +81,7 @@ impl Applier<'_> {
                     .zip(self.state.rollouts.get(id))
                     .and_then(|(trial, rollout)| proofs::lacking(trial, rollout));
                 match lacking {
-                    Some(why) if !broken("proof-lacks-nothing") => self.void(&cluster, &why),
+                    Some(why) if !mutant_active("proof-lacks-nothing") => self.void(&cluster, &why),
                     Some(_) | None => {
                         if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {
                             trial.stage = TrialStage::Watched;
@@ -92,7 +92,7 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) fn trial_seen(&mut self, seen: &TrialSeen) -> Response {
+    pub(crate) fn trial_seen(&mut self, seen: &TrialObservation) -> Response {
         let Some(cluster) = self.state.proofs.cluster_of(&seen.rollout).cloned() else {
             return Response::ignored("this rollout proves nothing any more");
         };
@@ -126,11 +126,11 @@ impl Applier<'_> {
     fn prove(&mut self, cluster: &ClusterId) {
         let (proofs, at_ms) = (&mut self.state.proofs, self.at_ms);
         let Some(trial) = proofs.trials.get(cluster).cloned() else { return };
-        let Uses { engines, features, .. } = trial.uses.unwrap_or_default();
+        let FeaturesInUse { engines, features, .. } = trial.uses.unwrap_or_default();
         let (pair, cluster) = (trial.pair, cluster.clone());
         proofs.trials.remove(&cluster);
         proofs.proven.retain(|it| it.pair != pair || it.cluster != cluster);
-        proofs.proven.push(Proven { pair, cluster, engines, features, at_ms });
+        proofs.proven.push(ProofRecord { pair, cluster, engines, features, at_ms });
         let surplus = proofs.proven.len().saturating_sub(PROVEN_MAX);
         proofs.proven.drain(..surplus);
         let proven = &proofs.proven;
@@ -146,9 +146,9 @@ fn run(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
 }
 
 /// Returns what was in use at each look.
-fn all_along(before: Option<Uses>, now: &Uses) -> Uses {
+fn all_along(before: Option<FeaturesInUse>, now: &FeaturesInUse) -> FeaturesInUse {
     let Some(before) = before else { return now.clone() };
-    Uses {
+    FeaturesInUse {
         engines: before.engines.intersection(&now.engines).cloned().collect(),
         features: before.features.intersection(&now.features).cloned().collect(),
         stand_in: before.stand_in || now.stand_in,

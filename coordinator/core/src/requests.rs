@@ -7,8 +7,8 @@ use crate::{
     Hasher,
     apply::Applier,
     state::{
-        GroupAct, REQUESTS_KEPT, State,
-        commands::{Action, Cmd, Response},
+        GroupAction, REQUESTS_KEPT, State,
+        commands::{Cmd, ControlAction, Response},
         fleet::FleetCmd,
     },
 };
@@ -26,18 +26,18 @@ fn digest_of(request: impl Serialize, hasher: Hasher<'_>) -> String {
 pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     if let Cmd::Control(control) = command {
         let asked = (control.action.word(), &control.reason, &control.by);
-        if let Action::Readmit { host, .. } | Action::AttestPoweredOff { host, .. } =
+        if let ControlAction::Readmit { host, .. } | ControlAction::AttestPoweredOff { host, .. } =
             &control.action
         {
             return digest_of((asked, host), hasher);
         }
-        if let Action::Vouch { host, vouches, resume } = &control.action {
+        if let ControlAction::Vouch { host, vouches, resume } = &control.action {
             let facts: Vec<_> = vouches.iter().map(|it| (it.fact, &it.reason)).collect();
             return digest_of((asked, &control.rollout, host, facts, resume), hasher);
         }
         digest_of((asked, &control.rollout, &control.action), hasher)
     } else if let Cmd::Coordinators(wish) = command {
-        if wish.what == GroupAct::TransferLead {
+        if wish.what == GroupAction::TransferLead {
             return transfer_digest(hasher);
         }
         digest_of((wish.what, wish.id, &wish.address, &wish.certificate, &wish.holder), hasher)
@@ -52,7 +52,7 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
 
 /// Returns the digest of a request to transfer the leadership.
 pub fn transfer_digest(hasher: Hasher<'_>) -> String {
-    digest_of(GroupAct::TransferLead, hasher)
+    digest_of(GroupAction::TransferLead, hasher)
 }
 
 /// Returns the digest of a request to start a rollout, whoever sends it.

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
-    cluster::{KeptList, UnsettledChunk},
-    events::Body,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    cluster::{BaselineRef, UnsettledChunk},
+    events::EventBody,
+    host_sequence::{Report, ReportKind, SequenceState, Step},
     plan::{CanarySpec, HostPlan},
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
-    rule::broken,
-    why::Reason,
+    rule::mutant_active,
 };
 
 use crate::{
     apply::Applier,
     state::{
-        CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, Rollout, Staging, TURNS_KEPT, Wish,
-        commands::Response, rollout::Start,
+        CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
+        StagingProgress, TURNS_KEPT, commands::Response, rollout::RolloutStart,
     },
     windows::partner_busy,
 };
@@ -26,7 +26,7 @@ use crate::{
 // A rollout's beginning, its waits, and its end.
 
 impl Applier<'_> {
-    pub(crate) fn start(&mut self, start: &Start) -> Response {
+    pub(crate) fn start(&mut self, start: &RolloutStart) -> Response {
         let cluster = &start.plan.cluster;
         if let Some(active) = self.state.active(cluster) {
             return Response::refused(
@@ -61,11 +61,11 @@ impl Applier<'_> {
             self.begin_trial(&start.plan, &start.rollout);
         }
         let plan = Box::new(start.plan.clone());
-        self.emit_act(&start.rollout, &start.by, Body::Started { plan });
+        self.emit_act(&start.rollout, &start.by, EventBody::Started { plan });
         let findings = start.findings.clone();
-        self.emit(&start.rollout, "coordinator", Body::Gates { host: None, findings });
+        self.emit(&start.rollout, "coordinator", EventBody::Gates { host: None, findings });
         let state = RolloutState::Staging;
-        self.emit(&start.rollout, "coordinator", Body::State { state });
+        self.emit(&start.rollout, "coordinator", EventBody::State { state });
         for host in self.state.gone_from(cluster) {
             self.tell_gone(&start.rollout, &host);
         }
@@ -74,9 +74,13 @@ impl Applier<'_> {
         Response::Started { rollout: start.rollout.clone() }
     }
 
-    fn insert_rollout(&mut self, start: &Start) {
+    fn insert_rollout(&mut self, start: &RolloutStart) {
         let run = |planned: &HostPlan| {
-            let staging = if planned.already_done { Staging::NotNeeded } else { Staging::Waiting };
+            let staging = if planned.already_done {
+                StagingProgress::NotNeeded
+            } else {
+                StagingProgress::Waiting
+            };
             HostRun::new(planned.host.clone(), staging)
         };
         let mut hosts: Vec<HostRun> = start.plan.hosts.iter().map(run).collect();
@@ -144,7 +148,7 @@ impl Applier<'_> {
             return Response::ignored("the host's turn is not now");
         };
         run.left_out();
-        let body = Body::Skipped { host: host.clone(), reason: why.to_owned() };
+        let body = EventBody::Skipped { host: host.clone(), reason: why.to_owned() };
         self.emit(id, "coordinator", body);
         Response::Done
     }
@@ -153,7 +157,7 @@ impl Applier<'_> {
         &mut self,
         id: &RolloutId,
         chunks: &[UnsettledChunk],
-        lists: &BTreeMap<HostId, KeptList>,
+        lists: &BTreeMap<HostId, BaselineRef>,
     ) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
@@ -165,7 +169,7 @@ impl Applier<'_> {
         entry.baseline = Some(chunks.to_vec());
         entry.lists.clone_from(lists);
         let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
-        self.emit(id, "coordinator", Body::Baseline { chunks: chunks.to_vec(), kept });
+        self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
         Response::Done
     }
 
@@ -180,7 +184,7 @@ impl Applier<'_> {
         if from.is_some() {
             entry.leader_changes = entry.leader_changes.saturating_add(1);
         }
-        self.emit(id, "coordinator", Body::LeaderChanged { from, to: leader.to_string() });
+        self.emit(id, "coordinator", EventBody::LeaderChanged { from, to: leader.to_string() });
         Response::Done
     }
 
@@ -240,7 +244,7 @@ impl Applier<'_> {
         let versions = versions.to_vec();
         let is_upgrade = self.state.rollouts.get(id).is_some_and(|r| r.plan.turn.is_none());
         if is_upgrade {
-            self.emit(id, "coordinator", Body::FinalVerification { versions, ok: complete });
+            self.emit(id, "coordinator", EventBody::FinalVerification { versions, ok: complete });
         }
         if !complete
             && is_upgrade
@@ -312,7 +316,7 @@ impl Applier<'_> {
             let by = format!("host {}", report.host);
             let mut kept = report.clone();
             if self.run_mut(&rollout, &report.host).is_some_and(|run| run.keeps(&mut kept)) {
-                self.emit(&rollout, &by, Body::Reported { report: kept });
+                self.emit(&rollout, &by, EventBody::Reported { report: kept });
             }
             self.take_report(&rollout, report);
         }
@@ -326,7 +330,7 @@ impl Applier<'_> {
             r.host(&report.host).is_some_and(|run| {
                 if report.token == Token(0) {
                     let here = report.cluster.as_ref().is_none_or(|of| of == &r.cluster);
-                    here && !r.state.is_final() && run.staging == Staging::Ordered
+                    here && !r.state.is_final() && run.staging == StagingProgress::Ordered
                 } else {
                     run.token == Some(report.token)
                 }
@@ -347,13 +351,13 @@ impl Applier<'_> {
             return;
         }
         match &report.happened {
-            Happened::State { state } => self.sequence(rollout, host, token, state),
-            Happened::Started if self.works_under(rollout, host, token) => {
+            ReportKind::State { state } => self.sequence(rollout, host, token, state),
+            ReportKind::Started if self.works_under(rollout, host, token) => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.step_began(report.step, report.undo);
                 }
             }
-            Happened::Progress { done, total, .. } => {
+            ReportKind::Progress { done, total, .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.progress_ms = run.progress_ms.max(report.at_ms);
                     if report.step == Step::Backup && !report.undo {
@@ -362,20 +366,20 @@ impl Applier<'_> {
                     }
                 }
             }
-            Happened::Finished { backup: Some(taken), .. } => {
+            ReportKind::Finished { backup: Some(taken), .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.backup = Some((taken.name.clone(), taken.bytes));
                 }
             }
-            Happened::Finished { units_down, .. } if report.step == Step::Join => {
+            ReportKind::Finished { units_down, .. } if report.step == Step::Join => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.units_down = units_down.iter().take(UNITS_MAX).cloned().collect();
                 }
             }
-            Happened::Started
-            | Happened::Finished { .. }
-            | Happened::Failed { .. }
-            | Happened::Node { .. } => {}
+            ReportKind::Started
+            | ReportKind::Finished { .. }
+            | ReportKind::Failed { .. }
+            | ReportKind::Node { .. } => {}
         }
     }
 
@@ -413,7 +417,7 @@ impl Applier<'_> {
         }
         let wish = run.reported(state);
         match state {
-            SequenceState::Up if broken("close-before-release") => {
+            SequenceState::Up if mutant_active("close-before-release") => {
                 run.close_ordered(Some(CloseAs::Done));
                 self.released(rollout, host, token);
             }
@@ -426,8 +430,10 @@ impl Applier<'_> {
             SequenceState::Refused { code, message, .. }
             | SequenceState::Undone { code, message, .. }
             | SequenceState::Failed { code, message, .. } => match wish {
-                Some(Wish::Close(close_as)) => self.order_close(rollout, host, close_as),
-                Some(Wish::Again) => self.order_close(rollout, host, None),
+                Some(PendingHostAction::Close(close_as)) => {
+                    self.order_close(rollout, host, close_as)
+                }
+                Some(PendingHostAction::Again) => self.order_close(rollout, host, None),
                 None => {
                     let halted = self.held_reason(rollout, host, *code, message);
                     self.halt(rollout, halted);

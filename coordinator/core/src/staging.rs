@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
     host::{HostFacts, ProcessState},
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
+    reason::Reason,
     rollout::RolloutState,
-    rule::broken,
+    rule::mutant_active,
     text::time,
-    why::Reason,
 };
 
 use crate::{
     apply::Applier,
-    decide::Work,
-    gates::{self, Gate, Input, Moment},
+    decide::RolloutDecider,
+    gates::{self, Gate, GateInput, GatePhase},
     state::{
-        HostRun, OrderBody, OrderEntry, OrderKind, Staging, Watched,
+        HostRun, OrderBody, OrderEntry, OrderKind, StagingProgress, StagingWatch,
         commands::{Cmd, OrderAnswered, Response},
     },
     view::View,
@@ -28,7 +28,7 @@ impl Applier<'_> {
         &mut self,
         rollout: &RolloutId,
         hosts: &[HostId],
-        watched: Option<&Watched>,
+        watched: Option<&StagingWatch>,
     ) -> Response {
         let entry = self.state.rollouts.get_mut(rollout);
         let Some(entry) = entry.filter(|r| r.state == RolloutState::Staging) else {
@@ -40,8 +40,10 @@ impl Applier<'_> {
         }
         for host in hosts {
             let run = entry.host_mut(host).filter(|run| !run.ended());
-            let Some(run) = run.filter(|run| run.staging == Staging::Waiting) else { continue };
-            run.staging = Staging::Ordered;
+            let Some(run) = run.filter(|run| run.staging == StagingProgress::Waiting) else {
+                continue;
+            };
+            run.staging = StagingProgress::Ordered;
             if let Some(enrolment) = self.state.hosts.get_mut(host) {
                 let kind = OrderKind::Stage;
                 enrolment.push(&cluster, Token(0), kind, rollout, OrderBody::Plan);
@@ -54,7 +56,7 @@ impl Applier<'_> {
     pub(crate) fn staging_disturbed(
         &mut self,
         rollout: &RolloutId,
-        watched: &Watched,
+        watched: &StagingWatch,
         why: &Reason,
     ) -> Response {
         let entry = self.state.rollouts.get_mut(rollout);
@@ -78,10 +80,11 @@ impl Applier<'_> {
     /// A host could not be staged: nothing is disturbed, a person decides.
     fn staging_failed(&mut self, rollout: &RolloutId, host: &HostId, code: Code, message: &str) {
         let Some(run) = self.run_mut(rollout, host) else { return };
-        if run.ended() || matches!(run.staging, Staging::Done | Staging::NotNeeded) {
+        if run.ended() || matches!(run.staging, StagingProgress::Done | StagingProgress::NotNeeded)
+        {
             return;
         }
-        run.staging = Staging::Failed { code, message: message.to_owned() };
+        run.staging = StagingProgress::Failed { code, message: message.to_owned() };
         if self.state_of(rollout) == Some(RolloutState::Aborting) {
             // It ends without that host.
             return;
@@ -95,26 +98,26 @@ impl Applier<'_> {
     pub(crate) fn take_staging(&mut self, rollout: &RolloutId, report: &Report) {
         let host = &report.host;
         match &report.happened {
-            Happened::Finished { .. } if report.step == Step::Stage && !report.undo => {
+            ReportKind::Finished { .. } if report.step == Step::Stage && !report.undo => {
                 self.staged(rollout, host);
             }
-            Happened::State { state: SequenceState::Up } => self.staged(rollout, host),
-            Happened::Failed { code, message }
-            | Happened::State {
+            ReportKind::State { state: SequenceState::Up } => self.staged(rollout, host),
+            ReportKind::Failed { code, message }
+            | ReportKind::State {
                 state:
                     SequenceState::Refused { code, message, .. }
                     | SequenceState::Undone { code, message, .. }
                     | SequenceState::Failed { code, message, .. },
             } => self.staging_failed(rollout, host, *code, message),
-            Happened::Progress { .. } => {
+            ReportKind::Progress { .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.progress_ms = run.progress_ms.max(report.at_ms);
                 }
             }
-            Happened::Started
-            | Happened::Finished { .. }
-            | Happened::Node { .. }
-            | Happened::State {
+            ReportKind::Started
+            | ReportKind::Finished { .. }
+            | ReportKind::Node { .. }
+            | ReportKind::State {
                 state: SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed,
             } => {}
         }
@@ -122,7 +125,7 @@ impl Applier<'_> {
 
     fn staged(&mut self, rollout: &RolloutId, host: &HostId) {
         let Some(run) = self.run_mut(rollout, host) else { return };
-        if run.staging != Staging::Ordered {
+        if run.staging != StagingProgress::Ordered {
             return;
         }
         run.prepared();
@@ -143,17 +146,17 @@ impl Applier<'_> {
 // Preparing hosts, so that it disturbs nobody (S15): first the baseline is taken, then one host is prepared
 // and its nodes are watched, and only then the others are.
 
-impl Work<'_> {
+impl RolloutDecider<'_> {
     pub(crate) fn staging(&mut self) {
         let rollout = self.rollout;
-        let open = |staging: Staging| {
+        let open = |staging: StagingProgress| {
             rollout.hosts.iter().filter(move |run| !run.ended() && run.staging == staging)
         };
-        let left: Vec<&HostRun> = open(Staging::Waiting).collect();
+        let left: Vec<&HostRun> = open(StagingProgress::Waiting).collect();
         if !left.is_empty() && self.was_disturbed() {
             return;
         }
-        let ordered: Vec<&HostRun> = open(Staging::Ordered).collect();
+        let ordered: Vec<&HostRun> = open(StagingProgress::Ordered).collect();
         for run in &ordered {
             if !self.wait_to_leave_out(&run.host) && !self.view.is_connected(&run.host) {
                 self.wait_for_agent(&run.host, "its package is to be checked and unpacked");
@@ -176,7 +179,7 @@ impl Work<'_> {
             self.wait(why);
             return;
         }
-        let up = gates::ask([Gate::NodesUp], &self.input(Moment::Grant, None));
+        let up = gates::ask([Gate::NodesUp], &self.input(GatePhase::Grant, None));
         self.waiting = gates::against(&up);
         if self.waiting.is_empty() {
             self.prepare(&left);
@@ -191,7 +194,7 @@ impl Work<'_> {
         let alone = (before.is_none() || restarted)
             && left.len() > 1
             && self.rollout.plan.policy.stage_watch_ms > 0
-            && !broken("one-host-prepared-first");
+            && !mutant_active("one-host-prepared-first");
         let rollout = self.rollout.id.clone();
         let tells =
             |run: &&&HostRun| !self.was_prepared_before(&run.host) && !self.runs_nothing(&run.host);
@@ -200,11 +203,11 @@ impl Work<'_> {
             self.commands.push(Cmd::Stage { rollout, hosts, watched: None });
             return;
         };
-        match self.input(Moment::Grant, None).host_facts(&first.host) {
+        match self.input(GatePhase::Grant, None).host_facts(&first.host) {
             Ok(facts) => {
                 let host = first.host.clone();
                 let watched =
-                    Watched { host: host.clone(), processes: processes(facts), restarted };
+                    StagingWatch { host: host.clone(), processes: processes(facts), restarted };
                 let (hosts, watched) = (vec![host], Some(watched));
                 self.commands.push(Cmd::Stage { rollout, hosts, watched });
             }
@@ -222,18 +225,20 @@ impl Work<'_> {
                 && other.plan.package.sha256 == *package
         });
         let mut runs = earlier.filter_map(|other| other.host(host));
-        runs.any(|run| !matches!(run.staging, Staging::Waiting | Staging::NotNeeded))
+        runs.any(|run| {
+            !matches!(run.staging, StagingProgress::Waiting | StagingProgress::NotNeeded)
+        })
     }
 
     /// Tells whether no node of a host is seen to run: then nobody would see that one was disturbed.
     fn runs_nothing(&self, host: &HostId) -> bool {
-        let facts = self.input(Moment::Grant, None).host_facts(host);
+        let facts = self.input(GatePhase::Grant, None).host_facts(host);
         facts.is_ok_and(|facts| processes(facts).is_empty())
     }
 
     fn is_prepared(&self, host: &HostId) -> bool {
         let run = self.rollout.host(host);
-        run.is_some_and(|run| !run.ended() && run.staging == Staging::Done)
+        run.is_some_and(|run| !run.ended() && run.staging == StagingProgress::Done)
     }
 
     /// Says what is still to be seen of the host that was prepared alone.
@@ -241,7 +246,7 @@ impl Work<'_> {
         let Some(watched) = &self.rollout.watched else { return Ok(()) };
         // Its nodes may be down for a moment, though an operator has left the host out since.
         let left_out = self.rollout.host(&watched.host).is_some_and(|run| {
-            run.ended() && matches!(run.staging, Staging::Ordered | Staging::Done)
+            run.ended() && matches!(run.staging, StagingProgress::Ordered | StagingProgress::Done)
         });
         if !left_out && !self.is_prepared(&watched.host) {
             return Ok(());
@@ -270,8 +275,8 @@ impl Work<'_> {
     }
 
     /// Fails if it is not seen whether the nodes of a watched host are the same processes.
-    fn processes_are_known(&self, watched: &Watched) -> Result<(), Reason> {
-        let facts = self.input(Moment::Grant, None).host_facts(&watched.host)?;
+    fn processes_are_known(&self, watched: &StagingWatch) -> Result<(), Reason> {
+        let facts = self.input(GatePhase::Grant, None).host_facts(&watched.host)?;
         for alias in watched.processes.keys() {
             let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
             let why = match node.map(|node| &node.process) {
@@ -280,7 +285,7 @@ impl Work<'_> {
                 Some(ProcessState::Running(_) | ProcessState::Absent) => continue,
             };
             let what = format!("whether `{alias}` was restarted");
-            return Err(Input::unknown_at(&watched.host, &what, why));
+            return Err(GateInput::unknown_at(&watched.host, &what, why));
         }
         Ok(())
     }
@@ -289,7 +294,7 @@ impl Work<'_> {
     fn was_disturbed(&mut self) -> bool {
         let Some(watched) = &self.rollout.watched else { return false };
         let (host, id) = (&watched.host, &self.rollout.id);
-        let facts = self.input(Moment::Grant, None).host_facts(host);
+        let facts = self.input(GatePhase::Grant, None).host_facts(host);
         let (Ok(facts), Some(false)) = (facts, self.rollout.host(host).map(HostRun::ended)) else {
             return false;
         };
@@ -325,7 +330,7 @@ impl Work<'_> {
                 "find out what ended it, and keep it from doing so; then `grayfin rollout resume {id}` prepares the other hosts one at a time, or `grayfin rollout abort {id}` ends"
             ),
         );
-        let watched = Watched { host: host.clone(), processes: now, restarted: true };
+        let watched = StagingWatch { host: host.clone(), processes: now, restarted: true };
         self.commands.push(Cmd::StagingDisturbed { rollout: id.clone(), watched, reason: why });
         true
     }

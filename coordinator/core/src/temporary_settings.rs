@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
-    events::Body,
+    events::EventBody,
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState, VolumeFacts},
     ids::NodeRole,
     plan::RecoveryPolicy,
-    rule::broken,
-    temporary_settings::{Effect, TemporaryFacts, TemporarySettings},
-    why::Reason,
+    reason::Reason,
+    rule::mutant_active,
+    temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings},
 };
 
 use crate::{
     apply::Applier,
     operator_actions,
-    state::{Enrolment, Rollout, State, Temporary, commands::Response},
+    state::{DesiredTemporarySettings, Enrolment, Rollout, State, commands::Response},
     view::{OBSERVER_SILENT_MS, View},
 };
 
@@ -24,8 +24,8 @@ use crate::{
 pub(crate) const CANCEL: &str = "getRecoveryTaskStatus() on the leading DolphinDB controller lists the copies, and `cancelRecoveryTask(TaskId)` cancels one that is not needed";
 
 /// Returns what must be changed for the time in which a host of a rollout is down.
-pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<Effect> {
-    if broken("settings-before-lock") || rollout.plan.turn.is_some() {
+pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<TemporarySetting> {
+    if mutant_active("settings-before-lock") || rollout.plan.turn.is_some() {
         return Vec::new();
     }
     let suspends = rollout.plan.policy.recovery == RecoveryPolicy::Suspend;
@@ -37,8 +37,8 @@ pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<Effec
     };
     let longest_s = state.hosts_of(&rollout.cluster).filter_map(interval_s).max();
     let interval = longest_s.filter(|seconds| *seconds > 0);
-    let interval = interval.map(|original_s| Effect::RestartInterval { original_s });
-    suspends.then_some(Effect::SuspendedRecovery).into_iter().chain(interval).collect()
+    let interval = interval.map(|original_s| TemporarySetting::RestartInterval { original_s });
+    suspends.then_some(TemporarySetting::SuspendedRecovery).into_iter().chain(interval).collect()
 }
 
 /// Says what a lock lacks before its host may go down; nothing where every controller has its settings.
@@ -73,7 +73,7 @@ pub(crate) fn open(
             (
                 format!(
                     "the DolphinDB controllers have temporary settings, which Grayfin restores: {}",
-                    words(&asked.changes)
+                    describe_changes(&asked.changes)
                 ),
                 "they are restored when the host that is upgraded is up again; if that takes long, as soon as the other hosts have room for its replicas",
             )
@@ -95,14 +95,19 @@ pub(crate) fn open(
 
 /// Lists the settings that a host agent has confirmed without making them: its controller lacks the function, or has it
 /// only as the leader.
-pub(crate) fn skipped(state: &State, view: &View, cluster: &ClusterId) -> Vec<(NodeAlias, Effect)> {
+pub(crate) fn skipped(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+) -> Vec<(NodeAlias, TemporarySetting)> {
     let asked = state.asked(cluster);
     let facts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
     let said = facts.filter_map(|seen| seen.value.temporary.as_ref());
     let mut skipped = Vec::new();
     for said in said.filter(|said| said.version == asked.version && said.since_ms.is_some()) {
         let Some(controller) = &said.controller else { continue };
-        let lacks = |effect: &&Effect| !said.changed.iter().any(|made| made.is_alike(**effect));
+        let lacks =
+            |effect: &&TemporarySetting| !said.changed.iter().any(|made| made.is_alike(**effect));
         skipped.extend(asked.changes.iter().filter(lacks).map(|it| (controller.clone(), *it)));
     }
     skipped
@@ -125,7 +130,7 @@ fn made_again(
     let subject = said.controller.as_ref().map_or_else(|| host.to_string(), ToString::to_string);
     let evidence = format!(
         "the DolphinDB controller of `{host}` may have temporary settings again: {}",
-        words(&said.changed)
+        describe_changes(&said.changed)
     );
     Some(Reason::new(Code::DebtOpen, &subject, evidence, stale.remedy))
 }
@@ -172,7 +177,7 @@ fn missing(
     let by_hand: Vec<String> = asked.changes.iter().map(|it| it.undone_by_hand()).collect();
     let evidence = format!(
         "the DolphinDB controller of `{host}` {state_of}: {}; {why}",
-        words(&asked.changes)
+        describe_changes(&asked.changes)
     );
     let remedy = format!(
         "its host agent does that as soon as it can: start it, and fix what it names. By hand, `{}` on `{subject}` restores it. If `{host}` is switched off for good, `{}`",
@@ -182,7 +187,7 @@ fn missing(
     Some(Reason::new(Code::DebtOpen, &subject, evidence, remedy))
 }
 
-fn words(changes: &[Effect]) -> String {
+fn describe_changes(changes: &[TemporarySetting]) -> String {
     let words: Vec<String> = changes.iter().map(ToString::to_string).collect();
     words.join(", ")
 }
@@ -242,16 +247,19 @@ impl Applier<'_> {
             return Response::ignored("the settings or the lock changed meanwhile");
         }
         let rollout = held.map(|held| held.rollout.clone()).or(before.rollout);
-        let now = Temporary { asked: asked.clone(), rollout };
+        let now = DesiredTemporarySettings { asked: asked.clone(), rollout };
         let rollout = now.rollout.clone();
         self.state.temporary.insert(cluster.clone(), now);
-        let new = |all: &[Effect], one: &Effect| !all.iter().any(|known| known.is_alike(*one));
+        let new = |all: &[TemporarySetting], one: &TemporarySetting| {
+            !all.iter().any(|known| known.is_alike(*one))
+        };
         let (old, changes) = (before.asked.changes, &asked.changes);
         for effect in changes.iter().filter(|one| new(&old, one)) {
             let detail = "each host agent sets the controller of its host, and restores it when the host that is held is up";
             self.tell_temporary(rollout.as_ref(), *effect, "recorded", detail);
         }
-        let suspended = changes.iter().find(|one| one.is_alike(Effect::SuspendedRecovery));
+        let suspended =
+            changes.iter().find(|one| one.is_alike(TemporarySetting::SuspendedRecovery));
         if let Some(effect) = suspended.filter(|_| copies > 0) {
             let detail = format!(
                 "{copies} copies of chunks to other hosts wait, and begin now. The host is up again, so DolphinDB may not need them: {CANCEL}"
@@ -269,7 +277,7 @@ impl Applier<'_> {
         &mut self,
         rollout: &RolloutId,
         cluster: &ClusterId,
-        skipped: &[(NodeAlias, Effect)],
+        skipped: &[(NodeAlias, TemporarySetting)],
     ) {
         for effect in self.state.asked(cluster).changes {
             let without = skipped.iter().filter(|(_, one)| one.is_alike(effect));
@@ -286,15 +294,16 @@ impl Applier<'_> {
     fn tell_temporary(
         &mut self,
         rollout: Option<&RolloutId>,
-        effect: Effect,
+        effect: TemporarySetting,
         state: &str,
         detail: &str,
     ) {
         let debt = match effect {
-            Effect::SuspendedRecovery => 1,
-            Effect::RestartInterval { .. } => 2,
+            TemporarySetting::SuspendedRecovery => 1,
+            TemporarySetting::RestartInterval { .. } => 2,
         };
-        let body = Body::Debt { debt, effect, state: state.to_owned(), detail: detail.to_owned() };
+        let body =
+            EventBody::Debt { debt, effect, state: state.to_owned(), detail: detail.to_owned() };
         if let Some(rollout) = rollout {
             self.emit(rollout, "coordinator", body);
         }

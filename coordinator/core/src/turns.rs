@@ -1,7 +1,7 @@
 //! The turn of a host that another tool takes (`grayfin turn`).
 //!
 //! It is a rollout of one host, with the same promises, lock and checks, in which nothing is prepared or upgraded: its
-//! plan has a [`Turn`]. When the host agent has its permit it *lends* the host. Grayfin changes no setting meanwhile: a
+//! plan has a [`MaintenanceTurn`]. When the host agent has its permit it *lends* the host. Grayfin changes no setting meanwhile: a
 //! controller that may not restart nodes would keep them down, and a tool that is gone keeps its turn for days.
 //!
 //! - A host is lent only while the client renews its request. Without renewals the request is withdrawn.
@@ -14,20 +14,20 @@
 
 use grayfin_types::{
     Code, RolloutId, Token,
-    events::Body,
+    events::EventBody,
     host_sequence::{SequenceState, Step},
-    plan::Turn,
+    plan::MaintenanceTurn,
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
-    rule::{broken, rule},
+    rule::{check_rule, mutant_active},
     text::duration,
-    why::Reason,
 };
 
 use crate::{
     apply::Applier,
     operator_actions::end_turn,
     state::{
-        HostRun, Loan, OrderBody, OrderKind, Rollout, State,
+        HostRun, OrderBody, OrderKind, Rollout, State, TurnHandover,
         commands::{Cmd, Response, TurnChange, wrong},
     },
     view::View,
@@ -59,7 +59,7 @@ impl ToolExit {
             Self::Code(4) => !tool.starts_with("ansible"),
             Self::Code(_) => true,
         };
-        rule("signal-proves-nothing", by_itself)
+        check_rule("signal-proves-nothing", by_itself)
     }
 }
 
@@ -85,7 +85,7 @@ impl Applier<'_> {
                 return Response::ignored("the turn has moved on");
             }
         };
-        let body = Body::Operator { action: action.to_owned(), reason: reason.to_owned() };
+        let body = EventBody::Operator { action: action.to_owned(), reason: reason.to_owned() };
         self.emit(id, "coordinator", body);
         if change == TurnChange::Withdraw { self.abort(id) } else { self.give_back(id) }
     }
@@ -144,8 +144,9 @@ impl Applier<'_> {
             SequenceState::Failed { code: Code::JoinFailed | Code::StepTimeout, .. }
         );
         // `Lent` is an old report, or the order that gave the host back was dropped with a broken lock.
-        let again = *state == SequenceState::Lent || timed_out && !broken("turn-never-times-out");
-        if run.loan() != Some(Loan::Returned) || !again {
+        let again =
+            *state == SequenceState::Lent || timed_out && !mutant_active("turn-never-times-out");
+        if run.loan() != Some(TurnHandover::Returned) || !again {
             return false;
         }
         run.noted(&SequenceState::Running { step: Step::Join });
@@ -175,11 +176,11 @@ impl Applier<'_> {
 }
 
 /// Returns a turn as its plan keeps it. Cloned machines and containers can share a boot ID, which then proves nothing.
-pub(crate) fn planned(view: &View, asked: &Turn) -> Turn {
+pub(crate) fn planned(view: &View, asked: &MaintenanceTurn) -> MaintenanceTurn {
     let is_local = |boot_id: &String| {
         view.hosts.keys().filter(|host| view.boot_id(host) == Some(boot_id)).eq([&asked.host])
     };
-    Turn { boot_id: asked.boot_id.clone().filter(is_local), ..asked.clone() }
+    MaintenanceTurn { boot_id: asked.boot_id.clone().filter(is_local), ..asked.clone() }
 }
 
 /// Tells whether the host of a turn is still to be lent.
@@ -197,7 +198,7 @@ pub(crate) fn change(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Cmd>
         TurnChange::Track
     } else if run.is_lent() && boots.is_some_and(|(then, now)| then != now) {
         TurnChange::Rebooted
-    } else if is_requested(run) && !ends && is_silent && !broken("turn-needs-client") {
+    } else if is_requested(run) && !ends && is_silent && !mutant_active("turn-needs-client") {
         TurnChange::Withdraw
     } else {
         return None;
@@ -217,7 +218,7 @@ pub(crate) fn not_renewed(view: &View, rollout: &Rollout, now_ms: u64) -> Option
     let allotted_ms = view.held.get(&rollout.id).map_or(0, |seen| seen.at_ms);
     let since_ms = allotted_ms.max(now_ms.saturating_sub(RENEWAL_FRESH_MS));
     let renewed = view.renewals.get(&rollout.id).is_some_and(|at_ms| *at_ms >= since_ms);
-    (!rule("turn-needs-client", renewed)).then(|| {
+    (!check_rule("turn-needs-client", renewed)).then(|| {
         Reason::new(
             Code::TurnNotRenewed,
             turn.host.to_string(),
@@ -238,7 +239,7 @@ pub(crate) fn taken(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> 
     let (Some(turn), Some(run)) = (&rollout.plan.turn, rollout.hosts.first()) else {
         return Vec::new();
     };
-    let Turn { host, tool, .. } = turn;
+    let MaintenanceTurn { host, tool, .. } = turn;
     let (by, id, end) = (&rollout.by, &rollout.id, end_turn(host));
     let why = |code, evidence, remedy| Reason::new(code, host.to_string(), evidence, remedy);
     if !run.is_lent() {

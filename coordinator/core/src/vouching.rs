@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     Code, HostId, RolloutId,
-    events::Body,
+    events::EventBody,
     host_sequence::Step,
+    reason::Reason,
     rollout::HostPhase,
-    rule::broken,
+    rule::mutant_active,
     text::cut,
     vouch::{Vouch, VouchedFact},
-    why::Reason,
 };
 
 use crate::{
     apply::Applier,
-    gates::{Input, Moment},
+    gates::{GateInput, GatePhase},
     state::{
         HostRun, LockStage, OrderBody, OrderEntry, OrderKind, Rollout, State,
-        commands::{Action, OrderAnswered, Response, wrong},
+        commands::{ControlAction, OrderAnswered, Response, wrong},
     },
     view::View,
 };
@@ -44,7 +44,7 @@ pub fn review(
     rollout: &Rollout,
     request: &Request,
     now_ms: u64,
-) -> Result<Action, Response> {
+) -> Result<ControlAction, Response> {
     let bad = |why: String| Response::refused(Code::BadRequest, why);
     if rollout.plan.turn.is_some() {
         let id = &rollout.id;
@@ -63,7 +63,7 @@ pub fn review(
     if request.overrides.is_empty() {
         return Err(bad("it needs a reason: `--override CHECK=REASON`".to_owned()));
     }
-    let input = Input::of_rollout(state, view, rollout, Moment::After, Some(host), now_ms);
+    let input = GateInput::of_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
     let vouch = |(name, reason): (&String, &String)| {
         let Some(fact) = VouchedFact::named(name) else {
             let names = VouchedFact::ALL.map(VouchedFact::name).join(", ");
@@ -77,7 +77,7 @@ pub fn review(
         }
         // A request that is sent again finds the host at work, and its nodes perhaps down.
         let earlier = || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
-        let unseen = || broken("vouch-needs-unknown").then(String::new);
+        let unseen = || mutant_active("vouch-needs-unknown").then(String::new);
         let Some(answer) = input.unreadable(host, fact).or_else(earlier).or_else(unseen) else {
             return Err(wrong(format!(
                 "there is nothing to vouch for: `{name}` is known on `{host}`, or one of its nodes does not answer"
@@ -86,7 +86,7 @@ pub fn review(
         Ok(Vouch { fact, answer, reason: reason.clone(), by: request.by.clone() })
     };
     let vouches = request.overrides.iter().map(vouch).collect::<Result<_, _>>()?;
-    Ok(Action::Vouch { host: host.clone(), vouches, resume: request.resume })
+    Ok(ControlAction::Vouch { host: host.clone(), vouches, resume: request.resume })
 }
 
 /// Lists the unknown facts of the locked host that nobody has vouched for yet, each with what its nodes said.
@@ -98,7 +98,7 @@ pub(crate) fn open(
 ) -> Vec<(VouchedFact, String)> {
     let run = rollout.host_in_turn().filter(|_| rollout.plan.turn.is_none());
     let Some(host) = run.map(|run| &run.host) else { return Vec::new() };
-    let input = Input::of_rollout(state, view, rollout, Moment::After, Some(host), now_ms);
+    let input = GateInput::of_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
     let is_open = |fact: &VouchedFact| {
         let overridden = rollout.plan.overrides.iter().any(|it| it.gate == fact.name());
         !overridden && !input.is_vouched(host, *fact)
@@ -130,7 +130,7 @@ impl Applier<'_> {
         run.vouches.retain(|earlier| earlier.fact != vouch.fact);
         run.vouches.push(vouch.clone());
         let action = format!("vouches for `{}` on {host} ({})", vouch.fact.name(), vouch.answer);
-        self.emit_act(id, &vouch.by, Body::Operator { action, reason: vouch.reason.clone() });
+        self.emit_act(id, &vouch.by, EventBody::Operator { action, reason: vouch.reason.clone() });
         if let Some(cluster) = self.state.proofs.cluster_of(id).cloned() {
             self.void(&cluster, "an operator had to vouch for a host");
         }

@@ -2,12 +2,12 @@
 
 use grayfin_types::{
     ClusterId, Code,
-    why::Reason,
+    reason::Reason,
     windows::{Freeze, Span},
 };
 
 use crate::{
-    state::{Campaign, Fleet, MarketCalendar, Member, Rollout, State},
+    state::{Campaign, CampaignMember, Fleet, MarketCalendar, Rollout, State},
     view::View,
 };
 
@@ -39,7 +39,7 @@ pub(crate) fn held_all(campaign: &Campaign) -> Option<Reason> {
 pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
     let now = campaign.wave()?;
     let wave = (0..=now).find(|wave| campaign.too_many_failed(*wave))?;
-    let failed: Vec<(&ClusterId, &Member)> =
+    let failed: Vec<(&ClusterId, &CampaignMember)> =
         campaign.of_wave(wave).filter(|(_, member)| member.has_failed()).collect();
     let (first, member) = failed.first()?;
     let names: Vec<&str> = failed.iter().take(5).map(|(cluster, _)| cluster.as_str()).collect();
@@ -94,9 +94,14 @@ pub(crate) fn shown_by(state: &State, cluster: &ClusterId) -> String {
 }
 
 /// Says when a host may be taken down that takes so long. None where the windows of its cluster are not known yet.
-pub(crate) fn opens(state: &State, view: &View, cluster: &ClusterId, host_ms: u64) -> Option<Fit> {
+pub(crate) fn opens(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host_ms: u64,
+) -> Option<WindowFit> {
     if !state.fleet.is_bounded(cluster) {
-        return Some(Fit::Now);
+        return Some(WindowFit::Now);
     }
     let spans = view.fleet.openings.get(cluster)?.iter().map(|opening| opening.span);
     Some(fit(spans, view.fleet.wall_ms, with_margin(host_ms)))
@@ -111,7 +116,7 @@ pub(crate) fn closed(
     host_ms: u64,
 ) -> Option<(Reason, Option<u64>)> {
     let opens = opens(state, view, cluster, host_ms);
-    if opens == Some(Fit::Now) {
+    if opens == Some(WindowFit::Now) {
         return None;
     }
     let why = |evidence: String| {
@@ -136,7 +141,7 @@ pub(crate) fn closed(
         Some(freeze) => format!("freeze {} is in force: {}", freeze.id, freeze.reason),
         None => "no maintenance window is open".to_owned(),
     };
-    if let Some(Fit::From(at_ms)) = opens {
+    if let Some(WindowFit::From(at_ms)) = opens {
         let next = openings.iter().find(|opening| opening.span.from_ms == at_ms);
         let begins = next.map_or("", |opening| &opening.begins);
         return Some((
@@ -150,7 +155,7 @@ pub(crate) fn closed(
     }
     let none = format!("{closed}; none opens in the next two months");
     let calendar = needed(&state.fleet, cluster).filter(|_| freeze.is_none());
-    let Some(Known { text, remedy }) = calendar else { return Some((why(none), None)) };
+    let Some(CalendarCoverage { text, remedy }) = calendar else { return Some((why(none), None)) };
     Some((Reason { remedy, ..why(format!("{none}, and {text}")) }, None))
 }
 
@@ -158,7 +163,7 @@ pub(crate) fn closed(
 pub(crate) fn never(state: &State, cluster: &ClusterId) -> Reason {
     let few = "its maintenance windows of the next two months do not suffice";
     let (evidence, remedy) = match needed(&state.fleet, cluster) {
-        Some(Known { text, remedy }) => (format!("{few}, and {text}"), remedy),
+        Some(CalendarCoverage { text, remedy }) => (format!("{few}, and {text}"), remedy),
         None => (
             few.to_owned(),
             format!("`grayfin window next {cluster}` shows them: add some, or longer ones"),
@@ -195,9 +200,9 @@ pub(crate) fn is_postponed(reasons: &[Reason]) -> bool {
 /// Beyond what is predicted, so much of it is kept free: a fourth.
 const MARGIN_PART: u64 = 4;
 
-/// When something fits.
+/// When a duration next fits into the maintenance windows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fit {
+pub enum WindowFit {
     /// Now.
     Now,
     /// From this time on, milliseconds since 1970.
@@ -212,22 +217,22 @@ pub const fn with_margin(predicted_ms: u64) -> u64 {
 }
 
 /// Finds the first span from `now_ms` on that is long enough. Spans are in order and do not overlap.
-pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) -> Fit {
+pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) -> WindowFit {
     for span in spans {
         let from_ms = span.from_ms.max(now_ms);
         // At its very end nothing begins, however short it is.
         if from_ms < span.until_ms && from_ms.saturating_add(needs_ms) <= span.until_ms {
-            return if from_ms == now_ms { Fit::Now } else { Fit::From(from_ms) };
+            return if from_ms == now_ms { WindowFit::Now } else { WindowFit::From(from_ms) };
         }
     }
-    Fit::Never
+    WindowFit::Never
 }
 
 // ----
 // What is known of a cluster's calendar, in words.
 
-/// How far a calendar goes, or why there is none.
-struct Known {
+/// How far a trading calendar reaches, or why there is none.
+struct CalendarCoverage {
     /// What is so.
     text: String,
     /// What leads on from there.
@@ -235,28 +240,28 @@ struct Known {
 }
 
 /// Says what is known of the market's calendar that a cluster's own DolphinDB tells; none where it is to tell none.
-fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<Known> {
+fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let market = fleet.market(cluster)?;
     let Some(MarketCalendar { problem, trading_days, .. }) = fleet.market_calendar(cluster) else {
-        return Some(Known {
+        return Some(CalendarCoverage {
             text: format!("DolphinDB was not asked for calendar `{market}` yet"),
             remedy: "wait two minutes; if this stays, see that its host agents are connected and as new as the coordinators"
                 .to_owned(),
         });
     };
     Some(match (trading_days.last(), problem) {
-        (Some(day), None) => Known {
+        (Some(day), None) => CalendarCoverage {
             text: format!("calendar `{market}` of its DolphinDB ends on {day}"),
             remedy: "bring it up to date there, and `grayfin fleet apply` has it read again"
                 .to_owned(),
         },
-        (Some(day), Some(problem)) => Known {
+        (Some(day), Some(problem)) => CalendarCoverage {
             text: format!(
                 "calendar `{market}` of its DolphinDB ends on {day}, and is not told any more: {problem}"
             ),
             remedy: LISTED.to_owned(),
         },
-        (None, problem) => Known {
+        (None, problem) => CalendarCoverage {
             text: format!(
                 "its DolphinDB does not tell calendar `{market}`: {}",
                 problem.as_deref().unwrap_or("it has no days")
@@ -270,8 +275,8 @@ fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<Known> {
 pub(crate) fn calendar_words(fleet: &Fleet, cluster: &ClusterId) -> String {
     let is_well = fleet.market_calendar(cluster).is_some_and(|calendar| calendar.problem.is_none());
     match of_market(fleet, cluster) {
-        Some(Known { text, .. }) if is_well => text,
-        Some(Known { text, remedy }) => format!("{text}; {remedy}"),
+        Some(CalendarCoverage { text, .. }) if is_well => text,
+        Some(CalendarCoverage { text, remedy }) => format!("{text}; {remedy}"),
         None => String::new(),
     }
 }
@@ -280,7 +285,7 @@ pub(crate) fn calendar_words(fleet: &Fleet, cluster: &ClusterId) -> String {
 const LISTED: &str = "fix that, or list the trading days in a `[calendar]` of the settings";
 
 /// Says how far the calendar goes that a cluster's windows depend on; none where they depend on none.
-fn needed(fleet: &Fleet, cluster: &ClusterId) -> Option<Known> {
+fn needed(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let settings = fleet.settings()?;
     let declared = settings.clusters.get(cluster)?;
     let mut days = declared.windows.iter().flat_map(|window| &window.days);
@@ -290,7 +295,7 @@ fn needed(fleet: &Fleet, cluster: &ClusterId) -> Option<Known> {
     of_market(fleet, cluster).or_else(|| {
         let name = declared.calendar.as_ref()?;
         let day = settings.calendars.get(name)?.trading_days.last()?;
-        Some(Known {
+        Some(CalendarCoverage {
             text: format!("calendar `{name}` ends on {day}"),
             remedy: "add the days that follow, and `grayfin fleet apply` the settings".to_owned(),
         })

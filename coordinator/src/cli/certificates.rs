@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::cli::output::{Error, Exit, Output};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Pki {
+pub(crate) enum PkiCommand {
     /// Make a CA: `ca.pem` and `ca.key`
     Init {
         /// The new folder
@@ -29,12 +29,12 @@ pub(crate) enum Pki {
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
         #[command(subcommand)]
-        party: Party,
+        party: CertSubject,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Party {
+pub(crate) enum CertSubject {
     /// A coordinator
     Coordinator {
         /// Its number
@@ -64,20 +64,20 @@ pub(crate) enum Party {
 }
 
 /// Runs it.
-pub(crate) fn run(pki: &Pki, output: Output) -> Result<Exit, Error> {
+pub(crate) fn run(pki: &PkiCommand, output: Output) -> Result<Exit, Error> {
     let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
     match pki {
-        Pki::Init { dir } => {
+        PkiCommand::Init { dir } => {
             certificates::make_ca(dir).map_err(failed)?;
             let text = format!("made `{0}/ca.pem` and `{0}/ca.key`\n", dir.display());
             output.either(&json!({ "dir": dir }), || text)?;
             output.note("Keep ca.key secret, and not on the hosts: with it, anybody can act as an operator.");
         }
-        Pki::Issue { dir, out, days, party } => {
+        PkiCommand::Issue { dir, out, days, party } => {
             let identity = identity(party)?;
             let life = Duration::from_secs(u64::from(*days) * 24 * 60 * 60);
             let clusters = clusters(party);
-            let terms = certificates::Terms { identity: &identity, clusters: &clusters, life };
+            let terms = certificates::CertParams { identity: &identity, clusters: &clusters, life };
             certificates::issue_as(dir, &terms, out).map_err(failed)?;
             let text = format!("made `{0}.pem` and `{0}.key` for {identity}\n", out.display());
             output.either(&json!({ "identity": identity.to_string(), "out": out }), || text)?;
@@ -86,14 +86,16 @@ pub(crate) fn run(pki: &Pki, output: Output) -> Result<Exit, Error> {
     Ok(Exit::Done)
 }
 
-fn clusters(party: &Party) -> Vec<String> {
+fn clusters(party: &CertSubject) -> Vec<String> {
     match party {
-        Party::Agent { clusters, .. } => clusters.iter().map(ToString::to_string).collect(),
-        Party::Coordinator { .. } | Party::Operator { .. } | Party::Viewer { .. } => Vec::new(),
+        CertSubject::Agent { clusters, .. } => clusters.iter().map(ToString::to_string).collect(),
+        CertSubject::Coordinator { .. }
+        | CertSubject::Operator { .. }
+        | CertSubject::Viewer { .. } => Vec::new(),
     }
 }
 
-fn identity(party: &Party) -> Result<Identity, Error> {
+fn identity(party: &CertSubject) -> Result<Identity, Error> {
     let named = |name: &str| {
         let fine = !name.is_empty()
             && name.len() <= grayfin_types::ids::MAX_ID_BYTES
@@ -107,12 +109,12 @@ fn identity(party: &Party) -> Result<Identity, Error> {
         }
     };
     Ok(match party {
-        Party::Coordinator { id } => Identity::Coordinator(*id),
-        Party::Agent { host, generation, .. } => {
+        CertSubject::Coordinator { id } => Identity::Coordinator(*id),
+        CertSubject::Agent { host, generation, .. } => {
             Identity::HostAgent { host: host.clone(), generation: Generation(*generation) }
         }
-        Party::Operator { name } => Identity::Operator(named(name)?),
-        Party::Viewer { name } => Identity::Viewer(named(name)?),
+        CertSubject::Operator { name } => Identity::Operator(named(name)?),
+        CertSubject::Viewer { name } => Identity::Viewer(named(name)?),
     })
 }
 
@@ -128,28 +130,31 @@ mod tests {
     fn a_ca_is_made_once_and_issues_certificates_with_identities() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().join("pki");
-        assert_eq!(run(&Pki::Init { dir: dir.clone() }, quiet()), Ok(Exit::Done));
-        assert_eq!(run(&Pki::Init { dir: dir.clone() }, quiet()).unwrap_err().exit, Exit::Refused);
+        assert_eq!(run(&PkiCommand::Init { dir: dir.clone() }, quiet()), Ok(Exit::Done));
+        assert_eq!(
+            run(&PkiCommand::Init { dir: dir.clone() }, quiet()).unwrap_err().exit,
+            Exit::Refused
+        );
         let out = dir.join("host43");
         let clusters = vec!["trade".parse().unwrap()];
-        let party = Party::Agent { host: "host43".parse().unwrap(), generation: 2, clusters };
-        let issue = Pki::Issue { dir: dir.clone(), out: out.clone(), days: 30, party };
+        let party = CertSubject::Agent { host: "host43".parse().unwrap(), generation: 2, clusters };
+        let issue = PkiCommand::Issue { dir: dir.clone(), out: out.clone(), days: 30, party };
         run(&issue, quiet()).unwrap();
-        let files = grayfin_proto::certificate_files::Files {
+        let files = grayfin_proto::certificate_files::TlsFiles {
             ca: dir.join("ca.pem"),
             cert: out.with_extension("pem"),
             key: out.with_extension("key"),
         };
         assert_eq!(files.own_identity().unwrap().to_string(), "urn:grayfin:agent:host43:2");
         let lifetime = files.lifetime().unwrap();
-        let now_ms = grayfin_proto::running::system_ms();
+        let now_ms = grayfin_proto::clock::system_ms();
         assert_eq!((lifetime.days_left(now_ms), lifetime.is_late(now_ms)), (29, false));
     }
 
     #[test]
     fn a_name_that_would_change_the_identity_is_refused() {
         for bad in ["", "a:b", "a b", &"x".repeat(200)] {
-            let party = Party::Operator { name: bad.to_owned() };
+            let party = CertSubject::Operator { name: bad.to_owned() };
             assert_eq!(identity(&party).unwrap_err().exit, Exit::Usage, "{bad}");
         }
     }

@@ -18,11 +18,11 @@ use std::{
 use clap::Args;
 use grayfin_proto::{
     MESSAGE_MAX,
-    calling::{self, Caller, Trouble, Why},
-    certificate_files::{self, Misfit, Revoked},
+    certificate_files::{self, CertMismatch, RevocationFile},
     certificates::Identity,
+    client::{self, CertRejection, ConnectError, Connector},
+    clock::system_ms,
     documents,
-    running::system_ms,
     service::Service,
     v1::{
         Document, Empty, Greeting, admission_client::AdmissionClient,
@@ -36,14 +36,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status, transport::Channel};
 
 use crate::{
-    calls::{CODE, LEADER, STALE},
+    auth::{CODE, LEADER, STALE},
     cli::output::{Error, Exit, Output},
     raft::sha256_hex,
 };
 
 /// What every command needs that talks to coordinators.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Common {
+pub(crate) struct ConnectionArgs {
     /// Addresses of the coordinators, `host:port`, separated by commas
     #[arg(long, global = true, env = "GRAYFIN_COORDINATORS", value_delimiter = ',')]
     pub(crate) coordinators: Vec<String>,
@@ -105,16 +105,16 @@ pub(crate) type Operator = OperatorClient<Channel>;
 /// The coordinators, as the command line names them.
 #[derive(Debug)]
 pub(crate) struct Client {
-    files: certificate_files::Files,
+    files: certificate_files::TlsFiles,
     /// What they had when the command began: a view that runs for hours does not change its mind with them.
-    caller: Caller,
+    caller: Connector,
     own: Identity,
     addresses: Vec<String>,
     /// What coordinators told of each other.
     learned: Mutex<Vec<String>>,
     /// Who answered last, or was named as the leader.
     preferred: Mutex<String>,
-    revoked: Option<Revoked>,
+    revoked: Option<RevocationFile>,
     /// Somebody has answered: addresses and certificate are right, and what goes wrong now may pass.
     worked: AtomicBool,
     /// Something is drawn on the terminal that a note would shift.
@@ -131,14 +131,14 @@ enum Attempt<T> {
     /// Another coordinator leads; perhaps it is known where.
     Elsewhere(Option<String>),
     /// No answer: the outcome is unknown, and may be asked for again.
-    Lost(Loss),
+    Lost(NoResponse),
     /// An answer that stays the same.
     Refused(Error),
 }
 
-/// Why there was no answer.
+/// Why no coordinator responded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Loss {
+struct NoResponse {
     why: String,
     /// Waiting does not help.
     lasts: bool,
@@ -149,13 +149,13 @@ struct Loss {
 
 impl Client {
     /// Checks what the command line, the environment and the caller's own folder say.
-    pub(crate) fn new(common: &Common) -> Result<Self, Error> {
-        Self::with(Access::of(common)?, Output::new(common.json, common.quiet))
+    pub(crate) fn new(common: &ConnectionArgs) -> Result<Self, Error> {
+        Self::with(ClientConfig::of(common)?, Output::new(common.json, common.quiet))
     }
 
     /// The same for an access that is known.
-    pub(crate) fn with(access: Access, output: Output) -> Result<Self, Error> {
-        let Access { addresses, files } = access;
+    pub(crate) fn with(access: ClientConfig, output: Output) -> Result<Self, Error> {
+        let ClientConfig { addresses, files } = access;
         files.check().map_err(|e| misfit(&e))?;
         let own = files.own_identity().map_err(|e| {
             Error::from_chain(Exit::Usage, &e).hint("`grayfin pki issue` makes one")
@@ -210,7 +210,7 @@ impl Client {
     ) -> Result<T, Error> {
         let began = Instant::now();
         let ends = began + PATIENCE.max(limit);
-        let mut lost: Vec<(String, Loss)> = Vec::new();
+        let mut lost: Vec<(String, NoResponse)> = Vec::new();
         // Whoever reads this in a log learns it from the error.
         let mut told = !self.output.can_ask();
         loop {
@@ -230,7 +230,8 @@ impl Client {
                     Attempt::Refused(error) => return Err(error),
                     Attempt::Elsewhere(leader) => {
                         self.worked.store(true, Ordering::Relaxed);
-                        let loss = Loss::passing(&address, &format!("`{address}` does not lead"));
+                        let loss =
+                            NoResponse::passing(&address, &format!("`{address}` does not lead"));
                         lost.push((address, loss));
                         if let Some(leader) = leader
                             && !lost.iter().any(|(tried, _)| *tried == leader)
@@ -281,7 +282,7 @@ impl Client {
         let channel = self.channel(address).map_err(|e| e.message)?;
         let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
         match timeout(GREETING_MAX, asked).await {
-            Ok(answer) => answer.map(Response::into_inner).map_err(|status| chain(&status)),
+            Ok(answer) => answer.map(Response::into_inner).map_err(|status| status_chain(&status)),
             Err(_) => Err(format!("`{address}` does not answer")),
         }
     }
@@ -291,7 +292,10 @@ impl Client {
         let Ok(channel) = self.channel(address) else { return false };
         let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
         let Ok(Err(status)) = timeout(GREETING_MAX, asked).await else { return false };
-        matches!(Trouble::find(&status), Some(Trouble::Refused { why: Why::Revoked, .. }))
+        matches!(
+            ConnectError::find(&status),
+            Some(ConnectError::Refused { why: CertRejection::Revoked, .. })
+        )
     }
 
     /// Returns the coordinators to try, the preferred one first.
@@ -323,7 +327,7 @@ impl Client {
 
     /// Makes a channel to one coordinator.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, Error> {
-        let revoked = self.revoked.as_ref().map(Revoked::names).transpose();
+        let revoked = self.revoked.as_ref().map(RevocationFile::names).transpose();
         let revoked = revoked.map_err(|e| Error::from_chain(Exit::Usage, &e))?;
         let channel = self.caller.channel_without(address, revoked.unwrap_or_default());
         channel.map_err(|e| Error::from_chain(Exit::Usage, &e))
@@ -354,7 +358,7 @@ impl Client {
             Err(error) => return Attempt::Refused(error),
         };
         match timeout(limit, call(channel)).await {
-            Err(_) => Attempt::Lost(Loss::passing(
+            Err(_) => Attempt::Lost(NoResponse::passing(
                 address,
                 &format!("no answer in {} s", limit.as_secs()),
             )),
@@ -379,24 +383,28 @@ pub(crate) fn operator(channel: Channel) -> Operator {
 
 /// Sorts a status that is no answer.
 fn evaluate<T>(address: &str, status: &Status) -> Attempt<T> {
-    if let Some(trouble) = Trouble::find(status) {
-        return Attempt::Lost(Loss::of(trouble));
+    if let Some(trouble) = ConnectError::find(status) {
+        return Attempt::Lost(NoResponse::of(trouble));
     }
     match code_of(status) {
         Some(Code::NotLeader) => {
             let leader = status.metadata().get(LEADER).and_then(|v| v.to_str().ok());
             Attempt::Elsewhere(leader.map(str::to_owned))
         }
-        Some(Code::NoQuorum) => Attempt::Lost(Loss::passing(address, &words(status))),
-        Some(code) => Attempt::Refused(Error::refused(code, words(status))),
+        Some(Code::NoQuorum) => {
+            Attempt::Lost(NoResponse::passing(address, &describe_status(status)))
+        }
+        Some(code) => Attempt::Refused(Error::refused(code, describe_status(status))),
         None => match status.code() {
             tonic::Code::Unavailable
             | tonic::Code::Unknown
             | tonic::Code::Cancelled
             | tonic::Code::DeadlineExceeded
-            | tonic::Code::Aborted => Attempt::Lost(Loss::passing(address, &chain(status))),
+            | tonic::Code::Aborted => {
+                Attempt::Lost(NoResponse::passing(address, &status_chain(status)))
+            }
             tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => {
-                Attempt::Refused(Error::refused(Code::NotAllowed, words(status)))
+                Attempt::Refused(Error::refused(Code::NotAllowed, describe_status(status)))
             }
             tonic::Code::Ok
             | tonic::Code::InvalidArgument
@@ -408,7 +416,7 @@ fn evaluate<T>(address: &str, status: &Status) -> Attempt<T> {
             | tonic::Code::Unimplemented
             | tonic::Code::Internal
             | tonic::Code::DataLoss => {
-                Attempt::Refused(Error::refused(Code::Internal, words(status)))
+                Attempt::Refused(Error::refused(Code::Internal, describe_status(status)))
             }
         },
     }
@@ -420,7 +428,7 @@ pub(crate) fn code_of(status: &Status) -> Option<Code> {
 }
 
 /// Returns a status's words without the code in front, which is printed anyway.
-fn words(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     let text = status.message();
     match text.split_once(": ") {
         Some((code, rest)) if Code::from_text(code).is_some() => rest.to_owned(),
@@ -429,8 +437,8 @@ fn words(status: &Status) -> String {
 }
 
 /// Returns a status's words with their causes: a refused connection hides behind "transport error".
-pub(crate) fn chain(status: &Status) -> String {
-    if let Some(trouble) = Trouble::find(status) {
+pub(crate) fn status_chain(status: &Status) -> String {
+    if let Some(trouble) = ConnectError::find(status) {
         return trouble.to_string();
     }
     let mut text = status.message().to_owned();
@@ -452,50 +460,53 @@ pub(crate) fn named(address: &str, why: &str) -> String {
     if why.contains(&name) { why.to_owned() } else { format!("{name}: {why}") }
 }
 
-impl Loss {
+impl NoResponse {
     fn passing(address: &str, why: &str) -> Self {
         Self { why: named(address, why), lasts: false, refused: false, hint: None }
     }
 
-    fn of(trouble: &Trouble) -> Self {
+    fn of(trouble: &ConnectError) -> Self {
         let hint = match trouble {
-            Trouble::Nameless { .. } | Trouble::Other { .. } => {
+            ConnectError::Nameless { .. } | ConnectError::Other { .. } => {
                 Some("check the address in `GRAYFIN_COORDINATORS` or `~/.config/grayfin`")
             }
-            Trouble::OtherCa { .. } => Some("check that `GRAYFIN_CA` names the right file"),
-            Trouble::Refused { why: Why::Ended(_), .. } => Some(RENEW),
-            Trouble::Refused { why: Why::Revoked | Why::OtherCa | Why::Unsaid, .. } => {
-                Some("ask the administrator of Grayfin for a new certificate")
-            }
-            Trouble::Silent { .. }
-            | Trouble::CoordinatorEnded { .. }
-            | Trouble::Revoked { .. }
-            | Trouble::Closed { .. } => None,
+            ConnectError::OtherCa { .. } => Some("check that `GRAYFIN_CA` names the right file"),
+            ConnectError::Refused { why: CertRejection::Ended(_), .. } => Some(RENEW),
+            ConnectError::Refused {
+                why: CertRejection::Revoked | CertRejection::OtherCa | CertRejection::Unsaid,
+                ..
+            } => Some("ask the administrator of Grayfin for a new certificate"),
+            ConnectError::Silent { .. }
+            | ConnectError::CoordinatorEnded { .. }
+            | ConnectError::Revoked { .. }
+            | ConnectError::Closed { .. } => None,
         };
         let lasts = trouble.lasts();
-        let refused = lasts && matches!(trouble, Trouble::Refused { .. });
+        let refused = lasts && matches!(trouble, ConnectError::Refused { .. });
         Self { why: trouble.to_string(), lasts, refused, hint }
     }
 }
 
-fn misfit(misfit: &Misfit) -> Error {
+fn misfit(misfit: &CertMismatch) -> Error {
     let error = Error::from_chain(Exit::Usage, misfit);
     match misfit {
-        Misfit::Files(_) => error.hint("`grayfin pki issue` makes certificate and key"),
-        Misfit::KeyAsCertificate(_) | Misfit::CertificateAsKey(_) | Misfit::OtherKey { .. } => {
+        CertMismatch::Files(_) => error.hint("`grayfin pki issue` makes certificate and key"),
+        CertMismatch::KeyAsCertificate(_)
+        | CertMismatch::CertificateAsKey(_)
+        | CertMismatch::OtherKey { .. } => {
             error.hint("`GRAYFIN_CERT` and `GRAYFIN_KEY` must name two files that belong together")
         }
-        Misfit::OtherCa { .. } => error,
+        CertMismatch::OtherCa { .. } => error,
     }
 }
 
-fn unreachable(lost: &[(String, Loss)]) -> Error {
+fn unreachable(lost: &[(String, NoResponse)]) -> Error {
     // One that is the matter by itself is what is wrong.
     let only = match lost {
         [(_, only)] if only.lasts => Some(only),
         _ => lost.iter().map(|(_, loss)| loss).find(|loss| loss.refused),
     };
-    if let Some(Loss { why, hint, .. }) = only {
+    if let Some(NoResponse { why, hint, .. }) = only {
         let error = Error::refused(Code::Unreachable, why);
         return match hint {
             Some(hint) => error.hint(*hint),
@@ -535,32 +546,32 @@ pub(crate) fn start() -> String {
 /// The name of the file in the caller's folder.
 const FILE: &str = "access.toml";
 
-/// What a command needs.
+/// Coordinator addresses and TLS files of the command line.
 #[derive(Debug, Clone)]
-pub(crate) struct Access {
+pub(crate) struct ClientConfig {
     /// Where the coordinators are; never empty.
     pub(crate) addresses: Vec<String>,
     /// Certificate files.
-    pub(crate) files: certificate_files::Files,
+    pub(crate) files: certificate_files::TlsFiles,
 }
 
-/// What the file says. Relative paths start at its folder.
+/// The client's configuration file. Relative paths start at its folder.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Kept {
+struct ClientConfigFile {
     coordinators: Vec<String>,
     ca: PathBuf,
     cert: PathBuf,
     key: PathBuf,
 }
 
-impl Access {
+impl ClientConfig {
     /// Puts together what is given and what is kept; what is given counts.
-    pub(crate) fn of(common: &Common) -> Result<Self, Error> {
+    pub(crate) fn of(common: &ConnectionArgs) -> Result<Self, Error> {
         let kept = Self::kept(common)?;
         let given: Vec<&str> =
             common.coordinators.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
-        let named = given.into_iter().map(calling::read_address).collect::<Result<Vec<_>, _>>();
+        let named = given.into_iter().map(client::read_address).collect::<Result<Vec<_>, _>>();
         let named = named.map_err(|e| Error::usage(e.to_string()))?;
         let addresses = if named.is_empty() {
             kept.as_ref().map(|it| it.addresses.clone()).unwrap_or_default()
@@ -580,7 +591,7 @@ impl Access {
 
     /// Reads what is kept in the folder that is named, or else in the caller's own, or in that of whoever typed `sudo`;
     /// none if there is nothing.
-    fn kept(common: &Common) -> Result<Option<Self>, Error> {
+    fn kept(common: &ConnectionArgs) -> Result<Option<Self>, Error> {
         if let Some(folder) = common.access.as_ref().filter(|it| !it.as_os_str().is_empty()) {
             let none = || {
                 Error::usage(format!("there is no access in `{}`", folder.display()))
@@ -588,7 +599,7 @@ impl Access {
             };
             return Self::read(folder)?.map(Some).ok_or_else(none);
         }
-        for person in [Person::who_asks(), Person::current()] {
+        for person in [UnixAccount::who_asks(), UnixAccount::current()] {
             if let Some(kept) = Self::read(&person.folder())? {
                 return Ok(Some(kept));
             }
@@ -609,8 +620,8 @@ impl Access {
             }
         };
         let bad = |why: &str| Error::usage(format!("`{}`: {why}", file.display()));
-        let kept: Kept = toml::from_str(&text).map_err(|e| bad(e.message()))?;
-        let files = certificate_files::Files {
+        let kept: ClientConfigFile = toml::from_str(&text).map_err(|e| bad(e.message()))?;
+        let files = certificate_files::TlsFiles {
             ca: folder.join(kept.ca),
             cert: folder.join(kept.cert),
             key: folder.join(kept.key),
@@ -640,7 +651,7 @@ impl Access {
 
     /// Writes certificate, key and addresses into a folder, for this person.
     pub(crate) fn keep(
-        person: &Person,
+        person: &UnixAccount,
         folder: &Path,
         coordinators: &[String],
         (ca, cert, key): (&str, &str, &str),
@@ -650,7 +661,7 @@ impl Access {
             fs::DirBuilder::new().mode(0o700).create(made)?;
             person.own(made)?;
         }
-        let kept = Kept {
+        let kept = ClientConfigFile {
             coordinators: coordinators.to_vec(),
             ca: "ca.pem".into(),
             cert: "operator.pem".into(),
@@ -667,7 +678,7 @@ impl Access {
             person.own(&file)?;
         }
         let file = |name: &str| folder.join(name);
-        let files = certificate_files::Files {
+        let files = certificate_files::TlsFiles {
             ca: file("ca.pem"),
             cert: file("operator.pem"),
             key: file("operator.key"),
@@ -677,17 +688,17 @@ impl Access {
 }
 
 /// The certificate files alone, for what is done to the files of a coordinator.
-pub(crate) fn certificates(common: &Common) -> Result<certificate_files::Files, Error> {
-    let (kept, mut missing) = (Access::kept(common)?, Vec::new());
+pub(crate) fn certificates(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
+    let (kept, mut missing) = (ClientConfig::kept(common)?, Vec::new());
     let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
     files.ok_or_else(|| not_set_up(&missing))
 }
 
 fn files(
-    common: &Common,
-    kept: Option<&certificate_files::Files>,
+    common: &ConnectionArgs,
+    kept: Option<&certificate_files::TlsFiles>,
     missing: &mut Vec<&'static str>,
-) -> Option<certificate_files::Files> {
+) -> Option<certificate_files::TlsFiles> {
     let mut one = |given: &Option<PathBuf>, kept: Option<&PathBuf>, name: &'static str| {
         let found = given.clone().or_else(|| kept.cloned());
         if found.is_none() {
@@ -700,7 +711,7 @@ fn files(
     let own = kept.filter(|_| common.cert.is_none() && common.key.is_none());
     let cert = one(&common.cert, own.map(|it| &it.cert), "GRAYFIN_CERT");
     let key = one(&common.key, own.map(|it| &it.key), "GRAYFIN_KEY");
-    Some(certificate_files::Files { ca: ca?, cert: cert?, key: key? })
+    Some(certificate_files::TlsFiles { ca: ca?, cert: cert?, key: key? })
 }
 
 fn not_set_up(missing: &[&str]) -> Error {
@@ -740,11 +751,11 @@ const GOOD_FOR: Duration = Duration::from_secs(86_400);
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// Finds what is known of the group with this CA; nothing for an account without a home.
-fn load(ca: &Path) -> Option<Revoked> {
+fn load(ca: &Path) -> Option<RevocationFile> {
     let home = || own_home().map(|home| home.join(".local/state"));
     let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
     let group = sha256_hex(&fs::read(ca).ok()?);
-    Some(Revoked::new(state.join("grayfin").join(format!("revoked-{group}"))))
+    Some(RevocationFile::new(state.join("grayfin").join(format!("revoked-{group}"))))
 }
 
 /// Returns the caller's home. `sudo` may leave root with somebody else's, who could not read what root writes there.
@@ -752,13 +763,13 @@ fn own_home() -> Option<PathBuf> {
     let home = env::var_os("HOME").map(PathBuf::from)?;
     let owner = fs::metadata(&home).map_or(0, |it| it.uid());
     if owner != 0 && rustix::process::geteuid().is_root() {
-        return Person::find("0").map(|root| root.home);
+        return UnixAccount::find("0").map(|root| root.home);
     }
     Some(home)
 }
 
 /// Asks for news, once a day. If that fails it is tried after the next command.
-async fn refresh(client: &Client, revoked: &Revoked) {
+async fn refresh(client: &Client, revoked: &RevocationFile) {
     let asked = fs::metadata(revoked.file()).and_then(|it| it.modified());
     if asked.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
         return;
@@ -772,7 +783,7 @@ async fn refresh(client: &Client, revoked: &Revoked) {
     }
 }
 
-fn remember(revoked: &Revoked, told: &[String]) -> io::Result<()> {
+fn remember(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
     if let Some(folder) = revoked.file().parent() {
         fs::create_dir_all(folder)?;
     }
@@ -784,16 +795,15 @@ fn remember(revoked: &Revoked, told: &[String]) -> io::Result<()> {
 // ----
 // Accounts of this machine: whoever typed the command, and the one that a service runs as.
 
-/// An account.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Person {
+pub(crate) struct UnixAccount {
     pub(crate) name: String,
     uid: u32,
     gid: u32,
     home: PathBuf,
 }
 
-impl Person {
+impl UnixAccount {
     /// Finds an account by its name or number, wherever the machine has its accounts from.
     pub(crate) fn find(name: &str) -> Option<Self> {
         let asked = Command::new("getent").args(["passwd", name]).stdin(Stdio::null()).output();

@@ -14,11 +14,11 @@ use serde_json::json;
 
 use crate::{
     cli::{
-        client::{Client, chain, named, new_id, operator, start},
-        lost_state::Recover,
+        client::{Client, named, new_id, operator, start, status_chain},
+        lost_state::RecoveryArgs,
         output::{Error, Exit, Output, accepted},
         show::READ_MAX,
-        text::{Row, Text, Tone, clock},
+        text::{TableRow, Text, Tone, clock},
     },
     raft::is_restored,
 };
@@ -27,7 +27,7 @@ use crate::{
 const CHANGE_MAX: Duration = Duration::from_secs(95);
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Coordinator {
+pub(crate) enum CoordinatorCommand {
     /// List the coordinators, and which one leads
     List,
     /// Show which coordinators answer, how far each is behind, and what was changed in the group
@@ -39,36 +39,36 @@ pub(crate) enum Coordinator {
         /// Where it listens, `host:port`
         address: String,
         #[command(flatten)]
-        asked: Asked,
+        asked: GroupChangeArgs,
     },
     /// Remove a coordinator. It cannot come back under its number
     Remove {
         /// Its number
         id: u64,
         #[command(flatten)]
-        asked: Asked,
+        asked: GroupChangeArgs,
     },
     /// Copy the restored state to the coordinators that lack it. Each saves its own state first
     Repair,
     /// Go on with one coordinator when the majority does not come back. Run it on its machine, while
     /// the coordinator is stopped. You sign this, and host agents check your signature
-    ForceRecover(Recover),
+    ForceRecover(RecoveryArgs),
     /// Let another coordinator lead, for example before you restart the leader's machine
     TransferLead {
         #[command(flatten)]
-        asked: Asked,
+        asked: GroupChangeArgs,
     },
     /// Revoke a certificate; its open connections end
     Revoke {
         /// The certificate file, or its serial number
         certificate: String,
         #[command(flatten)]
-        asked: Asked,
+        asked: GroupChangeArgs,
     },
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Asked {
+pub(crate) struct GroupChangeArgs {
     /// The reason, which is recorded
     #[arg(long, default_value = "")]
     pub(crate) reason: String,
@@ -80,28 +80,28 @@ pub(crate) struct Asked {
 /// Runs a verb.
 pub(crate) async fn run(
     client: &Client,
-    verb: &Coordinator,
+    verb: &CoordinatorCommand,
     output: Output,
 ) -> Result<Exit, Error> {
     let mut request = CoordinatorsRequest::default();
     let (action, asked) = match verb {
-        Coordinator::List => return list(client, output).await,
-        Coordinator::Status => return status(client, output).await,
-        Coordinator::Repair => return repair(client, output).await,
-        Coordinator::ForceRecover(_) => {
+        CoordinatorCommand::List => return list(client, output).await,
+        CoordinatorCommand::Status => return status(client, output).await,
+        CoordinatorCommand::Repair => return repair(client, output).await,
+        CoordinatorCommand::ForceRecover(_) => {
             return Err(Error::usage("this command changes the files of a stopped coordinator"));
         }
-        Coordinator::Add { id, address, asked } => {
+        CoordinatorCommand::Add { id, address, asked } => {
             request.id = *id;
             request.address.clone_from(address);
             (CoordinatorsAction::Add, asked)
         }
-        Coordinator::Remove { id, asked } => {
+        CoordinatorCommand::Remove { id, asked } => {
             request.id = *id;
             (CoordinatorsAction::Remove, asked)
         }
-        Coordinator::TransferLead { asked } => (CoordinatorsAction::TransferLead, asked),
-        Coordinator::Revoke { certificate, asked } => {
+        CoordinatorCommand::TransferLead { asked } => (CoordinatorsAction::TransferLead, asked),
+        CoordinatorCommand::Revoke { certificate, asked } => {
             (request.certificate, request.holder) = meant(certificate)?;
             (CoordinatorsAction::Revoke, asked)
         }
@@ -218,7 +218,7 @@ async fn best(client: &Client) -> Result<(CoordinatorsAnswer, Vec<(String, Strin
                     best = Some(answer);
                 }
             }
-            Ok(Err(status)) => silent.push((address, chain(&status))),
+            Ok(Err(status)) => silent.push((address, status_chain(&status))),
             Err(_) => silent.push((address, "no answer in time".to_owned())),
         }
     }
@@ -279,10 +279,10 @@ fn role(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
 
 /// Lists the coordinators, and below them who gave no answer to this program, and why.
 fn draw_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: usize) -> Text {
-    let mut rows = vec![Row::new(Tone::Title, ["ID", "ADDRESS", "ROLE"])];
+    let mut rows = vec![TableRow::new(Tone::Title, ["ID", "ADDRESS", "ROLE"])];
     for one in &answer.coordinators {
         let cells: [&str; 3] = [&one.id.to_string(), &one.address, role(answer, one)];
-        rows.push(Row::new(Tone::Plain, cells));
+        rows.push(TableRow::new(Tone::Plain, cells));
     }
     let mut out = Text::default();
     out.table(&rows, 2, width);
@@ -298,13 +298,13 @@ fn draw_status(
     zone: &TimeZone,
     width: usize,
 ) -> Text {
-    let mut rows = vec![Row::new(Tone::Title, ["ID", "ADDRESS", "ROLE", "BEHIND", "ANSWERS"])];
+    let mut rows = vec![TableRow::new(Tone::Title, ["ID", "ADDRESS", "ROLE", "BEHIND", "ANSWERS"])];
     for one in &answer.coordinators {
         let reached = if one.reached { "yes" } else { &one.why };
         let behind = if answer.confirmed { one.behind.to_string() } else { "unknown".to_owned() };
         let cells: [&str; 5] =
             [&one.id.to_string(), &one.address, role(answer, one), &behind, reached];
-        rows.push(Row::new(Tone::Plain, cells));
+        rows.push(TableRow::new(Tone::Plain, cells));
     }
     let mut out = Text::default();
     out.table(&rows, 4, width);

@@ -18,40 +18,46 @@ use tokio::time::sleep;
 
 use crate::cli::{
     client::{Client, new_id},
-    fleet_drawn::{self as plans, self as reports, self as view, Frame},
+    fleet_view::{self as plans, self as reports, self as view, FleetLayout},
     output::{Error, Exit, Output, accepted, version},
-    plan::{How, TermArgs, proven_on},
+    plan::{RolloutOptionArgs, StartArgs, proven_on},
     rollout::CONTROL_MAX,
     show::READ_MAX,
-    text::{Size, Text, clock},
-    watch::{self, SILENCE, Subject, interrupted},
+    text::{TerminalSize, Text, clock},
+    watch::{self, SILENCE, WatchTarget, interrupted},
     windows::{self, service},
 };
-use crate::narrate::cluster_word;
+use crate::event_text::cluster_word;
 
 // ----
 // `fleet`, `freeze` and `window`: many clusters, upgraded in waves and within their windows.
 
 /// Runs a verb of `fleet`.
-pub(crate) async fn run(client: &Client, verb: &Fleet, output: Output) -> Result<Exit, Error> {
+pub(crate) async fn run(
+    client: &Client,
+    verb: &FleetCommand,
+    output: Output,
+) -> Result<Exit, Error> {
     match verb {
-        Fleet::Apply { file } => windows::apply(client, file, output).await,
-        Fleet::Show => windows::show(client, output).await,
-        Fleet::Plan(asked) => plan(client, asked, output).await,
-        Fleet::Start { asked, how } => start(client, asked, how, output).await,
-        Fleet::Status(which) => status(client, which, output).await,
-        Fleet::Report(which) => report(client, which, output).await,
-        Fleet::Watch(which) => watch(client, which.id.as_ref(), output).await,
-        Fleet::Pause(act) => steer(client, CampaignAction::Pause, None, act, output).await,
-        Fleet::Resume(act) => steer(client, CampaignAction::Resume, None, act, output).await,
-        Fleet::Approve(act) => steer(client, CampaignAction::Approve, None, act, output).await,
-        Fleet::Skip { cluster, act } => {
+        FleetCommand::Apply { file } => windows::apply(client, file, output).await,
+        FleetCommand::Show => windows::show(client, output).await,
+        FleetCommand::Plan(asked) => plan(client, asked, output).await,
+        FleetCommand::Start { asked, how } => start(client, asked, how, output).await,
+        FleetCommand::Status(which) => status(client, which, output).await,
+        FleetCommand::Report(which) => report(client, which, output).await,
+        FleetCommand::Watch(which) => watch(client, which.id.as_ref(), output).await,
+        FleetCommand::Pause(act) => steer(client, CampaignAction::Pause, None, act, output).await,
+        FleetCommand::Resume(act) => steer(client, CampaignAction::Resume, None, act, output).await,
+        FleetCommand::Approve(act) => {
+            steer(client, CampaignAction::Approve, None, act, output).await
+        }
+        FleetCommand::Skip { cluster, act } => {
             steer(client, CampaignAction::Skip, Some(cluster), act, output).await
         }
-        Fleet::Retry { cluster, act } => {
+        FleetCommand::Retry { cluster, act } => {
             steer(client, CampaignAction::Retry, Some(cluster), act, output).await
         }
-        Fleet::Stop(act) => steer(client, CampaignAction::Stop, None, act, output).await,
+        FleetCommand::Stop(act) => steer(client, CampaignAction::Stop, None, act, output).await,
     }
 }
 
@@ -59,7 +65,7 @@ pub(crate) async fn run(client: &Client, verb: &Fleet, output: Output) -> Result
 // Options of `fleet`, `freeze` and `window`.
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Fleet {
+pub(crate) enum FleetCommand {
     /// Set labels, maintenance windows, calendars and strategies from one file. It replaces what was applied
     /// before
     Apply {
@@ -71,53 +77,53 @@ pub(crate) enum Fleet {
     Show,
     /// Show what a campaign would do, wave by wave; changes nothing
     #[command(after_help = "Exit codes: 0 a campaign can start; 1 something must be fixed first.")]
-    Plan(Asked),
+    Plan(FleetPlanArgs),
     /// Show the plan, ask you, then start
     Start {
         #[command(flatten)]
-        asked: Asked,
+        asked: FleetPlanArgs,
         #[command(flatten)]
-        how: How,
+        how: StartArgs,
     },
     /// Show how far each wave is, and why it waits
-    Status(Which),
+    Status(CampaignArg),
     /// Watch until it ends or halts. CTRL-C ends only the view
-    Watch(Which),
+    Watch(CampaignArg),
     /// Show how long each cluster took, how long was planned, and who did what
-    Report(Which),
+    Report(CampaignArg),
     /// Finish the hosts that are being upgraded, then pause in every cluster
-    Pause(Act),
+    Pause(FleetActionArgs),
     /// Go on after a pause, or after a halt when the cause is fixed
-    Resume(Act),
+    Resume(FleetActionArgs),
     /// Approve the wave that waits for your approval
-    Approve(Act),
+    Approve(FleetActionArgs),
     /// Leave a cluster out
     Skip {
         /// The cluster
         cluster: ClusterId,
         #[command(flatten)]
-        act: Act,
+        act: FleetActionArgs,
     },
     /// Try a cluster again that failed, halted or was left out
     Retry {
         /// The cluster
         cluster: ClusterId,
         #[command(flatten)]
-        act: Act,
+        act: FleetActionArgs,
     },
     /// End the campaign; a host that is being upgraded is finished first
-    Stop(Act),
+    Stop(FleetActionArgs),
 }
 
 /// Which campaign is looked at.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Which {
+pub(crate) struct CampaignArg {
     /// The campaign; the newest if none is named
     id: Option<CampaignId>,
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Act {
+pub(crate) struct FleetActionArgs {
     /// The reason, for the campaign's report
     #[arg(long, default_value = "")]
     reason: String,
@@ -125,7 +131,7 @@ pub(crate) struct Act {
 
 /// What is asked for when planning or starting.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Asked {
+pub(crate) struct FleetPlanArgs {
     /// The new version, e.g. `2.00.8.12`
     #[arg(long, value_name = "VERSION", value_parser = version)]
     to: String,
@@ -133,10 +139,10 @@ pub(crate) struct Asked {
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     strategy: String,
     #[command(flatten)]
-    terms: TermArgs,
+    terms: RolloutOptionArgs,
 }
 
-impl Asked {
+impl FleetPlanArgs {
     /// Makes the request.
     fn request(&self) -> FleetRequest {
         FleetRequest {
@@ -154,16 +160,20 @@ impl Asked {
 const PLAN_MAX: Duration = Duration::from_mins(15);
 
 /// `fleet plan`.
-async fn plan(client: &Client, asked: &Asked, output: Output) -> Result<Exit, Error> {
-    let plan = look(client, &asked.request(), output).await?;
+async fn plan(client: &Client, asked: &FleetPlanArgs, output: Output) -> Result<Exit, Error> {
+    let plan = fetch_plan(client, &asked.request(), output).await?;
     output.view(&plan, |width| plans::plan(&plan, &TimeZone::system(), width))?;
     let blocked = readiness(&plan).any(|it| it == Readiness::Blocked);
     Ok(if plan.ready && !blocked { Exit::Done } else { Exit::Refused })
 }
 
-async fn look(client: &Client, request: &FleetRequest, output: Output) -> Result<FleetPlan, Error> {
+async fn fetch_plan(
+    client: &Client,
+    request: &FleetRequest,
+    output: Output,
+) -> Result<FleetPlan, Error> {
     // Coordinators that are not there are not waited for as long as a plan may take.
-    windows::look(client).await?;
+    windows::fetch_overview(client).await?;
     output.note(
         "Looking at every cluster and reading packages through. With many clusters this takes minutes.",
     );
@@ -177,7 +187,12 @@ fn readiness(plan: &FleetPlan) -> impl Iterator<Item = Readiness> {
 }
 
 /// `fleet start`: shows the plan, asks, starts, and watches if wanted.
-async fn start(client: &Client, asked: &Asked, how: &How, output: Output) -> Result<Exit, Error> {
+async fn start(
+    client: &Client,
+    asked: &FleetPlanArgs,
+    how: &StartArgs,
+    output: Output,
+) -> Result<Exit, Error> {
     if !how.yes && !output.can_ask() {
         let hint = "add `--yes` to start without a question; `grayfin fleet plan` shows the plan";
         return Err(Error::no_terminal(hint));
@@ -189,7 +204,7 @@ async fn start(client: &Client, asked: &Asked, how: &How, output: Output) -> Res
     if !how.yes {
         // Whoever can be asked need not know the option.
         let given = std::mem::replace(&mut request.terms.accept_proof, true);
-        let plan = look(client, &request, output).await?;
+        let plan = fetch_plan(client, &request, output).await?;
         let text = plans::plan(&plan, &TimeZone::system(), output.width());
         output.note(&text.paint(false));
         if !plan.ready {
@@ -239,18 +254,22 @@ async fn ask(client: &Client, id: Option<&CampaignId>) -> Result<CampaignStatus,
 }
 
 /// `fleet status`.
-async fn status(client: &Client, which: &Which, output: Output) -> Result<Exit, Error> {
+async fn status(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
     let status = ask(client, which.id.as_ref()).await?;
     output.view(&status, |width| {
-        let frame =
-            Frame { width, rows_each: view::ROWS_EACH, later_ms: 0, zone: TimeZone::system() };
+        let frame = FleetLayout {
+            width,
+            rows_each: view::ROWS_EACH,
+            later_ms: 0,
+            zone: TimeZone::system(),
+        };
         view::campaign(&status, &frame)
     })?;
     Ok(Exit::Done)
 }
 
 /// `fleet report`.
-async fn report(client: &Client, which: &Which, output: Output) -> Result<Exit, Error> {
+async fn report(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
     let status = ask(client, which.id.as_ref()).await?;
     output.view(&status, |width| reports::report(&status, &TimeZone::system(), width))?;
     Ok(Exit::Done)
@@ -264,7 +283,7 @@ async fn steer(
     client: &Client,
     action: CampaignAction,
     cluster: Option<&ClusterId>,
-    act: &Act,
+    act: &FleetActionArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let status = ask(client, None).await?;
@@ -284,7 +303,7 @@ async fn steer(
     let answer = client
         .call(CONTROL_MAX, async |channel| service(channel).control(request.clone()).await)
         .await?;
-    let (word, outcome) = words(action, &cluster);
+    let (word, outcome) = describe_action(action, &cluster);
     accepted(answer, format!("campaign {}: {word} was refused", status.id))
         .map_err(|error| error.hint("`grayfin fleet status` says where it stands"))?;
     let mut document = json!({ "id": status.id, "action": word, "accepted": true });
@@ -296,7 +315,7 @@ async fn steer(
 }
 
 /// Returns the verb, and what happens now.
-fn words(action: CampaignAction, cluster: &str) -> (&'static str, String) {
+fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, String) {
     let (word, outcome) = match action {
         CampaignAction::Unspecified => ("nothing", "stays as it is."),
         CampaignAction::Pause => {
@@ -335,7 +354,7 @@ async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Resu
         };
         return watch::follow(ask, output).await;
     }
-    let mut told = Told::default();
+    let mut told = FleetWatchState::default();
     tokio::select! {
         ended = told.follow(client, &id, output) => ended,
         () = interrupted() => {
@@ -352,11 +371,11 @@ fn parting(id: &CampaignId, state: Option<CampaignState>) -> String {
     )
 }
 
-impl Subject for CampaignStatus {
+impl WatchTarget for CampaignStatus {
     const NAME: &'static str = "campaign";
 
-    fn draw(&self, size: Size, silent: Duration) -> Text {
-        let frame = |rows_each| Frame {
+    fn draw(&self, size: TerminalSize, silent: Duration) -> Text {
+        let frame = |rows_each| FleetLayout {
             width: size.columns.saturating_sub(1),
             rows_each,
             later_ms: millis(silent),
@@ -385,16 +404,16 @@ impl Subject for CampaignStatus {
     }
 }
 
-/// What was told so far.
+/// What `fleet watch` has printed, to print changes only.
 #[derive(Debug, Default)]
-struct Told {
+struct FleetWatchState {
     text: String,
     clusters: BTreeMap<ClusterId, (ClusterState, usize)>,
     /// That nobody answers.
     silence: bool,
 }
 
-impl Told {
+impl FleetWatchState {
     async fn follow(
         &mut self,
         client: &Client,
@@ -452,7 +471,7 @@ impl Told {
 mod tests {
     use clap::Parser;
     use grayfin_types::{
-        fleet::Terms,
+        fleet::RolloutOptions,
         plan::{CanarySpec, RecoveryPolicy},
     };
 
@@ -462,7 +481,7 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Line {
         #[command(flatten)]
-        asked: Asked,
+        asked: FleetPlanArgs,
     }
 
     #[test]
@@ -470,7 +489,7 @@ mod tests {
         let request = |line: &[&str]| Line::try_parse_from(line).unwrap().asked.request();
         let usual = request(&["fleet", "--to", "V2.00.8.12"]);
         assert_eq!((usual.target.as_str(), usual.strategy.as_str()), ("2.00.8.12", ""));
-        assert_eq!(usual.terms, Terms::default());
+        assert_eq!(usual.terms, RolloutOptions::default());
         let other = request(&["fleet", "--to", "3", "--recovery", "allow", "--canary", "off"]);
         assert_eq!(other.terms.recovery, Some(RecoveryPolicy::Allow));
         assert_eq!(other.terms.canary, CanarySpec::Off);
@@ -479,7 +498,7 @@ mod tests {
     #[test]
     fn five_hundred_clusters_fit_a_terminal() {
         for (rows, columns) in [(24, 80), (30, 60), (50, 200)] {
-            let text = large().draw(Size { rows, columns }, Duration::ZERO);
+            let text = large().draw(TerminalSize { rows, columns }, Duration::ZERO);
             assert!(text.height() <= rows, "{}", text.paint(false));
             assert!(text.cut(usize::MAX, false).all(|line| line.len() < columns));
         }
@@ -487,7 +506,7 @@ mod tests {
 
     #[test]
     fn a_line_is_written_when_something_has_changed() {
-        let (mut told, mut status) = (Told::default(), fleet());
+        let (mut told, mut status) = (FleetWatchState::default(), fleet());
         let first = "\
 22:33:20  trade: done, every node runs 2.00.8.12
 22:33:20  wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12

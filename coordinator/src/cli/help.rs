@@ -4,15 +4,15 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
 use grayfin_language::Language;
-use grayfin_proto::command_line::Wish;
+use grayfin_proto::command_line::LanguageOption;
 use grayfin_types::Code;
 use serde_json::json;
 
 use crate::cli::{
     Cli,
-    client::Common,
+    client::ConnectionArgs,
     output::{Error, Exit, Output},
-    text::{Row, Text, Tone},
+    text::{TableRow, Text, Tone},
 };
 
 /// Pages of the manual by name.
@@ -53,17 +53,17 @@ const CHINESE: &[(&str, &str)] = &[
 /// `help`, as far as the parser of commands does not answer it.
 #[derive(Debug, Parser)]
 #[command(disable_help_flag = true)]
-struct Asked {
+struct HelpRequest {
     #[command(flatten)]
-    _common: Common,
+    _common: ConnectionArgs,
     #[command(flatten)]
-    wish: Wish,
+    wish: LanguageOption,
     words: Vec<String>,
 }
 
 /// Returns what `help` is asked for, if that is no command: those are explained by the parser.
-pub(crate) fn asked(args: &[OsString]) -> Option<(String, Wish)> {
-    let Asked { wish, words, .. } = Asked::try_parse_from(args).ok()?;
+pub(crate) fn asked(args: &[OsString]) -> Option<(String, LanguageOption)> {
+    let HelpRequest { wish, words, .. } = HelpRequest::try_parse_from(args).ok()?;
     let topic = match words.as_slice() {
         [verb, topic] if verb == "help" => topic.as_str(),
         _ => return None,
@@ -108,7 +108,7 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
 
 /// Draws a page.
 fn page(markdown: &str, width: usize) -> Text {
-    let mut page = Page { out: Text::default(), width, block: Block::None };
+    let mut page = MarkdownRenderer { out: Text::default(), width, block: MarkdownBlock::None };
     let mut fenced = false;
     for line in markdown.lines() {
         if line.trim_start().starts_with("```") {
@@ -124,22 +124,22 @@ fn page(markdown: &str, width: usize) -> Text {
     page.out
 }
 
-/// What the lines before belong to.
-enum Block {
+/// The kind of Markdown block that is being rendered.
+enum MarkdownBlock {
     None,
     /// A paragraph or an item of a list: its label and its text.
     Words(String, String),
-    Rows(Vec<Row>),
+    Rows(Vec<TableRow>),
     Code,
 }
 
-struct Page {
+struct MarkdownRenderer {
     out: Text,
     width: usize,
-    block: Block,
+    block: MarkdownBlock,
 }
 
-impl Page {
+impl MarkdownRenderer {
     fn take(&mut self, line: &str) {
         let text = line.trim_start();
         let indent = line.len() - text.len();
@@ -151,19 +151,19 @@ impl Page {
             self.out.paragraph(Tone::Title, "", &plain(title.trim_start_matches('#')), self.width);
         } else if let Some(cells) = text.strip_prefix('|') {
             self.row(cells.trim_end().trim_end_matches('|'));
-        } else if indent >= 4 && matches!(self.block, Block::None | Block::Code) {
-            self.block = Block::Code;
+        } else if indent >= 4 && matches!(self.block, MarkdownBlock::None | MarkdownBlock::Code) {
+            self.block = MarkdownBlock::Code;
             self.out.line(Tone::Plain, line);
         } else if let Some((label, text)) = item(text) {
             self.end();
             let label = format!("{:indent$}{label}", "");
-            self.block = Block::Words(label, text.to_owned());
-        } else if let Block::Words(_, words) = &mut self.block {
+            self.block = MarkdownBlock::Words(label, text.to_owned());
+        } else if let MarkdownBlock::Words(_, words) = &mut self.block {
             words.push(' ');
             words.push_str(text);
         } else {
             self.end();
-            self.block = Block::Words(" ".repeat(indent), text.to_owned());
+            self.block = MarkdownBlock::Words(" ".repeat(indent), text.to_owned());
         }
     }
 
@@ -173,24 +173,25 @@ impl Page {
             return;
         }
         let cells: Vec<String> = line.split('|').map(|cell| plain(cell.trim())).collect();
-        let tone = if matches!(self.block, Block::Rows(_)) { Tone::Plain } else { Tone::Title };
+        let tone =
+            if matches!(self.block, MarkdownBlock::Rows(_)) { Tone::Plain } else { Tone::Title };
         if tone == Tone::Title {
             self.end();
-            self.block = Block::Rows(Vec::new());
+            self.block = MarkdownBlock::Rows(Vec::new());
         }
-        if let Block::Rows(rows) = &mut self.block {
-            rows.push(Row::of(tone, cells));
+        if let MarkdownBlock::Rows(rows) = &mut self.block {
+            rows.push(TableRow::of(tone, cells));
         }
     }
 
     /// Draws what the lines before were.
     fn end(&mut self) {
-        match std::mem::replace(&mut self.block, Block::None) {
-            Block::None | Block::Code => {}
-            Block::Words(label, words) => {
+        match std::mem::replace(&mut self.block, MarkdownBlock::None) {
+            MarkdownBlock::None | MarkdownBlock::Code => {}
+            MarkdownBlock::Words(label, words) => {
                 self.out.paragraph(Tone::Plain, &label, &plain(&words), self.width);
             }
-            Block::Rows(rows) => {
+            MarkdownBlock::Rows(rows) => {
                 let size = |at: usize| -> usize {
                     rows.iter().filter_map(|row| row.cells.get(at)).map(String::len).sum()
                 };

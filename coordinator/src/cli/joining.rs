@@ -13,7 +13,7 @@ use crate::{
         client::Client,
         output::{Error, Exit, Output, accepted},
         rollout::CONTROL_MAX,
-        text::{Row, Text, Tone, date},
+        text::{TableRow, Text, Tone, date},
     },
     config,
 };
@@ -22,7 +22,7 @@ use crate::{
 const COUNT_MAX: i64 = 100;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Token {
+pub(crate) enum TokenCommand {
     /// Make a token. It lets one server join, and is shown only once
     Create {
         /// The name that the server must take; may be repeated, for a token each
@@ -49,9 +49,13 @@ pub(crate) enum Token {
 }
 
 /// Runs one of them.
-pub(crate) async fn run(client: &Client, verb: &Token, output: Output) -> Result<Exit, Error> {
+pub(crate) async fn run(
+    client: &Client,
+    verb: &TokenCommand,
+    output: Output,
+) -> Result<Exit, Error> {
     match verb {
-        Token::Create { host, count, valid, coordinator } => {
+        TokenCommand::Create { host, count, valid, coordinator } => {
             let names = host.iter().map(ToString::to_string);
             let nameless = std::iter::repeat_n(String::new(), usize::from(*count));
             let names: Vec<String> =
@@ -61,13 +65,13 @@ pub(crate) async fn run(client: &Client, verb: &Token, output: Output) -> Result
                 made.push((create(client, &name, *coordinator, valid.ms).await?, name));
             }
             let document: Vec<Value> = made.iter().map(|(it, host)| document(it, host)).collect();
-            output.either(&document, || words(&made, *coordinator))?;
+            output.either(&document, || describe_tokens(&made, *coordinator))?;
         }
-        Token::List => {
+        TokenCommand::List => {
             let lines: Vec<JoinTokenLine> = list(client).await?;
             output.view(&lines, |width| listed(&lines, &TimeZone::system(), width))?;
         }
-        Token::Revoke { id } => {
+        TokenCommand::Revoke { id } => {
             let answer = client
                 .call(CONTROL_MAX, async |channel| {
                     let name = TokenName { id: id.clone() };
@@ -148,7 +152,7 @@ pub(crate) fn line(made: &TokenAnswer, coordinator: bool) -> String {
     }
 }
 
-fn words(made: &[(TokenAnswer, String)], coordinator: bool) -> String {
+fn describe_tokens(made: &[(TokenAnswer, String)], coordinator: bool) -> String {
     let Some((first, _)) = made.first() else { return String::new() };
     let until = date(first.until_ms, &TimeZone::system());
     let place = if coordinator { "the new coordinator's machine" } else { "the server" };
@@ -168,11 +172,11 @@ fn listed(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text {
         out.line(Tone::Plain, "There is no token. `grayfin token create` makes one.");
         return out;
     }
-    let mut rows = vec![Row::new(Tone::Title, ["TOKEN", "FOR", "UNTIL", "BY", "STATE"])];
+    let mut rows = vec![TableRow::new(Tone::Title, ["TOKEN", "FOR", "UNTIL", "BY", "STATE"])];
     rows.extend(lines.iter().map(|line| {
         let until = date(line.until_ms, zone);
         let cells: [&str; 5] = [&line.id, &line.admits, &until, &line.by, &line.state];
-        Row::new(Tone::Plain, cells)
+        TableRow::new(Tone::Plain, cells)
     }));
     out.table(&rows, 4, width);
     out
@@ -194,12 +198,15 @@ mod tests {
 
     #[test]
     fn a_token_comes_with_the_line_to_type() {
-        let text = words(&[(made("GFJA"), String::new())], false);
+        let text = describe_tokens(&[(made("GFJA"), String::new())], false);
         assert!(text.contains("\n    sudo grayfin-agent join db1:7430\n"), "{text}");
         assert!(text.ends_with("\n    GFJA\n"), "{text}");
         let both = [(made("GFJA"), "db2".to_owned()), (made("GFJB"), "db3".to_owned())];
-        assert!(words(&both, false).ends_with("\n    db2: GFJA\n    db3: GFJB\n"));
-        assert!(words(&[(made("GFJA"), String::new())], true).contains("setup --join db1:7430"));
+        assert!(describe_tokens(&both, false).ends_with("\n    db2: GFJA\n    db3: GFJB\n"));
+        assert!(
+            describe_tokens(&[(made("GFJA"), String::new())], true)
+                .contains("setup --join db1:7430")
+        );
     }
 
     #[test]

@@ -7,11 +7,11 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use grayfin_coordinator_core::state::GroupAct;
+use grayfin_coordinator_core::state::GroupAction;
 use grayfin_proto::{
     certificate_files,
     certificates::Identity,
-    running::system_ms,
+    clock::system_ms,
     v1::{ControlAction, ControlRequest},
 };
 use grayfin_types::{ClusterId, Code, HostId, Incarnation, lost_state::RecoveryAct};
@@ -19,19 +19,19 @@ use serde_json::json;
 
 use crate::{
     cli::{
-        client::{self, Client, Common, new_id},
-        output::{Error, Exit, HostOf, Output},
+        client::{self, Client, ConnectionArgs, new_id},
+        output::{ClusterHost, Error, Exit, Output},
         rollout, show,
     },
     config::Config,
-    raft::recover::{self, Stopped},
+    raft::recover::{self, OfflineStore},
 };
 
 // ----
 // `lock break`, `host declare-dead` and `host readmit`: what nobody should do by mistake.
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Lock {
+pub(crate) enum LockCommand {
     /// Show the lock of each cluster
     Show {
         /// Only this cluster
@@ -47,27 +47,27 @@ pub(crate) enum Lock {
         #[arg(long)]
         token: u64,
         #[command(flatten)]
-        sure: Sure,
+        sure: ConfirmationArgs,
     },
     /// `host declare-dead`, as it was called at first
     #[command(hide = true)]
-    Attest(Dead),
+    Attest(DeclareDeadArgs),
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Host {
+pub(crate) enum HostCommand {
     /// Let a host agent work again that is read-only, or that has a lock which the coordinators do not
     /// know. All nodes of the host must run and answer
     Readmit {
         /// The cluster and the host
         #[arg(value_name = "CLUSTER/HOST")]
-        place: HostOf,
+        place: ClusterHost,
         #[command(flatten)]
-        sure: Sure,
+        sure: ConfirmationArgs,
     },
     /// Declare that a host has no power and does not come back, so that nobody waits for it. DANGER: if
     /// it still runs, two hosts can be down at once. To come back it needs a new certificate
-    DeclareDead(Dead),
+    DeclareDead(DeclareDeadArgs),
     /// Remove a host whose agent does not come back; otherwise use `grayfin-agent leave` on the host
     Remove {
         /// Its name
@@ -80,19 +80,19 @@ pub(crate) enum Host {
 
 /// A host that does not come back.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Dead {
+pub(crate) struct DeclareDeadArgs {
     /// The host
     pub(crate) host: HostId,
     /// The token of its cluster, from `lock show`; refused if it has changed
     #[arg(long)]
     pub(crate) token: u64,
     #[command(flatten)]
-    sure: Sure,
+    sure: ConfirmationArgs,
 }
 
 /// What an act needs that nobody should do by mistake.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Sure {
+pub(crate) struct ConfirmationArgs {
     /// The reason, for the event log; if not given, you are asked
     #[arg(long)]
     pub(crate) reason: Option<String>,
@@ -107,7 +107,7 @@ pub(crate) async fn break_lock(
     client: &Client,
     cluster: &ClusterId,
     token: u64,
-    sure: &Sure,
+    sure: &ConfirmationArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let locks = show::lock_list(client).await?;
@@ -149,7 +149,7 @@ pub(crate) async fn break_lock(
 /// host's name.
 pub(crate) async fn declare_dead(
     client: &Client,
-    Dead { host, token, sure }: &Dead,
+    DeclareDeadArgs { host, token, sure }: &DeclareDeadArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     show_host(client, host, output).await?;
@@ -169,11 +169,11 @@ pub(crate) async fn declare_dead(
 /// name. The coordinator checks again that its nodes run and answer.
 pub(crate) async fn readmit(
     client: &Client,
-    place: &HostOf,
-    sure: &Sure,
+    place: &ClusterHost,
+    sure: &ConfirmationArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let HostOf { cluster, host } = place;
+    let ClusterHost { cluster, host } = place;
     show_host(client, host, output).await?;
     output.note(&format!(
         "The agent of `{host}` goes on with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software folder has no `.grayfin-held` (`grayfin help when-it-waits`)."
@@ -202,7 +202,7 @@ async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<(),
 async fn send(
     client: &Client,
     request: ControlRequest,
-    sure: &Sure,
+    sure: &ConfirmationArgs,
     what: &str,
     output: Output,
 ) -> Result<Exit, Error> {
@@ -211,7 +211,12 @@ async fn send(
 }
 
 /// Returns the reason, once the host's name was typed or given.
-fn confirmed(sure: &Sure, host: &str, what: &str, output: Output) -> Result<String, Error> {
+fn confirmed(
+    sure: &ConfirmationArgs,
+    host: &str,
+    what: &str,
+    output: Output,
+) -> Result<String, Error> {
     let mut reason = sure.reason.clone().unwrap_or_default();
     if sure.confirm.is_none() && !output.can_ask() {
         let hint = format!("add `--confirm {host}` and `--reason` to do it without a question");
@@ -240,7 +245,7 @@ fn confirmed(sure: &Sure, host: &str, what: &str, output: Output) -> Result<Stri
 // Commands for the state of one coordinator: backup, restore, and going on without a majority.
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum State {
+pub(crate) enum StateCommand {
     /// Copy the state into one file, and check the copy. The coordinator may run
     Backup {
         /// The new file
@@ -254,13 +259,13 @@ pub(crate) enum State {
         /// The backup
         file: PathBuf,
         #[command(flatten)]
-        recover: Recover,
+        recover: RecoveryArgs,
     },
 }
 
 /// What an act needs that raises the incarnation.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Recover {
+pub(crate) struct RecoveryArgs {
     /// The configuration file of the coordinator that goes on
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
@@ -284,9 +289,13 @@ fn config(file: &Path) -> Result<Config, Error> {
 }
 
 /// `state backup` and `state restore`.
-pub(crate) fn run(common: &Common, verb: &State, output: Output) -> Result<Exit, Error> {
+pub(crate) fn run(
+    common: &ConnectionArgs,
+    verb: &StateCommand,
+    output: Output,
+) -> Result<Exit, Error> {
     match verb {
-        State::Backup { file, config: from } => {
+        StateCommand::Backup { file, config: from } => {
             let config = config(from)?;
             let made = recover::backup(&config.state_dir, file).map_err(|e| failed(&e))?;
             let document = json!({
@@ -302,7 +311,7 @@ pub(crate) fn run(common: &Common, verb: &State, output: Output) -> Result<Exit,
             })?;
             Ok(Exit::Done)
         }
-        State::Restore { file, recover } => {
+        StateCommand::Restore { file, recover } => {
             let config = config(&recover.config)?;
             let operator = operator(common)?;
             let warning = format!(
@@ -314,19 +323,19 @@ pub(crate) fn run(common: &Common, verb: &State, output: Output) -> Result<Exit,
             recover::restore(file, &config.state_dir).map_err(|e| failed(&e))?;
             // Older builds also made backups of diverged coordinators.
             warn_if_diverged(&config, output);
-            let raised = recovery_act(&config, &operator, GroupAct::Restore, recover);
+            let raised = recovery_act(&config, &operator, GroupAction::Restore, recover);
             if raised.is_err() {
                 take_away(&config.state_dir);
             }
-            tell(GroupAct::Restore, &config, &raised?, output)
+            print_result(GroupAction::Restore, &config, &raised?, output)
         }
     }
 }
 
 /// `coordinator force-recover`.
 pub(crate) fn force_recover(
-    common: &Common,
-    recover: &Recover,
+    common: &ConnectionArgs,
+    recover: &RecoveryArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let config = config(&recover.config)?;
@@ -337,13 +346,13 @@ pub(crate) fn force_recover(
     );
     warn_if_diverged(&config, output);
     confirm(recover, "force-recover", &warning, output)?;
-    let raised = recovery_act(&config, &operator, GroupAct::ForceRecover, recover)?;
-    tell(GroupAct::ForceRecover, &config, &raised, output)
+    let raised = recovery_act(&config, &operator, GroupAction::ForceRecover, recover)?;
+    print_result(GroupAction::ForceRecover, &config, &raised, output)
 }
 
 /// A state that cannot be opened is left to the act itself, which says why.
 fn warn_if_diverged(config: &Config, output: Output) {
-    if Stopped::open(&config.state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
+    if OfflineStore::open(&config.state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
         output.note(&format!(
             "WARNING: coordinator {} lacks the state that was restored before it was added. If it goes on alone, that state is lost, and certificates that were revoked in it work again. `grayfin help GF0609` names better ways.",
             config.id
@@ -352,7 +361,7 @@ fn warn_if_diverged(config: &Config, output: Output) {
 }
 
 /// The operator's files: host agents verify who did this.
-fn operator(common: &Common) -> Result<certificate_files::Files, Error> {
+fn operator(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
     let files = client::certificates(common)?;
     match files.own_identity() {
         Ok(Identity::Operator(_)) => Ok(files),
@@ -363,7 +372,7 @@ fn operator(common: &Common) -> Result<certificate_files::Files, Error> {
     }
 }
 
-fn confirm(recover: &Recover, word: &str, warning: &str, output: Output) -> Result<(), Error> {
+fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) -> Result<(), Error> {
     if recover.reason.trim().is_empty() {
         return Err(Error::usage("this needs a `--reason`"));
     }
@@ -383,11 +392,11 @@ fn confirm(recover: &Recover, word: &str, warning: &str, output: Output) -> Resu
 
 fn recovery_act(
     config: &Config,
-    operator: &certificate_files::Files,
-    act: GroupAct,
-    recover: &Recover,
+    operator: &certificate_files::TlsFiles,
+    act: GroupAction,
+    recover: &RecoveryArgs,
 ) -> Result<(RecoveryAct, String), Error> {
-    let stopped = Stopped::open(&config.state_dir).map_err(|e| failed(&e))?;
+    let stopped = OfflineStore::open(&config.state_dir).map_err(|e| failed(&e))?;
     let (from, at_ms) = (stopped.incarnation(), system_ms());
     let recovery_act = RecoveryAct {
         group: stopped.group(),
@@ -452,8 +461,8 @@ fn take_away(state_dir: &Path) {
     }
 }
 
-fn tell(
-    act: GroupAct,
+fn print_result(
+    act: GroupAction,
     config: &Config,
     (recovery_act, by): &(RecoveryAct, String),
     output: Output,

@@ -4,7 +4,7 @@ mod certificates;
 mod client;
 mod coordinators;
 mod fleet;
-mod fleet_drawn;
+mod fleet_view;
 mod help;
 mod joining;
 mod lost_state;
@@ -15,7 +15,7 @@ mod plan;
 mod rollout;
 mod setup;
 mod show;
-mod situation;
+mod status_view;
 mod text;
 mod turn;
 mod watch;
@@ -25,21 +25,21 @@ mod windows;
 use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
-use grayfin_proto::command_line::Wish;
+use grayfin_proto::command_line::LanguageOption;
 use grayfin_types::RolloutId;
 
 use self::{
-    certificates::Pki,
-    client::{Client, Common},
-    coordinators::Coordinator,
-    joining::Token,
-    lost_state::{Host, Lock, State},
-    notices::Notify,
+    certificates::PkiCommand,
+    client::{Client, ConnectionArgs},
+    coordinators::CoordinatorCommand,
+    joining::TokenCommand,
+    lost_state::{HostCommand, LockCommand, StateCommand},
+    notices::NotifyCommand,
     output::{Error, Exit, Output},
-    packages::Package,
-    plan::{Assess, PlanArgs},
-    rollout::Rollout,
-    setup::Setup,
+    packages::PackageCommand,
+    plan::{AssessArgs, PlanArgs},
+    rollout::RolloutCommand,
+    setup::SetupArgs,
 };
 use crate::config;
 
@@ -160,7 +160,7 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         Command::Setup(asked) => setup::run(asked, output),
         Command::Pki(pki) => certificates::run(pki, output),
         Command::State(verb) => lost_state::run(&cli.common, verb, output),
-        Command::Coordinator(Coordinator::ForceRecover(recover)) => {
+        Command::Coordinator(CoordinatorCommand::ForceRecover(recover)) => {
             lost_state::force_recover(&cli.common, recover, output)
         }
         Command::FailPoints => {
@@ -173,7 +173,7 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         }
         Command::Relied { config } => setup::relied(config, output),
         Command::Serve { config } => {
-            grayfin_proto::running::start_logging();
+            grayfin_proto::logging::start_logging();
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .enable_all()
                 .on_thread_park(crate::driver::doze)
@@ -233,19 +233,20 @@ async fn ask(client: &Client, cli: &Cli, output: Output) -> Result<Exit, Error> 
         Command::Rollout(verb) => rollout::run(client, verb, cli.wish, output).await,
         Command::Turn(asked) => turn::run(client, asked, output).await,
         Command::Hosts => show::hosts(client, output).await,
-        Command::Lock(Lock::Show { cluster }) => {
+        Command::Lock(LockCommand::Show { cluster }) => {
             show::locks(client, cluster.as_ref(), output).await
         }
-        Command::Lock(Lock::Break { cluster, token, sure }) => {
+        Command::Lock(LockCommand::Break { cluster, token, sure }) => {
             lost_state::break_lock(client, cluster, *token, sure, output).await
         }
-        Command::Lock(Lock::Attest(dead)) | Command::Host(Host::DeclareDead(dead)) => {
+        Command::Lock(LockCommand::Attest(dead))
+        | Command::Host(HostCommand::DeclareDead(dead)) => {
             lost_state::declare_dead(client, dead, output).await
         }
-        Command::Host(Host::Readmit { place, sure }) => {
+        Command::Host(HostCommand::Readmit { place, sure }) => {
             lost_state::readmit(client, place, sure, output).await
         }
-        Command::Host(Host::Remove { host, reason }) => {
+        Command::Host(HostCommand::Remove { host, reason }) => {
             joining::remove_host(client, host, reason, output).await
         }
         Command::Token(verb) => joining::run(client, verb, output).await,
@@ -254,8 +255,8 @@ async fn ask(client: &Client, cli: &Cli, output: Output) -> Result<Exit, Error> 
         Command::Fleet(verb) => fleet::run(client, verb, output).await,
         Command::Freeze(verb) => windows::freeze(client, verb, output).await,
         Command::Window(verb) => windows::window(client, verb, output).await,
-        Command::Notify(Notify::Test) => notices::test(client, output).await,
-        Command::Web(web::Web::Login) => web::login(client, output).await,
+        Command::Notify(NotifyCommand::Test) => notices::test(client, output).await,
+        Command::Web(web::WebCommand::Login) => web::login(client, output).await,
         Command::Coordinators => coordinators::list(client, output).await,
         Command::Coordinator(verb) => coordinators::run(client, verb, output).await,
         Command::Setup(_)
@@ -301,9 +302,9 @@ fn serve_error(error: &crate::serve::Error) -> Error {
 )]
 struct Cli {
     #[command(flatten)]
-    common: Common,
+    common: ConnectionArgs,
     #[command(flatten)]
-    wish: Wish,
+    wish: LanguageOption,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -314,7 +315,7 @@ enum Command {
     #[command(
         after_help = "Exit codes: 0 nothing must be fixed first; 1 something must be fixed first; 3 some facts are unknown."
     )]
-    Assess(Assess),
+    Assess(AssessArgs),
     /// Check whether a rollout could start now; changes nothing
     Preflight(PlanArgs),
     /// Show what a rollout would do, host by host; changes nothing
@@ -327,7 +328,7 @@ enum Command {
     },
     /// Start, watch, pause and end rollouts
     #[command(subcommand)]
-    Rollout(Rollout),
+    Rollout(RolloutCommand),
     /// Run a command on this machine that takes a host down, when the cluster can spare the host
     #[command(
         after_help = "Exit codes: that of the command; if it did not run, 3 after `--wait`, else 1."
@@ -337,10 +338,10 @@ enum Command {
     Hosts,
     /// Let a host work again whose agent is read-only; declare a host dead; remove a host
     #[command(subcommand)]
-    Host(Host),
+    Host(HostCommand),
     /// Show which host is locked, or break the lock
     #[command(subcommand, alias = "hold")]
-    Lock(Lock),
+    Lock(LockCommand),
     /// Say why a rollout waits, which host is next, and whether you can go back
     Explain {
         /// The rollout; the newest if none is named
@@ -348,38 +349,38 @@ enum Command {
     },
     /// Add DolphinDB packages; every host fetches them by itself
     #[command(subcommand)]
-    Package(Package),
+    Package(PackageCommand),
     /// Upgrade many clusters, in waves and within their maintenance windows
     #[command(subcommand)]
-    Fleet(fleet::Fleet),
+    Fleet(fleet::FleetCommand),
     /// Forbid upgrades for some days, such as the end of the year
     #[command(subcommand)]
-    Freeze(windows::Freeze),
+    Freeze(windows::FreezeCommand),
     /// Show when hosts may be stopped
     #[command(subcommand)]
-    Window(windows::Window),
+    Window(windows::WindowCommand),
     /// Test the notices that Grayfin sends
     #[command(subcommand)]
-    Notify(Notify),
+    Notify(NotifyCommand),
     /// Open the page in a browser
     #[command(subcommand)]
-    Web(web::Web),
+    Web(web::WebCommand),
     /// List the coordinators and who leads
     Coordinators,
     /// Show, add and remove coordinators
     #[command(subcommand)]
-    Coordinator(Coordinator),
+    Coordinator(CoordinatorCommand),
     /// Back up or restore a coordinator, on its own machine
     #[command(subcommand)]
-    State(State),
+    State(StateCommand),
     /// Set up a coordinator on this machine, and your access to it. Run again, it only reports
-    Setup(Setup),
+    Setup(SetupArgs),
     /// Make, list and revoke tokens; a server needs one to join
     #[command(subcommand)]
-    Token(Token),
+    Token(TokenCommand),
     /// Make your own CA and certificates
     #[command(subcommand)]
-    Pki(Pki),
+    Pki(PkiCommand),
     /// Run a coordinator
     Serve {
         /// The configuration file

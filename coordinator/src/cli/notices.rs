@@ -8,7 +8,7 @@ use grayfin_types::Code;
 use serde_json::json;
 
 use crate::cli::{
-    client::{Client, chain, operator},
+    client::{Client, operator, status_chain},
     output::{Error, Exit, Output},
     show::READ_MAX,
 };
@@ -17,7 +17,7 @@ use crate::cli::{
 const TEST_MAX: Duration = Duration::from_secs(310);
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Notify {
+pub(crate) enum NotifyCommand {
     /// Let each coordinator send a test notice in each of its ways
     Test,
 }
@@ -32,7 +32,7 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
         let mut notices = NoticesClient::new(client.channel(&address)?);
         let answer = match tokio::time::timeout(TEST_MAX, notices.test(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(chain(&status)),
+            Ok(Err(status)) => Err(status_chain(&status)),
             Err(_) => Err("no answer in time".to_owned()),
         };
         // One coordinator may be known by two addresses.

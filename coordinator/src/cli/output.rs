@@ -6,10 +6,10 @@ use std::{
     str::FromStr,
 };
 
-use grayfin_coordinator_core::situation::together;
-use grayfin_language::say;
+use grayfin_coordinator_core::status_view::together;
+use grayfin_language::translate;
 use grayfin_proto::{command_line, v1::ControlAnswer};
-use grayfin_types::{ClusterId, Code, HostId, why::Reason};
+use grayfin_types::{ClusterId, Code, HostId, reason::Reason};
 use serde::Serialize;
 use serde_json::json;
 
@@ -41,7 +41,7 @@ impl Output {
 
     /// Prints a result, in the reader's language. A terminal obeys nothing in it.
     pub(crate) fn result(self, text: &str) -> Result<(), Error> {
-        self.drawn(&command_line::harmless(&say(text)))
+        self.drawn(&command_line::harmless(&translate(text)))
     }
 
     /// Prints what was drawn for a terminal: it has colours and moves the cursor. What hosts and people have said came
@@ -108,7 +108,7 @@ impl Output {
 
     /// Asks a question, and tells whether the answer is yes.
     pub(crate) fn agrees(self, question: &str) -> Result<bool, Error> {
-        let answer = self.ask(&format!("{} [y/N] ", say(question)))?;
+        let answer = self.ask(&format!("{} [y/N] ", translate(question)))?;
         Ok(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
@@ -116,7 +116,7 @@ impl Output {
     pub(crate) fn ask(self, question: &str) -> Result<String, Error> {
         let failed = |e: io::Error| Error::from_chain(Exit::Internal, &e);
         let mut stderr = io::stderr().lock();
-        write!(stderr, "{}", command_line::harmless(&say(question)))
+        write!(stderr, "{}", command_line::harmless(&translate(question)))
             .and_then(|()| stderr.flush())
             .map_err(failed)?;
         // A terminal may have another encoding, or leave half a letter behind when one is deleted.
@@ -399,12 +399,12 @@ impl FromStr for CanaryChoice {
 
 /// A host of a cluster: `CLUSTER/HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostOf {
+pub(crate) struct ClusterHost {
     pub(crate) cluster: ClusterId,
     pub(crate) host: HostId,
 }
 
-impl FromStr for HostOf {
+impl FromStr for ClusterHost {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -465,10 +465,10 @@ hint: `grayfin help GF0705` explains: the rollout's state does not allow this
 
     #[test]
     fn a_host_of_a_cluster_has_one_slash() {
-        let place: HostOf = "trade/db2".parse().unwrap();
+        let place: ClusterHost = "trade/db2".parse().unwrap();
         assert_eq!((place.cluster.as_str(), place.host.as_str()), ("trade", "db2"));
         for bad in ["", "db2", "trade/", "/db2", "a/b/c"] {
-            assert!(bad.parse::<HostOf>().is_err(), "{bad}");
+            assert!(bad.parse::<ClusterHost>().is_err(), "{bad}");
         }
     }
 

@@ -14,7 +14,7 @@ use grayfin_proto::{
     MESSAGE_MAX,
     command_line::harmless_line,
     documents::PIECE_SENT,
-    packages::{Archive, Invalid},
+    packages::{Archive, InvalidPackage},
     v1::{
         Empty, PackageFile, PackagePut, PackageReceived, PackageWish,
         packages_client::PackagesClient,
@@ -23,7 +23,8 @@ use grayfin_proto::{
 use grayfin_types::{
     Code, DdbVersion,
     packages::{
-        Arrival, CoordinatorCopy, HostCopy, PackageLine, Platform, file_name, parse_download_name,
+        CoordinatorCopy, HostCopy, PackageLine, Platform, TransferState, file_name,
+        parse_download_name,
     },
     text::{bytes, duration},
 };
@@ -32,10 +33,10 @@ use sha2::{Digest, Sha256};
 use tonic::{Response, Status, transport::Channel};
 
 use crate::cli::{
-    client::{Client, chain, new_id},
+    client::{Client, new_id, status_chain},
     output::{Error, Exit, Output, accepted},
     show::READ_MAX,
-    text::{Row, Text, Tone},
+    text::{TableRow, Text, Tone},
 };
 
 /// The coordinator reads the whole package once more, from a disk that others use too.
@@ -51,7 +52,7 @@ const STALLED_AFTER: Duration = Duration::from_mins(2);
 const ASKED_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Package {
+pub(crate) enum PackageCommand {
     /// Check and add packages, and wait until every host that needs them has them. After an interrupted upload,
     /// run it again: it goes on where it stopped
     #[command(
@@ -79,15 +80,21 @@ pub(crate) enum Package {
 }
 
 /// Runs one of them.
-pub(crate) async fn run(client: &Client, verb: &Package, output: Output) -> Result<Exit, Error> {
+pub(crate) async fn run(
+    client: &Client,
+    verb: &PackageCommand,
+    output: Output,
+) -> Result<Exit, Error> {
     match verb {
-        Package::Add { files, no_wait } => add(client, files, !no_wait, output).await,
-        Package::List => {
+        PackageCommand::Add { files, no_wait } => add(client, files, !no_wait, output).await,
+        PackageCommand::List => {
             let lines = list(client).await?;
             output.view(&lines, |width| draw_list(&lines, width))?;
             Ok(Exit::Done)
         }
-        Package::Remove { packages, reason } => remove(client, packages, reason, output).await,
+        PackageCommand::Remove { packages, reason } => {
+            remove(client, packages, reason, output).await
+        }
     }
 }
 
@@ -122,7 +129,7 @@ async fn add(
     let lines = arrive(client, &names, wait, output).await?;
     output.view(&lines, |width| draw_list(&lines, width))?;
     let hosts = || lines.iter().flat_map(|line| &line.hosts);
-    Ok(if hosts().any(|host| matches!(host.arrival, Arrival::Stuck { .. })) {
+    Ok(if hosts().any(|host| matches!(host.arrival, TransferState::Stuck { .. })) {
         Exit::Refused
     } else if hosts().all(|host| is_settled(&host.arrival)) {
         Exit::Done
@@ -139,7 +146,7 @@ async fn arrive(
     hosts: bool,
     output: Output,
 ) -> Result<Vec<PackageLine>, Error> {
-    let mut progress = Progress::new("", "", 0, output);
+    let mut progress = ProgressLine::new("", "", 0, output);
     let (mut before, mut changed) = (Vec::<u64>::new(), Instant::now());
     loop {
         let mut lines = list(client).await?;
@@ -158,7 +165,7 @@ async fn arrive(
             ));
             return Ok(lines);
         }
-        progress.words(&what);
+        progress.set_message(&what);
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -166,9 +173,12 @@ async fn arrive(
 /// Returns how much of a package is at each coordinator, and with `hosts` at each host.
 fn sizes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
     let at_hosts = line.hosts.iter().filter(move |_| hosts).map(move |host| match host.arrival {
-        Arrival::There => line.bytes,
-        Arrival::Coming { bytes } => bytes,
-        Arrival::Stuck { .. } | Arrival::OtherPlatform | Arrival::NotNeeded | Arrival::Unknown => 0,
+        TransferState::There => line.bytes,
+        TransferState::Coming { bytes } => bytes,
+        TransferState::Stuck { .. }
+        | TransferState::OtherPlatform
+        | TransferState::NotNeeded
+        | TransferState::Unknown => 0,
     });
     line.coordinators.iter().map(|copy| copy.bytes.unwrap_or_default()).chain(at_hosts)
 }
@@ -184,21 +194,25 @@ fn awaited(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String
     }
     let copies = || lines.iter().flat_map(|line| &line.hosts).filter(move |_| hosts);
     let is_awaited = |host: &&HostCopy| match host.arrival {
-        Arrival::Coming { .. } => host.connected,
-        Arrival::Unknown => host.connected && still < ASKED_WITHIN,
-        Arrival::There | Arrival::Stuck { .. } | Arrival::OtherPlatform | Arrival::NotNeeded => {
-            false
-        }
+        TransferState::Coming { .. } => host.connected,
+        TransferState::Unknown => host.connected && still < ASKED_WITHIN,
+        TransferState::There
+        | TransferState::Stuck { .. }
+        | TransferState::OtherPlatform
+        | TransferState::NotNeeded => false,
     };
     let left = copies().filter(is_awaited).count();
-    let there = copies().filter(|host| host.arrival == Arrival::There).count();
+    let there = copies().filter(|host| host.arrival == TransferState::There).count();
     let all = there + left;
     (left > 0).then(|| format!("{there} of {all} hosts have it; CTRL-C ends only this view"))
 }
 
 /// Tells whether nothing more is to come.
-const fn is_settled(arrival: &Arrival) -> bool {
-    matches!(arrival, Arrival::There | Arrival::OtherPlatform | Arrival::NotNeeded)
+const fn is_settled(arrival: &TransferState) -> bool {
+    matches!(
+        arrival,
+        TransferState::There | TransferState::OtherPlatform | TransferState::NotNeeded
+    )
 }
 
 async fn remove(
@@ -298,7 +312,7 @@ impl Upload {
             return Err(Error::usage(format!("`{shown}` is not a complete zip"))
                 .hint("the download may be incomplete, or it is another kind of archive: download the vendor's zip again"));
         }
-        let mut progress = Progress::new("reading", name, found.len(), output);
+        let mut progress = ProgressLine::new("reading", name, found.len(), output);
         let (mut hash, mut buffer, mut done) = (Sha256::new(), vec![0; PIECE_SENT], 0);
         loop {
             let count = match file.read(&mut buffer) {
@@ -323,7 +337,7 @@ impl Upload {
     /// Sends what the leader does not have yet. Returns whether it was added before.
     pub(crate) async fn send(&self, client: &Client, output: Output) -> Result<bool, Error> {
         let all = self.package.bytes;
-        let mut progress = Progress::new("sending", &self.package.file, all, output);
+        let mut progress = ProgressLine::new("sending", &self.package.file, all, output);
         let (mut there, mut rounds) = (0, 0);
         loop {
             // Whoever leads now says where to go on; and refuses, if there is a reason.
@@ -357,7 +371,7 @@ impl Upload {
         &self,
         channel: Channel,
         from: u64,
-        progress: &mut Progress,
+        progress: &mut ProgressLine,
     ) -> Result<(u64, Option<String>), Error> {
         let mut client = PackagesClient::new(channel);
         let mut offset = from;
@@ -367,7 +381,7 @@ impl Upload {
             })?;
             match tokio::time::timeout(PIECE_MAX, client.put(put)).await {
                 Ok(Ok(received)) => offset = received.into_inner().bytes,
-                Ok(Err(status)) => return Ok((offset, Some(chain(&status)))),
+                Ok(Err(status)) => return Ok((offset, Some(status_chain(&status)))),
                 Err(_) => return Ok((offset, Some("no answer in time".to_owned()))),
             }
             progress.at(offset);
@@ -409,10 +423,10 @@ fn validate(
     platform: Platform,
     version: &DdbVersion,
     output: Output,
-) -> Result<(), Invalid> {
+) -> Result<(), InvalidPackage> {
     let mut archive = Archive::open(file, path)?;
     let (total, mut done) = (archive.unpacked_bytes(), 0);
-    let mut progress = Progress::new("checking", &file_name(version, platform), total, output);
+    let mut progress = ProgressLine::new("checking", &file_name(version, platform), total, output);
     let mut advance = |bytes| {
         done += bytes;
         progress.at(total.min(done));
@@ -433,10 +447,9 @@ fn is_whole_zip(file: &File, length: u64) -> io::Result<bool> {
     Ok(end.windows(4).any(|four| four == b"PK\x05\x06"))
 }
 
-/// Tells how far something is: on a terminal in one line that changes, elsewhere now and then. The line is left free
-/// for others when it ends, however that comes.
+/// A progress indicator: one updating line on a terminal, periodic lines elsewhere. It clears its line on drop.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct ProgressLine {
     what: String,
     total: u64,
     began: Instant,
@@ -447,7 +460,7 @@ pub(crate) struct Progress {
     quiet: bool,
 }
 
-impl Progress {
+impl ProgressLine {
     pub(crate) fn new(doing: &str, name: &str, total: u64, output: Output) -> Self {
         let now = Instant::now();
         let line = io::stderr().is_terminal();
@@ -475,7 +488,7 @@ impl Progress {
     }
 
     /// Something else than bytes, in the same place.
-    pub(crate) fn words(&mut self, text: &str) {
+    pub(crate) fn set_message(&mut self, text: &str) {
         let every = if self.line { Duration::ZERO } else { SAY_EVERY };
         if !self.quiet && self.said.elapsed() >= every {
             self.said = Instant::now();
@@ -484,7 +497,7 @@ impl Progress {
     }
 
     fn say(&self, text: &str) {
-        let said = grayfin_language::say(text);
+        let said = grayfin_language::translate(text);
         let (mut out, text) = (io::stderr().lock(), harmless_line(&said));
         // Nobody can be told that stderr is gone.
         drop(if self.line {
@@ -495,7 +508,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         if self.line && !self.quiet {
             drop(write!(io::stderr().lock(), "\r\x1b[2K"));
@@ -514,15 +527,17 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
         return out;
     }
     let head = ["PACKAGE", "SIZE", "SHA-256", "COORDINATORS", "HOSTS"];
-    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
     for package in lines {
         let short: String = package.sha256.chars().take(12).collect();
         let has = |copy: &&CoordinatorCopy| copy.bytes == Some(package.bytes);
         let coordinators = package.coordinators.iter().filter(has).count();
-        let needs =
-            |host: &&HostCopy| !matches!(host.arrival, Arrival::NotNeeded | Arrival::OtherPlatform);
+        let needs = |host: &&HostCopy| {
+            !matches!(host.arrival, TransferState::NotNeeded | TransferState::OtherPlatform)
+        };
         let needed = package.hosts.iter().filter(needs).count();
-        let there = package.hosts.iter().filter(|host| host.arrival == Arrival::There).count();
+        let there =
+            package.hosts.iter().filter(|host| host.arrival == TransferState::There).count();
         let cells: [&str; 5] = [
             &package.file,
             &bytes(package.bytes),
@@ -530,7 +545,7 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
             &format!("{coordinators} of {}", package.coordinators.len()),
             &format!("{there} of {needed}"),
         ];
-        rows.push(Row::new(Tone::Plain, cells));
+        rows.push(TableRow::new(Tone::Plain, cells));
     }
     out.table(&rows, 4, width);
     for package in lines {
@@ -562,13 +577,13 @@ fn so_far(there: u64, all: u64) -> String {
 /// What is to be said of a host; none if it has the package or does not need it.
 fn state(host: &HostCopy, all: u64) -> Option<String> {
     match &host.arrival {
-        Arrival::There | Arrival::NotNeeded | Arrival::OtherPlatform => None,
-        Arrival::Stuck { why } => Some(why.clone()),
-        Arrival::Coming { .. } | Arrival::Unknown if !host.connected => {
+        TransferState::There | TransferState::NotNeeded | TransferState::OtherPlatform => None,
+        TransferState::Stuck { why } => Some(why.clone()),
+        TransferState::Coming { .. } | TransferState::Unknown if !host.connected => {
             Some("its host agent is not connected".to_owned())
         }
-        Arrival::Coming { bytes: there } => Some(so_far(*there, all)),
-        Arrival::Unknown => Some(
+        TransferState::Coming { bytes: there } => Some(so_far(*there, all)),
+        TransferState::Unknown => Some(
             "its host agent has not asked for it; if this stays, upgrade the host agent, or copy the file there"
                 .to_owned(),
         ),
@@ -581,8 +596,8 @@ mod tests {
 
     use super::*;
 
-    fn line(coordinator: CoordinatorCopy, hosts: &[(bool, Arrival)]) -> PackageLine {
-        let host = |(connected, arrival): &(bool, Arrival)| HostCopy {
+    fn line(coordinator: CoordinatorCopy, hosts: &[(bool, TransferState)]) -> PackageLine {
+        let host = |(connected, arrival): &(bool, TransferState)| HostCopy {
             host: "db1".parse().unwrap(),
             cluster: "trade".parse().unwrap(),
             connected: *connected,
@@ -604,20 +619,24 @@ mod tests {
     fn only_copies_that_may_still_come_are_waited_for() {
         let copy = |bytes, why: &str| CoordinatorCopy { id: 1, bytes, why: why.to_owned() };
         let whole = || copy(Some(9), "");
-        let waits = |coordinator, hosts: &[(bool, Arrival)], still| {
+        let waits = |coordinator, hosts: &[(bool, TransferState)], still| {
             awaited(&[line(coordinator, hosts)], true, still).is_some()
         };
-        let (coming, now) = (Arrival::Coming { bytes: 5 }, Duration::ZERO);
+        let (coming, now) = (TransferState::Coming { bytes: 5 }, Duration::ZERO);
         assert!(waits(copy(Some(5), ""), &[], now));
         assert!(!waits(copy(Some(5), "no room"), &[], now));
         assert!(!waits(copy(None, "it does not answer"), &[], now));
         assert!(waits(whole(), &[(true, coming.clone())], ASKED_WITHIN));
         assert!(!waits(whole(), &[(false, coming.clone())], now));
-        assert!(waits(whole(), &[(true, Arrival::Unknown)], now));
-        assert!(!waits(whole(), &[(true, Arrival::Unknown)], ASKED_WITHIN));
-        assert!(!waits(whole(), &[(true, Arrival::Stuck { why: "no room".to_owned() })], now));
+        assert!(waits(whole(), &[(true, TransferState::Unknown)], now));
+        assert!(!waits(whole(), &[(true, TransferState::Unknown)], ASKED_WITHIN));
+        assert!(!waits(
+            whole(),
+            &[(true, TransferState::Stuck { why: "no room".to_owned() })],
+            now
+        ));
 
-        let line = line(whole(), &[(true, Arrival::There), (true, coming)]);
+        let line = line(whole(), &[(true, TransferState::There), (true, coming)]);
         assert_eq!(sizes(&line, true).collect::<Vec<_>>(), [9, 9, 5]);
         assert_eq!(sizes(&line, false).collect::<Vec<_>>(), [9]);
         let said = awaited(std::slice::from_ref(&line), true, now).unwrap();
@@ -686,11 +705,11 @@ mod tests {
                 copy(3, Some(1 << 20), ""),
             ],
             hosts: vec![
-                host("db1", true, Arrival::There),
-                host("db2", true, Arrival::Coming { bytes: 1 << 20 }),
-                host("db3", false, Arrival::Unknown),
-                host("db4", true, Arrival::Stuck { why: "no room".to_owned() }),
-                host("arm", true, Arrival::OtherPlatform),
+                host("db1", true, TransferState::There),
+                host("db2", true, TransferState::Coming { bytes: 1 << 20 }),
+                host("db3", false, TransferState::Unknown),
+                host("db4", true, TransferState::Stuck { why: "no room".to_owned() }),
+                host("arm", true, TransferState::OtherPlatform),
             ],
         };
         let expected = "\

@@ -3,24 +3,24 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use grayfin_language::say;
+use grayfin_language::translate;
 use grayfin_proto::{
     documents,
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
     ClusterId, Code, DdbVersion, NodeAlias,
-    fleet::Terms,
+    fleet::RolloutOptions,
     host::{BackupClass, BackupPart},
     known_problems::{self, Assessment, Risk, Severity},
     plan::{
-        self, CanarySpec, HostPlan, Plan, PlanAnswer, PlanRequest, RecoveryPolicy, StaysAlive,
-        UpgradeMode,
+        self, CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy,
+        RemainingCapacity, UpgradeMode,
     },
     proofs::{Compatibility, Evidence, EvidenceKind},
-    situation::{CheckResult, Outcome, Preflight},
+    reason::{Decision, Finding, Observed},
+    status_view::{CheckResult, Preflight, PreflightOutcome},
     text::{about, bytes, duration, some},
-    why::{Decision, Finding, Probe},
 };
 use serde_json::json;
 
@@ -28,8 +28,8 @@ use crate::{
     cli::{
         client::{Client, new_id, operator},
         output::{CanaryChoice, Error, Exit, Output, Override, version},
-        show, situation,
-        text::{Row, Text, Tone},
+        show, status_view,
+        text::{TableRow, Text, Tone},
         watch,
     },
     config,
@@ -47,9 +47,9 @@ pub(crate) async fn preflight(
     asked: &PlanArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = look(client, &asked.request(client, "preflight").await?, output).await?;
+    let answer = fetch_plan(client, &asked.request(client, "preflight").await?, output).await?;
     output.view(&answer, |width| {
-        let mut text = situation::draw_preflight(&answer, width);
+        let mut text = status_view::draw_preflight(&answer, width);
         known(&mut text, &answer, width);
         text
     })?;
@@ -63,14 +63,14 @@ pub(crate) async fn plan(
     verbose: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = look(client, &asked.request(client, "plan").await?, output).await?;
+    let answer = fetch_plan(client, &asked.request(client, "plan").await?, output).await?;
     output.view(&answer, |width| shown(&answer, verbose, width))?;
     Ok(verdict(&answer))
 }
 
 /// How a rollout or a campaign is started.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct How {
+pub(crate) struct StartArgs {
     /// Start without a question
     #[arg(short, long)]
     pub(crate) yes: bool,
@@ -86,7 +86,7 @@ pub(crate) struct How {
 pub(crate) async fn start(
     client: &Client,
     asked: &PlanArgs,
-    how: &How,
+    how: &StartArgs,
     until_halt: bool,
     output: Output,
 ) -> Result<Exit, Error> {
@@ -99,9 +99,9 @@ pub(crate) async fn start(
     if !how.yes {
         // Whoever can be asked need not know the option.
         let given = std::mem::replace(&mut request.accept_proof, true);
-        let answer = look(client, &request, output).await?;
-        let said = situation::preflight_of(&answer);
-        if said.outcome == Outcome::NothingToDo {
+        let answer = fetch_plan(client, &request, output).await?;
+        let said = status_view::preflight_of(&answer);
+        if said.outcome == PreflightOutcome::NothingToDo {
             output.note(&said.text);
             return Ok(Exit::Done);
         }
@@ -129,7 +129,7 @@ pub(crate) async fn start(
             return Ok(Exit::Interrupted);
         }
     };
-    let answer: PlanAnswer = documents::read("PlanAnswer", started.answer.as_ref())
+    let answer: PlanResponse = documents::read("PlanAnswer", started.answer.as_ref())
         .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let Ok(id) = started.rollout.parse() else {
         return Err(not_started(&request, &answer.findings));
@@ -166,7 +166,11 @@ pub(crate) async fn send(
 }
 
 /// Has the coordinator look at the cluster closely and say what it makes of the request.
-async fn look(client: &Client, request: &PlanRequest, output: Output) -> Result<PlanAnswer, Error> {
+async fn fetch_plan(
+    client: &Client,
+    request: &PlanRequest,
+    output: Output,
+) -> Result<PlanResponse, Error> {
     output.note("Checking the cluster and its packages. This can take a minute.");
     let request = documents::wrap(request);
     client
@@ -177,25 +181,25 @@ async fn look(client: &Client, request: &PlanRequest, output: Output) -> Result<
 }
 
 /// Adds what is known about the versions, in short.
-fn known(text: &mut Text, answer: &PlanAnswer, width: usize) {
-    let nothing = situation::preflight_of(answer).outcome == Outcome::NothingToDo;
+fn known(text: &mut Text, answer: &PlanResponse, width: usize) {
+    let nothing = status_view::preflight_of(answer).outcome == PreflightOutcome::NothingToDo;
     if let Some(known) = answer.assessment.as_ref().filter(|_| !nothing) {
         text.gap();
         text.append(short(known, width));
     }
 }
 
-fn shown(answer: &PlanAnswer, verbose: bool, width: usize) -> Text {
+fn shown(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
     let mut text = draw_plan(answer, verbose, width);
     known(&mut text, answer, width);
     text
 }
 
-fn verdict(answer: &PlanAnswer) -> Exit {
+fn verdict(answer: &PlanResponse) -> Exit {
     let stops = |finding: &Finding| {
         finding.overridden.is_none() && matches!(finding.decision, Decision::Block { .. })
     };
-    let nothing = situation::preflight_of(answer).outcome == Outcome::NothingToDo;
+    let nothing = status_view::preflight_of(answer).outcome == PreflightOutcome::NothingToDo;
     if answer.ready || nothing {
         Exit::Done
     } else if answer.findings.iter().any(stops) {
@@ -243,7 +247,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "VERSION", value_parser = version)]
     to: String,
     #[command(flatten)]
-    terms: TermArgs,
+    terms: RolloutOptionArgs,
     /// Accept that the restart loses something that is only in memory; may be repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
@@ -257,7 +261,7 @@ pub(crate) struct PlanArgs {
 
 /// What can be asked for one cluster and for many alike.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct TermArgs {
+pub(crate) struct RolloutOptionArgs {
     /// Upgrade although the vendor does not support a rolling upgrade between these versions
     #[arg(long, value_name = "REASON")]
     accept_compat_risk: Option<String>,
@@ -322,11 +326,11 @@ impl PlanArgs {
     }
 }
 
-impl TermArgs {
+impl RolloutOptionArgs {
     /// Returns them as requests have them.
-    pub(crate) fn terms(&self) -> Terms {
+    pub(crate) fn terms(&self) -> RolloutOptions {
         let rows_per_second = self.rate;
-        Terms {
+        RolloutOptions {
             accept_compat_risk: self.accept_compat_risk.clone(),
             accept_proof: self.accept_proof,
             overrides: self.overrides.iter().map(|o| (o.gate.clone(), o.reason.clone())).collect(),
@@ -350,7 +354,7 @@ impl TermArgs {
 
 /// Makes the request from the command line.
 fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
-    let Terms {
+    let RolloutOptions {
         accept_compat_risk,
         accept_proof,
         overrides,
@@ -393,10 +397,12 @@ fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
 const NO_RETURN: &str = "After the new version has started on a host, this host cannot go back";
 
 /// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every folder.
-pub(crate) fn draw_plan(answer: &PlanAnswer, verbose: bool, width: usize) -> Text {
-    let said = situation::preflight_of(answer);
+pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
+    let said = status_view::preflight_of(answer);
     let mut out = Text::default();
-    if let Some(plan) = answer.plan.as_ref().filter(|_| said.outcome != Outcome::NothingToDo) {
+    if let Some(plan) =
+        answer.plan.as_ref().filter(|_| said.outcome != PreflightOutcome::NothingToDo)
+    {
         order(&mut out, plan, &said, width);
         out.gap();
         terms(&mut out, plan, verbose, width);
@@ -416,15 +422,15 @@ pub(crate) fn draw_plan(answer: &PlanAnswer, verbose: bool, width: usize) -> Tex
         }
         out.paragraph(Tone::Title, "", &text, width);
         if answer.preflight.is_none() {
-            out.paragraph(Tone::Faint, "", situation::NO_TIMES, width);
+            out.paragraph(Tone::Faint, "", status_view::NO_TIMES, width);
         }
         out.gap();
     }
     let open = said.checks.iter().any(|check| check.result != CheckResult::Pass);
-    if open && said.outcome != Outcome::NothingToDo {
-        situation::in_the_way(&mut out, &said.checks, width);
+    if open && said.outcome != PreflightOutcome::NothingToDo {
+        status_view::in_the_way(&mut out, &said.checks, width);
     }
-    out.paragraph(situation::outcome_tone(said.outcome), "", &said.text, width);
+    out.paragraph(status_view::outcome_tone(said.outcome), "", &said.text, width);
     out
 }
 
@@ -445,12 +451,17 @@ fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
     }
     out.gap();
     let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
-    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
     let mut groups: Vec<(usize, [String; 4], Vec<&HostPlan>)> = Vec::new();
     for (at, host) in todo.iter().enumerate() {
         let ms = said.hosts.iter().find(|time| time.host == host.host).map(|time| time.ms);
-        let StaysAlive {
-            controllers, controllers_of, data_nodes, data_nodes_of, replicas_min, ..
+        let RemainingCapacity {
+            controllers,
+            controllers_of,
+            data_nodes,
+            data_nodes_of,
+            replicas_min,
+            ..
         } = &host.stays;
         let cells = [
             ms.map_or_else(String::new, about),
@@ -466,7 +477,7 @@ fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
     for (number, [time, controllers, data_nodes, copies], hosts) in &groups {
         let names = names(hosts);
         let cells = [&number.to_string(), &names, time, controllers, data_nodes, copies];
-        rows.push(Row::new(Tone::Plain, cells.map(String::as_str)));
+        rows.push(TableRow::new(Tone::Plain, cells.map(String::as_str)));
     }
     out.table(&rows, 1, width);
     reasons(out, &todo, width);
@@ -487,7 +498,7 @@ fn names(hosts: &[&HostPlan]) -> String {
         [first, second] => format!("{}, {}", first.host, second.host),
         [first, .., last] => {
             let many = some(hosts.len(), "host");
-            say(&format!("{} to {} ({many})", first.host, last.host)).into_owned()
+            translate(&format!("{} to {} ({many})", first.host, last.host)).into_owned()
         }
     }
 }
@@ -561,12 +572,12 @@ fn folders(out: &mut Text, host: &HostPlan, width: usize) {
     }
     let backup = format!("{} to {}", total(&host.backup), host.backup_dir);
     out.paragraph(Tone::Plain, "  backed up      ", &backup, width);
-    let mut rows = vec![Row::new(Tone::Title, ["   ", "SIZE", "NODE", "FOLDER"])];
-    for part in host.backup.iter().filter(|part| part.bytes != Probe::Known(None)) {
-        let node = if part.node.is_empty() { &*say("installation") } else { &part.node };
+    let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "FOLDER"])];
+    for part in host.backup.iter().filter(|part| part.bytes != Observed::Known(None)) {
+        let node = if part.node.is_empty() { &*translate("installation") } else { &part.node };
         let size = if is_copied(part) { size(part) } else { "left out".to_owned() };
         let what = format!("{} ({})", part.path, part.what);
-        rows.push(Row::new(Tone::Plain, ["   ", &size, node, &what]));
+        rows.push(TableRow::new(Tone::Plain, ["   ", &size, node, &what]));
     }
     if rows.len() > 1 {
         out.table(&rows, 3, width);
@@ -590,8 +601,8 @@ fn total(parts: &[BackupPart]) -> String {
     let mut unknown = false;
     for part in parts.iter().filter(|part| is_copied(part)) {
         match &part.bytes {
-            Probe::Known(found) => sum = sum.saturating_add(found.unwrap_or(0)),
-            Probe::Unknown(_) => unknown = true,
+            Observed::Known(found) => sum = sum.saturating_add(found.unwrap_or(0)),
+            Observed::Unknown(_) => unknown = true,
         }
     }
     if unknown { format!("{} or more", bytes(sum)) } else { bytes(sum) }
@@ -604,9 +615,9 @@ fn is_copied(part: &BackupPart) -> bool {
 
 fn size(part: &BackupPart) -> String {
     match &part.bytes {
-        Probe::Known(Some(count)) => bytes(*count),
-        Probe::Known(None) => "absent".to_owned(),
-        Probe::Unknown(why) => format!("unknown ({why})"),
+        Observed::Known(Some(count)) => bytes(*count),
+        Observed::Known(None) => "absent".to_owned(),
+        Observed::Unknown(why) => format!("unknown ({why})"),
     }
 }
 
@@ -672,7 +683,7 @@ fn canary(spec: &CanarySpec) -> String {
 
 /// Which path is assessed.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Assess {
+pub(crate) struct AssessArgs {
     /// The cluster; not needed if there is only one
     #[arg(env = "GRAYFIN_CLUSTER")]
     pub(crate) cluster: Option<ClusterId>,
@@ -682,7 +693,11 @@ pub(crate) struct Assess {
 }
 
 /// Assesses the path to a version.
-pub(crate) async fn run(client: &Client, asked: &Assess, output: Output) -> Result<Exit, Error> {
+pub(crate) async fn run(
+    client: &Client,
+    asked: &AssessArgs,
+    output: Output,
+) -> Result<Exit, Error> {
     // A version that is none is refused before anybody looks.
     asked
         .to
@@ -690,7 +705,7 @@ pub(crate) async fn run(client: &Client, asked: &Assess, output: Output) -> Resu
         .map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
     let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", asked.to);
     let cluster = show::cluster(client, asked.cluster.as_ref(), again).await?;
-    let answer = look(client, &PlanRequest::new(cluster, asked.to.clone()), output).await?;
+    let answer = fetch_plan(client, &PlanRequest::new(cluster, asked.to.clone()), output).await?;
     let Some(assessment) = answer.assessment else {
         let reasons: Vec<_> =
             answer.findings.iter().flat_map(|f| f.decision.reasons().to_vec()).collect();

@@ -11,18 +11,18 @@ use serde_json::json;
 use crate::cli::{
     client::{Client, new_id, operator},
     output::{Error, Exit, Output, Override, accepted},
-    plan::{self, How, PlanArgs},
+    plan::{self, PlanArgs, StartArgs},
     show, watch, web,
 };
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Rollout {
+pub(crate) enum RolloutCommand {
     /// Show the plan, ask you, then start
     Start {
         #[command(flatten)]
         plan: PlanArgs,
         #[command(flatten)]
-        how: How,
+        how: StartArgs,
         /// With `--watch`: stop watching when it halts, also without a terminal
         #[arg(long, requires = "watch")]
         until_halt: bool,
@@ -54,23 +54,23 @@ pub(crate) enum Rollout {
         output: PathBuf,
     },
     /// Finish the present host, then pause
-    Pause(Act),
+    Pause(RolloutActionArgs),
     /// Go on after a pause, or after a halt when the cause is fixed
-    Resume(GoOn),
+    Resume(ResumeArgs),
     /// End the rollout; a host that is down comes up first
-    Abort(Act),
+    Abort(RolloutActionArgs),
     /// Try the failed step again
-    Retry(GoOn),
+    Retry(ResumeArgs),
     /// Leave a host on the old version, and go on with the others
     Skip {
         #[command(flatten)]
-        act: Act,
+        act: RolloutActionArgs,
         /// The host; if not given, the one that failed
         #[arg(long)]
         host: Option<HostId>,
     },
     /// Bring the present host back to the old version, if that is still possible
-    RollbackHost(Act),
+    RollbackHost(RolloutActionArgs),
     /// Let maintenance of a cluster go on after a rollout has lost rows
     AcknowledgeLoss {
         /// The rollout that lost them
@@ -82,9 +82,9 @@ pub(crate) enum Rollout {
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct GoOn {
+pub(crate) struct ResumeArgs {
     #[command(flatten)]
-    act: Act,
+    act: RolloutActionArgs,
     /// Vouch for what Grayfin cannot read on one host: `memory-loss`, `versions` or `nodes-ready`; may be repeated
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,
@@ -93,7 +93,7 @@ pub(crate) struct GoOn {
     host: Option<HostId>,
 }
 
-impl GoOn {
+impl ResumeArgs {
     fn request(&self, plain: ControlAction, vouching: ControlAction) -> ControlRequest {
         let action = if self.overrides.is_empty() { plain } else { vouching };
         let overrides = self.overrides.iter().map(|it| (it.gate.clone(), it.reason.clone()));
@@ -107,7 +107,7 @@ fn on_host(action: ControlAction, host: Option<&HostId>) -> ControlRequest {
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Act {
+pub(crate) struct RolloutActionArgs {
     /// The rollout; not needed if only one runs
     pub(crate) id: Option<RolloutId>,
     /// The reason, for the event log
@@ -118,44 +118,44 @@ pub(crate) struct Act {
 /// Runs one of them.
 pub(crate) async fn run(
     client: &Client,
-    verb: &Rollout,
-    wish: command_line::Wish,
+    verb: &RolloutCommand,
+    wish: command_line::LanguageOption,
     output: Output,
 ) -> Result<Exit, Error> {
     match verb {
-        Rollout::Start { plan: asked, how, until_halt } => {
+        RolloutCommand::Start { plan: asked, how, until_halt } => {
             plan::start(client, asked, how, *until_halt, output).await
         }
-        Rollout::Watch { id, from, until_halt } => {
+        RolloutCommand::Watch { id, from, until_halt } => {
             watch::run(client, id.as_ref(), *from, *until_halt, output).await
         }
-        Rollout::Status { id } => show::status(client, id.as_ref(), output).await,
-        Rollout::List => show::list(client, output).await,
-        Rollout::Report { id, output: file } => {
+        RolloutCommand::Status { id } => show::status(client, id.as_ref(), output).await,
+        RolloutCommand::List => show::list(client, output).await,
+        RolloutCommand::Report { id, output: file } => {
             web::report(client, id.as_ref(), file, wish.lang, output).await
         }
-        Rollout::Pause(act) => {
+        RolloutCommand::Pause(act) => {
             steer(client, on_host(ControlAction::Pause, None), act, output).await
         }
-        Rollout::Resume(go_on) => {
+        RolloutCommand::Resume(go_on) => {
             let request = go_on.request(ControlAction::Resume, ControlAction::ResumeVouching);
             steer(client, request, &go_on.act, output).await
         }
-        Rollout::Abort(act) => {
+        RolloutCommand::Abort(act) => {
             steer(client, on_host(ControlAction::Abort, None), act, output).await
         }
-        Rollout::Retry(go_on) => {
+        RolloutCommand::Retry(go_on) => {
             let request = go_on.request(ControlAction::Retry, ControlAction::RetryVouching);
             steer(client, request, &go_on.act, output).await
         }
-        Rollout::Skip { act, host } => {
+        RolloutCommand::Skip { act, host } => {
             steer(client, on_host(ControlAction::Skip, host.as_ref()), act, output).await
         }
-        Rollout::RollbackHost(act) => {
+        RolloutCommand::RollbackHost(act) => {
             steer(client, on_host(ControlAction::RollbackHost, None), act, output).await
         }
-        Rollout::AcknowledgeLoss { id, reason } => {
-            let act = Act { id: Some(id.clone()), reason: reason.clone() };
+        RolloutCommand::AcknowledgeLoss { id, reason } => {
+            let act = RolloutActionArgs { id: Some(id.clone()), reason: reason.clone() };
             steer(client, on_host(ControlAction::AcknowledgeLoss, None), &act, output).await
         }
     }
@@ -171,17 +171,19 @@ pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(12);
 async fn steer(
     client: &Client,
     request: ControlRequest,
-    act: &Act,
+    act: &RolloutActionArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let action = request.action();
     let id = match &act.id {
         Some(id) => id.clone(),
         None => {
-            let one = the_one_that_runs(client, words(action).0).await?;
+            let one = the_one_that_runs(client, describe_action(action).0).await?;
             let RolloutStatus { cluster, by, .. } = &one;
-            output
-                .note(&format!("The rollout of {}, started by {by}:", crate::narrate::title(&one)));
+            output.note(&format!(
+                "The rollout of {}, started by {by}:",
+                crate::event_text::title(&one)
+            ));
             // There is no way back from an abort. A script is not asked.
             let asks = output.terminal && output.can_ask();
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
@@ -235,7 +237,7 @@ pub(crate) async fn send(
     output: Output,
 ) -> Result<Exit, Error> {
     let id = &request.rollout;
-    let (word, recorded) = words(request.action());
+    let (word, recorded) = describe_action(request.action());
     let answer = client
         .call(CONTROL_MAX, async |channel| operator(channel).control(request.clone()).await)
         .await?;
@@ -294,7 +296,7 @@ fn outcome(request: &ControlRequest) -> String {
 }
 
 /// Returns the command's words, and the name of the action in JSON, which stays as it was at first.
-const fn words(action: ControlAction) -> (&'static str, &'static str) {
+const fn describe_action(action: ControlAction) -> (&'static str, &'static str) {
     let word = match action {
         ControlAction::Unspecified => "nothing",
         ControlAction::Pause => "pause",

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use grayfin_coordinator_core::data_loss;
 use grayfin_proto::{
-    running::system_ms,
+    clock::system_ms,
     v1::{Empty, RolloutName},
 };
 use grayfin_types::{
@@ -12,7 +12,7 @@ use grayfin_types::{
     rollout::{
         Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutState, RolloutStatus,
     },
-    situation::Standing,
+    status_view::RolloutHealth,
     text::{about, duration, some},
 };
 use jiff::tz::TimeZone;
@@ -21,8 +21,8 @@ use tokio::time::timeout;
 use crate::cli::{
     client::{Client, operator},
     output::{Error, Exit, Output},
-    situation::{self, Frame, actions, lasts, unsent, waits},
-    text::{Row, Text, Tone, day},
+    status_view::{self, StatusLayout, actions, lasts, unsent, waits},
+    text::{TableRow, Text, Tone, day},
 };
 
 /// A read is confirmed by a majority, which takes 2 s at most.
@@ -93,7 +93,7 @@ pub(crate) async fn status(
     output: Output,
 ) -> Result<Exit, Error> {
     let status = rollout(client, id).await?;
-    output.view(&status, |width| situation::rollout(&status, Frame::full(width)))?;
+    output.view(&status, |width| status_view::rollout(&status, StatusLayout::full(width)))?;
     if id.is_none() {
         tell_halted(client, &status.id, output).await;
     }
@@ -220,7 +220,7 @@ pub(crate) async fn explanation(
 /// Draws all rollouts.
 pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
     let head = ["ID", "CLUSTER", "TARGET", "STATE", "HOSTS", "STARTED", "TIME", "BY"];
-    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
     for status in all {
         // One that succeeded left out only hosts that ran the new version before.
         let skipped = status.state == RolloutState::Succeeded;
@@ -247,7 +247,7 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
             &status.by,
         ];
         let needs_you = status.state == RolloutState::Halted || status.open_loss().is_some();
-        rows.push(Row::new(if needs_you { Tone::Bad } else { Tone::Plain }, cells));
+        rows.push(TableRow::new(if needs_you { Tone::Bad } else { Tone::Plain }, cells));
     }
     let mut out = Text::default();
     for text in all.iter().filter_map(lost) {
@@ -264,7 +264,7 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
 
 /// Draws an explanation.
 pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
-    let older = explained.situation.is_none().then(|| situation::explanation(explained));
+    let older = explained.situation.is_none().then(|| status_view::explanation(explained));
     let Some(now) = explained.situation.as_ref().or(older.as_ref()) else {
         return Text::default();
     };
@@ -275,10 +275,10 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     if !times.is_empty() {
         out.paragraph(Tone::Plain, "", &times.join("; "), width);
     }
-    if now.waits.is_empty() && now.standing != Standing::Ended {
+    if now.waits.is_empty() && now.standing != RolloutHealth::Ended {
         out.line(Tone::Plain, "Nothing blocks it.");
     }
-    waits(&mut out, &now.waits, Frame::full(width));
+    waits(&mut out, &now.waits, StatusLayout::full(width));
     unsent(&mut out, now, width);
     out.gap();
     if let Some((host, why)) = &explained.next {
@@ -290,16 +290,16 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     }
     if !explained.gates.is_empty() {
         out.gap();
-        situation::gates(&mut out, &explained.gates, width);
+        status_view::gates(&mut out, &explained.gates, width);
     }
-    actions(&mut out, now, Frame::full(width));
+    actions(&mut out, now, StatusLayout::full(width));
     out
 }
 
 /// Draws locks.
 pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
     let head = ["CLUSTER", "TOKEN", "STATE", "HOST", "ROLLOUT"];
-    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
     for lock in locks {
         let cells: [&str; 5] = [
             lock.cluster.as_str(),
@@ -308,7 +308,7 @@ pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
             lock.host.as_ref().map_or("", |h| h.as_str()),
             lock.rollout.as_ref().map_or("", |r| r.as_str()),
         ];
-        rows.push(Row::new(Tone::Plain, cells));
+        rows.push(TableRow::new(Tone::Plain, cells));
     }
     let mut out = Text::default();
     if locks.is_empty() {
@@ -364,7 +364,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
         out.line(Tone::Plain, format!("cluster {}", names(all)));
     }
     let head = ["HOST", "AGENT", "NODE", "ROLE", "STATE", "VERSION"];
-    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
     for host in hosts {
         // A host whose agent has never called may be part of any cluster.
         let name = if apart && !host.clusters.is_empty() {
@@ -373,16 +373,19 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
             host.host.to_string()
         };
         if !host.connected {
-            rows.push(Row::new(Tone::Bad, [&name, "not connected"]));
+            rows.push(TableRow::new(Tone::Bad, [&name, "not connected"]));
             continue;
         }
         let mut nodes = host.nodes.iter();
         let (alias, role, state, version) = nodes.next().cloned().unwrap_or_default();
         let tone = if state == "up" || state.is_empty() { Tone::Plain } else { Tone::Bad };
-        rows.push(Row::new(tone, [&name, &host.agent_version, &alias, &role, &state, &version]));
+        rows.push(TableRow::new(
+            tone,
+            [&name, &host.agent_version, &alias, &role, &state, &version],
+        ));
         for (alias, role, state, version) in nodes {
             let tone = if state == "up" { Tone::Plain } else { Tone::Bad };
-            rows.push(Row::new(tone, ["", "", alias, role, state, version]));
+            rows.push(TableRow::new(tone, ["", "", alias, role, state, version]));
         }
     }
     out.table(&rows, 5, width);
@@ -406,7 +409,7 @@ fn away(out: &mut Text, hosts: &[HostLine], width: usize) {
     let text = "the host agent is not connected. `systemctl start grayfin-agent` there starts it. If it ends again, `sudo grayfin-agent check-config` says what is wrong";
     out.paragraph_behind_name(
         Tone::Bad,
-        &format!("{}{}", away.join(", "), grayfin_language::say(&more)),
+        &format!("{}{}", away.join(", "), grayfin_language::translate(&more)),
         text,
         width,
     );

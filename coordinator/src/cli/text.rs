@@ -1,7 +1,7 @@
 //! Text in the reader's language, in lines that fit, with a tone for each line. Colours only repeat what the words say.
 
-use crate::narrate::formatted;
-use grayfin_language::say;
+use crate::event_text::formatted;
+use grayfin_language::translate;
 use grayfin_proto::command_line::{harmless_line, wrap};
 use jiff::tz::TimeZone;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
@@ -45,16 +45,15 @@ impl Tone {
     }
 }
 
-/// A row of a table.
 #[derive(Debug, Clone)]
-pub(crate) struct Row {
+pub(crate) struct TableRow {
     tone: Tone,
     pub(crate) cells: Vec<String>,
     /// What stands below it as a paragraph: its label and its text.
     below: Option<(String, String)>,
 }
 
-impl Row {
+impl TableRow {
     /// Makes a row.
     pub(crate) fn new<const N: usize>(tone: Tone, cells: [&str; N]) -> Self {
         Self::of(tone, cells.map(str::to_owned).to_vec())
@@ -80,7 +79,7 @@ pub(crate) struct Text {
 impl Text {
     /// Adds a line.
     pub(crate) fn line(&mut self, tone: Tone, text: impl AsRef<str>) {
-        self.push(tone, say(text.as_ref()));
+        self.push(tone, translate(text.as_ref()));
     }
 
     /// Whatever is drawn passes here, and leaves behind what a terminal would obey.
@@ -97,12 +96,12 @@ impl Text {
 
     /// Adds a label with a text behind it, in lines of at most `width` columns.
     pub(crate) fn paragraph(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
-        self.paragraph_of_names(tone, label, &say(text), width);
+        self.paragraph_of_names(tone, label, &translate(text), width);
     }
 
     /// The same with names for its text, which stay as they are.
     pub(crate) fn paragraph_of_names(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
-        let said = say(label);
+        let said = translate(label);
         let is_closed = said.ends_with('：');
         if said == label || is_closed && !label.ends_with("  ") {
             return self.fit(tone, &said, text, width);
@@ -121,7 +120,7 @@ impl Text {
         text: &str,
         width: usize,
     ) {
-        self.fit(tone, &format!("{name}: "), &say(text), width);
+        self.fit(tone, &format!("{name}: "), &translate(text), width);
     }
 
     /// A long text stands below a label that takes more than half of the columns.
@@ -143,11 +142,12 @@ impl Text {
     /// Adds a table, the first row of which is its head. The column `flex` takes the room that the others
     /// leave. Where that is too little, a long text stands below its row, and short cells become a list. The last cell
     /// of a row that has fewer than the others runs on over the columns that it lacks.
-    pub(crate) fn table(&mut self, rows: &[Row], flex: usize, width: usize) {
+    pub(crate) fn table(&mut self, rows: &[TableRow], flex: usize, width: usize) {
         let rows = &said(rows);
         let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
-        let runs_on = |row: &Row, at: usize| row.cells.len() < columns && at + 1 == row.cells.len();
-        let cell = |row: &Row, at: usize| {
+        let runs_on =
+            |row: &TableRow, at: usize| row.cells.len() < columns && at + 1 == row.cells.len();
+        let cell = |row: &TableRow, at: usize| {
             row.cells.get(at).filter(|_| !runs_on(row, at)).map_or(0, |cell| cell.width())
         };
         let mut widths: Vec<usize> = (0..columns)
@@ -188,7 +188,7 @@ impl Text {
         }
     }
 
-    fn below(&mut self, row: &Row, width: usize) {
+    fn below(&mut self, row: &TableRow, width: usize) {
         if let Some((label, text)) = &row.below {
             self.paragraph(Tone::Plain, label, text, width);
         }
@@ -196,8 +196,8 @@ impl Text {
 
     /// Adds the rows of a table that is too wide: the first cell of each, and the others behind it in lines that
     /// fit.
-    fn list(&mut self, rows: &[Row], width: usize) {
-        let first = |row: &Row| row.cells.first().map_or(0, |cell| cell.trim_end().width());
+    fn list(&mut self, rows: &[TableRow], width: usize) {
+        let first = |row: &TableRow| row.cells.first().map_or(0, |cell| cell.trim_end().width());
         let longest = rows.iter().map(first).max().unwrap_or(0);
         // Longer names have lines of their own.
         let beside = longest <= width / 3;
@@ -259,14 +259,14 @@ impl Text {
 }
 
 /// Returns a table in the reader's language.
-fn said(rows: &[Row]) -> Vec<Row> {
+fn said(rows: &[TableRow]) -> Vec<TableRow> {
     let head = rows.first().map(|head| head.cells.as_slice()).unwrap_or_default();
     let is_name = |at: usize| head.get(at).is_some_and(|it| NAMES.contains(&it.as_str()));
     let mut rows = rows.to_vec();
     for (number, row) in rows.iter_mut().enumerate() {
         for (_, cell) in row.cells.iter_mut().enumerate().filter(|it| number == 0 || !is_name(it.0))
         {
-            *cell = say(cell).into_owned();
+            *cell = translate(cell).into_owned();
         }
     }
     rows
@@ -329,9 +329,8 @@ pub(crate) fn date(ms: u64, zone: &TimeZone) -> String {
 // ----
 // A block of lines that is drawn over again on a terminal.
 
-/// How large a terminal is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Size {
+pub(crate) struct TerminalSize {
     pub(crate) rows: usize,
     pub(crate) columns: usize,
 }
@@ -346,11 +345,11 @@ pub(crate) struct Screen {
 
 impl Screen {
     /// Returns how large the terminal is, or a usual size where it does not say.
-    pub(crate) fn size() -> Size {
+    pub(crate) fn size() -> TerminalSize {
         rustix::termios::tcgetwinsize(std::io::stdout())
             .ok()
             .filter(|size| size.ws_row > 1 && size.ws_col > 1)
-            .map_or(Size { rows: 24, columns: 80 }, |size| Size {
+            .map_or(TerminalSize { rows: 24, columns: 80 }, |size| TerminalSize {
                 rows: usize::from(size.ws_row),
                 columns: usize::from(size.ws_col),
             })
@@ -358,16 +357,16 @@ impl Screen {
 
     /// Returns what to write so that `text` stands where the block before stood. What would wrap is cut, or counting
     /// lines fails.
-    pub(crate) fn frame(&mut self, text: &Text, size: Size, colour: bool) -> String {
+    pub(crate) fn frame(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, size.columns.saturating_sub(1), colour)
     }
 
     /// Returns the same for the text that stays there: nothing is cut.
-    pub(crate) fn last(&mut self, text: &Text, size: Size, colour: bool) -> String {
+    pub(crate) fn last(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, usize::MAX, colour)
     }
 
-    fn draw(&mut self, text: &Text, size: Size, columns: usize, colour: bool) -> String {
+    fn draw(&mut self, text: &Text, size: TerminalSize, columns: usize, colour: bool) -> String {
         let mut out = String::new();
         if self.columns > size.columns {
             // The terminal became narrower, and nobody knows how many lines it has made of the block: all that it
@@ -397,11 +396,11 @@ impl Screen {
 mod tests {
     use super::*;
 
-    fn rows() -> [Row; 3] {
+    fn rows() -> [TableRow; 3] {
         [
-            Row::new(Tone::Title, ["HOST", "STEP", "TIME"]),
-            Row::new(Tone::Plain, ["db1", "backing up, 1.2 of 3.4 GiB", "2m 10s"]),
-            Row::new(Tone::Plain, ["db2", "", ""]),
+            TableRow::new(Tone::Title, ["HOST", "STEP", "TIME"]),
+            TableRow::new(Tone::Plain, ["db1", "backing up, 1.2 of 3.4 GiB", "2m 10s"]),
+            TableRow::new(Tone::Plain, ["db2", "", ""]),
         ]
     }
 
@@ -436,10 +435,10 @@ db2
         let drawn = |names: [&str; 2], width| {
             let [first, second] = names;
             let rows = [
-                Row::new(Tone::Title, ["HOST", "NODE", "ROLE", "VERSION"]),
-                Row::new(Tone::Plain, [first, "node1", "data node", "2.00.8.10"]),
-                Row::new(Tone::Plain, ["", "ctl1", "controller", "2.00.8.10"]),
-                Row::new(Tone::Plain, [second, "", "data node", ""]),
+                TableRow::new(Tone::Title, ["HOST", "NODE", "ROLE", "VERSION"]),
+                TableRow::new(Tone::Plain, [first, "node1", "data node", "2.00.8.10"]),
+                TableRow::new(Tone::Plain, ["", "ctl1", "controller", "2.00.8.10"]),
+                TableRow::new(Tone::Plain, [second, "", "data node", ""]),
             ];
             let mut text = Text::default();
             text.table(&rows, 3, width);
@@ -472,7 +471,7 @@ db2
         let mut text = Text::default();
         text.line(Tone::Plain, name);
         text.paragraph(Tone::Plain, "folder: ", name, 80);
-        text.table(&[Row::new(Tone::Plain, [name, "x"]).with(name, name)], 1, 80);
+        text.table(&[TableRow::new(Tone::Plain, [name, "x"]).with(name, name)], 1, 80);
         let drawn = text.paint(false);
         assert!(!drawn.contains('\x1b') && drawn.lines().count() == text.height(), "{drawn:?}");
     }
@@ -501,8 +500,8 @@ db2
     fn what_stands_below_a_row_has_its_whole_width() {
         let command = "`grayfin rollout retry 4f1c`";
         let rows = [
-            Row::new(Tone::Title, ["CHECK", "WHAT WAS SEEN"]),
-            Row::new(Tone::Bad, ["nodes-up", "node3 is down"]).with("  you: ", command),
+            TableRow::new(Tone::Title, ["CHECK", "WHAT WAS SEEN"]),
+            TableRow::new(Tone::Bad, ["nodes-up", "node3 is down"]).with("  you: ", command),
         ];
         let drawn = |width| {
             let mut text = Text::default();
@@ -522,7 +521,7 @@ db2
 
     #[test]
     fn a_block_is_drawn_over_the_one_before() {
-        let (mut screen, size) = (Screen::default(), Size { rows: 10, columns: 10 });
+        let (mut screen, size) = (Screen::default(), TerminalSize { rows: 10, columns: 10 });
         let first = screen.frame(&text(&["a", "b", "c"]), size, false);
         assert_eq!(first, "\r\x1b[2Ka\n\x1b[2Kb\n\x1b[2Kc\n\x1b[0J");
         assert_eq!(screen.frame(&text(&["d"]), size, false), "\x1b[3A\r\x1b[2Kd\n\x1b[0J");
@@ -531,7 +530,7 @@ db2
 
     #[test]
     fn what_does_not_fit_is_cut() {
-        let (mut screen, size) = (Screen::default(), Size { rows: 3, columns: 4 });
+        let (mut screen, size) = (Screen::default(), TerminalSize { rows: 3, columns: 4 });
         let drawn = screen.frame(&text(&["äbcdef", "second"]), size, false);
         assert_eq!(drawn, "\r\x1b[2Käbc\n\x1b[2Ksec\n\x1b[0J");
         let drawn = screen.last(&text(&["äbcdef"]), size, false);
@@ -541,12 +540,12 @@ db2
     /// Terminals break its lines anew then, or cut them.
     #[test]
     fn a_block_begins_anew_on_a_terminal_that_became_narrower() {
-        let (mut screen, wide) = (Screen::default(), Size { rows: 2, columns: 10 });
+        let (mut screen, wide) = (Screen::default(), TerminalSize { rows: 2, columns: 10 });
         screen.frame(&text(&["12345678", "b"]), wide, false);
-        let same = screen.frame(&text(&["12345678"]), Size { columns: 8, ..wide }, false);
+        let same = screen.frame(&text(&["12345678"]), TerminalSize { columns: 8, ..wide }, false);
         assert!(same.starts_with("\x1b[1A\r"), "it has room: {same:?}");
         screen.frame(&text(&["12345678"]), wide, false);
-        let anew = screen.frame(&text(&["c"]), Size { columns: 7, ..wide }, false);
+        let anew = screen.frame(&text(&["c"]), TerminalSize { columns: 7, ..wide }, false);
         assert_eq!(anew, "\x1b[2B\n\n\x1b[H\r\x1b[2Kc\n\x1b[0J");
     }
 }

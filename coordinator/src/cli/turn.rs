@@ -11,18 +11,18 @@ use std::{
 };
 
 use clap::Args;
-use grayfin_coordinator_core::{gates, situation::waits, turns::ToolExit};
+use grayfin_coordinator_core::{gates, status_view::waits, turns::ToolExit};
 use grayfin_proto::{
+    boot::boot_id,
     documents,
-    running::machine_life,
     v1::{ControlAction, ControlRequest, RolloutName},
 };
 use grayfin_types::{
     Code, HostId, RolloutId,
     host_sequence::{SequenceState, Step},
-    plan::{PlanAnswer, PlanRequest, Turn},
+    plan::{MaintenanceTurn, PlanRequest, PlanResponse},
+    reason::Reason,
     rollout::{HostLine, HostPhase, RolloutState, RolloutStatus},
-    why::Reason,
 };
 use serde_json::json;
 use tokio::time::sleep;
@@ -72,11 +72,11 @@ pub(crate) struct TurnArgs {
     command: Vec<OsString>,
 }
 
-/// What a run needs again and again.
-struct Taking<'a> {
+/// State of one run of `grayfin turn`.
+struct TurnContext<'a> {
     client: &'a Client,
     output: Output,
-    turn: &'a Turn,
+    turn: &'a MaintenanceTurn,
     until: Instant,
     /// What was last said to be waited for.
     said: Option<Code>,
@@ -88,7 +88,8 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
         return end(client, &asked.host, output).await;
     };
     let tool = Path::new(program).file_name().unwrap_or(program).to_string_lossy().into_owned();
-    let turn = Turn { host: asked.host.clone(), tool, boot_id: machine_life().ok(), renews: true };
+    let turn =
+        MaintenanceTurn { host: asked.host.clone(), tool, boot_id: boot_id().ok(), renews: true };
     let hosts = show::host_lines(client).await?;
     // Any of its clusters: the coordinators lock and check all that the host serves.
     let line = hosts.iter().find(|line| line.host == turn.host);
@@ -107,7 +108,7 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
     };
     let mut signals = Signals::new().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let until = Instant::now() + Duration::from_millis(asked.wait.ms);
-    let mut taking = Taking { client, output, turn: &turn, until, said: None };
+    let mut taking = TurnContext { client, output, turn: &turn, until, said: None };
     let Some(id) = taking.request(&request, &mut signals).await? else {
         return Ok(Exit::Interrupted);
     };
@@ -137,8 +138,8 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
 }
 
 /// Says which machine runs the command. People expect it to be the host that they named.
-fn say_where(hosts: &[HostLine], turn: &Turn, output: Output) {
-    let Turn { host, tool, boot_id, .. } = turn;
+fn say_where(hosts: &[HostLine], turn: &MaintenanceTurn, output: Output) {
+    let MaintenanceTurn { host, tool, boot_id, .. } = turn;
     let is_here = |line: &&HostLine| boot_id.is_some() && line.boot_id == *boot_id;
     match hosts.iter().filter(is_here).collect::<Vec<_>>().as_slice() {
         [here] if here.host == *host => {
@@ -168,7 +169,7 @@ async fn patiently<T>(
     }
 }
 
-impl Taking<'_> {
+impl TurnContext<'_> {
     /// Asks until the cluster is free and healthy. None after a signal.
     async fn request(
         &mut self,
@@ -187,8 +188,9 @@ impl Taking<'_> {
                 }
                 Err(error) => return Err(error),
                 Ok(started) => {
-                    let answer: PlanAnswer = documents::read("PlanAnswer", started.answer.as_ref())
-                        .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
+                    let answer: PlanResponse =
+                        documents::read("PlanAnswer", started.answer.as_ref())
+                            .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
                     if let Ok(id) = started.rollout.parse() {
                         return self.check_support(id, &answer).await.map(Some);
                     }
@@ -208,7 +210,7 @@ impl Taking<'_> {
     }
 
     /// Returns why a request was refused. It is an `Err` if waiting does not help.
-    fn refused(&mut self, request: &PlanRequest, answer: &PlanAnswer) -> Result<Error, Error> {
+    fn refused(&mut self, request: &PlanRequest, answer: &PlanResponse) -> Result<Error, Error> {
         let against = gates::against(&answer.findings);
         let error = plan::not_started(request, &answer.findings);
         if against.iter().any(|why| why.code == Code::UnknownVersion) {
@@ -223,7 +225,11 @@ impl Taking<'_> {
     }
 
     /// Older coordinators drop `renews` from the plan. They would end the turn at a reboot, under the running command.
-    async fn check_support(&self, id: RolloutId, answer: &PlanAnswer) -> Result<RolloutId, Error> {
+    async fn check_support(
+        &self,
+        id: RolloutId,
+        answer: &PlanResponse,
+    ) -> Result<RolloutId, Error> {
         if answer.plan.as_ref().and_then(|plan| plan.turn.as_ref()).is_some_and(|it| it.renews) {
             return Ok(id);
         }
@@ -334,7 +340,7 @@ impl Taking<'_> {
             Err(error) => return Err(error),
         };
         if !held && !lost.replace(true) {
-            let Turn { host, tool, .. } = self.turn;
+            let MaintenanceTurn { host, tool, .. } = self.turn;
             let message = format!("`{tool}` has LOST the turn of {host}: another host may go down");
             let error = Error::refused(Code::TurnLost, message)
                 .hint(format!("`grayfin rollout watch {id} --from 1` shows who ended it"));
@@ -367,7 +373,7 @@ impl Taking<'_> {
     }
 
     fn in_doubt(&self, exit: ToolExit) -> Error {
-        let Turn { host, tool, .. } = self.turn;
+        let MaintenanceTurn { host, tool, .. } = self.turn;
         let cause = match exit {
             ToolExit::Signalled => format!("a signal has interrupted `{tool}`"),
             ToolExit::Code(code) => {

@@ -3,17 +3,17 @@
 
 use std::{pin::pin, time::Duration};
 
-use grayfin_coordinator_core::situation::canary as words_of_canary;
+use grayfin_coordinator_core::status_view::canary as words_of_canary;
 use grayfin_proto::{
-    calling::Trouble,
+    client::ConnectError,
     documents,
     v1::{Document, Empty, WatchRequest},
 };
 use grayfin_types::{
     Code, RolloutId,
-    events::{Body, Event},
+    events::{Event, EventBody},
     rollout::{RolloutState, RolloutStatus},
-    situation::{Situation, Standing},
+    status_view::{RolloutHealth, StatusView},
     text::{duration, millis},
 };
 use jiff::tz::TimeZone;
@@ -22,13 +22,13 @@ use tonic::Streaming;
 
 use crate::{
     cli::{
-        client::{Client, chain, code_of, named},
+        client::{Client, code_of, named, status_chain},
         output::{Error, Exit, Output, WIDTH},
         show,
-        situation::{self, Frame, rollout},
-        text::{Screen, Size, Text, Tone, clock},
+        status_view::{self, StatusLayout, rollout},
+        text::{Screen, TerminalSize, Text, Tone, clock},
     },
-    narrate::{joined, words},
+    event_text::{describe_event, joined},
 };
 
 /// A stream that does not open in this time is tried at the next coordinator.
@@ -70,8 +70,8 @@ pub(crate) async fn run(
     }
     let until_halt = until_halt || (output.terminal && !output.json);
     let (zone, told) = (TimeZone::system(), Instant::now());
-    let shown = Shown { output, zone, told, canary: String::new() };
-    let mut reader = Reader {
+    let shown = EventFormat { output, zone, told, canary: String::new() };
+    let mut reader = EventReader {
         client,
         id: id.clone(),
         next: from.unwrap_or(1).max(1),
@@ -91,7 +91,7 @@ pub(crate) async fn run(
     if !output.json
         && let Ok(Ok(status)) = timeout(OPEN_MAX, show::rollout(client, Some(&id))).await
     {
-        let text = rollout(&status, Frame::full(output.width()));
+        let text = rollout(&status, StatusLayout::full(output.width()));
         output.drawn(&format!("\n{}", text.paint(output.colour)))?;
     }
     Ok(exit(state))
@@ -136,11 +136,11 @@ fn parting(id: &RolloutId, state: Option<RolloutState>) -> String {
 /// Tells whether a rollout is halted and nobody is at work on it any more.
 fn is_halted(status: &RolloutStatus) -> bool {
     let standing = status.situation.as_ref().map(|now| now.standing);
-    status.state == RolloutState::Halted && standing.is_none_or(|it| it == Standing::Halted)
+    status.state == RolloutState::Halted && standing.is_none_or(|it| it == RolloutHealth::Halted)
 }
 
-/// Reads events, from whichever coordinator answers.
-struct Reader<'a> {
+/// Streams a rollout's events, and resumes at another coordinator after a failover.
+struct EventReader<'a> {
     client: &'a Client,
     id: RolloutId,
     next: u64,
@@ -149,10 +149,10 @@ struct Reader<'a> {
     until_halt: bool,
     /// What the last event about the state said; none before the first one that is read.
     state: Option<RolloutState>,
-    shown: Shown,
+    shown: EventFormat,
 }
 
-impl Reader<'_> {
+impl EventReader<'_> {
     async fn read(&mut self) -> Result<RolloutState, Error> {
         loop {
             for address in self.client.in_order() {
@@ -202,11 +202,11 @@ impl Reader<'_> {
                 }
                 Some(_) | None => {
                     // Waiting does not mend a wrong address or certificate. The usual question says what does.
-                    let lasts = Trouble::find(&status).is_some_and(Trouble::lasts);
+                    let lasts = ConnectError::find(&status).is_some_and(ConnectError::lasts);
                     if lasts && !self.learned {
                         show::rollout(self.client, Some(&self.id)).await?;
                     }
-                    Ok(Err(chain(&status)))
+                    Ok(Err(status_chain(&status)))
                 }
             },
         }
@@ -245,7 +245,7 @@ impl Reader<'_> {
             }
             self.next = event.seq.next().0;
             self.shown.event(&event)?;
-            if let Body::State { state } = &event.body {
+            if let EventBody::State { state } = &event.body {
                 self.state = Some(*state);
                 if state.is_final() {
                     return Ok(Some(*state));
@@ -301,8 +301,8 @@ impl Reader<'_> {
     }
 }
 
-/// How events are shown.
-struct Shown {
+/// Output options of `rollout watch`.
+struct EventFormat {
     output: Output,
     zone: TimeZone,
     /// When somebody was last told, or asked for, what is waited for.
@@ -311,9 +311,9 @@ struct Shown {
     canary: String,
 }
 
-impl Shown {
+impl EventFormat {
     fn event(&mut self, event: &Event) -> Result<(), Error> {
-        if matches!(event.body, Body::Waiting { .. }) {
+        if matches!(event.body, EventBody::Waiting { .. }) {
             self.told = Instant::now();
         }
         if self.output.json {
@@ -322,7 +322,7 @@ impl Shown {
         if self.output.quiet && !is_major(&event.body) {
             return Ok(());
         }
-        if let Body::Canary { canary } = &event.body {
+        if let EventBody::Canary { canary } = &event.body {
             let said = words_of_canary(canary);
             if said == self.canary {
                 return Ok(());
@@ -341,7 +341,7 @@ impl Shown {
     fn news(&mut self, status: Option<&RolloutStatus>) -> Result<(), Error> {
         self.told = Instant::now();
         let Some(status) = status else { return Ok(()) };
-        let now = situation::of(status);
+        let now = status_view::of(status);
         if now.waits.is_empty() {
             return Ok(());
         }
@@ -361,13 +361,13 @@ const HOSTS_AT_END: usize = 10;
 /// A failover takes some seconds. After this time without an answer a person is told.
 const SILENT: Duration = Duration::from_secs(5);
 
-/// What a live view shows.
-pub(crate) trait Subject {
+/// A status that the live view can draw.
+pub(crate) trait WatchTarget {
     /// What it is, for people.
     const NAME: &'static str;
 
     /// Draws it for a terminal of this size; the answer came so long ago. What is said at its end is not cut.
-    fn draw(&self, size: Size, silent: Duration) -> Text;
+    fn draw(&self, size: TerminalSize, silent: Duration) -> Text;
 
     /// How the program ends, if there is nothing more to be seen.
     fn end(&self) -> Option<Exit>;
@@ -387,7 +387,7 @@ async fn run_live(client: &Client, id: &RolloutId, output: Output) -> Result<Exi
 }
 
 /// Asks again and again, and draws each answer over the one before.
-pub(crate) async fn follow<S: Subject>(
+pub(crate) async fn follow<S: WatchTarget>(
     ask: impl AsyncFn() -> Result<S, Error>,
     output: Output,
 ) -> Result<Exit, Error> {
@@ -434,10 +434,11 @@ pub(crate) async fn follow<S: Subject>(
 }
 
 /// Draws it with what whoever watches should know.
-fn draw<S: Subject>(seen: &S, size: Size, silent: Duration) -> Text {
+fn draw<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Duration) -> Text {
     if seen.end().is_some() {
         // The prompt comes below.
-        return seen.draw(Size { rows: size.rows.saturating_sub(1), ..size }, Duration::ZERO);
+        return seen
+            .draw(TerminalSize { rows: size.rows.saturating_sub(1), ..size }, Duration::ZERO);
     }
     let mut foot = Text::default();
     if silent >= SILENT {
@@ -446,19 +447,20 @@ fn draw<S: Subject>(seen: &S, size: Size, silent: Duration) -> Text {
     foot.line(Tone::Faint, format!("CTRL-C ends this view, not the {}.", S::NAME));
     // The last line is the cursor's, and one stands between the two.
     let rows = size.rows.saturating_sub(foot.height() + 2);
-    let mut text = seen.draw(Size { rows, ..size }, silent);
+    let mut text = seen.draw(TerminalSize { rows, ..size }, silent);
     text.keep(rows);
     text.gap();
     text.append(foot);
     text
 }
 
-impl Subject for RolloutStatus {
+impl WatchTarget for RolloutStatus {
     const NAME: &'static str = "rollout";
 
-    fn draw(&self, size: Size, silent: Duration) -> Text {
+    fn draw(&self, size: TerminalSize, silent: Duration) -> Text {
         let width = size.columns.saturating_sub(1);
-        let frame = Frame { width, hosts_max: usize::MAX, later_ms: millis(silent), full: false };
+        let frame =
+            StatusLayout { width, hosts_max: usize::MAX, later_ms: millis(silent), full: false };
         let whole = rollout(self, frame);
         if whole.height() <= size.rows {
             return whole;
@@ -466,11 +468,12 @@ impl Subject for RolloutStatus {
         let ends = self.end().is_some();
         let least = if ends { HOSTS_AT_END } else { 1 };
         // A host may take several lines.
-        let mut fewer =
-            (least..size.rows).rev().map(|hosts_max| rollout(self, Frame { hosts_max, ..frame }));
+        let mut fewer = (least..size.rows)
+            .rev()
+            .map(|hosts_max| rollout(self, StatusLayout { hosts_max, ..frame }));
         let fits = fewer.find(|text| text.height() <= size.rows);
         fits.unwrap_or_else(|| {
-            let mut text = rollout(self, Frame { hosts_max: least, ..frame });
+            let mut text = rollout(self, StatusLayout { hosts_max: least, ..frame });
             if !ends {
                 text.keep(size.rows.saturating_sub(1));
                 text.line(Tone::Wait, format!("… `grayfin explain {}` says more", self.id));
@@ -495,12 +498,12 @@ impl Subject for RolloutStatus {
 
 /// Writes an event as one line without its end.
 pub(crate) fn event_line(event: &Event, zone: &TimeZone) -> String {
-    format!("{} {:>4}  {}", clock(event.at_ms, zone), event.seq.0, words(event))
+    format!("{} {:>4}  {}", clock(event.at_ms, zone), event.seq.0, describe_event(event))
 }
 
 /// Writes what a rollout still waits for, or why it is still halted, as a line between events.
-pub(crate) fn still(status: &RolloutStatus, now: &Situation, zone: &TimeZone) -> String {
-    let is_halted = now.standing == Standing::Halted;
+pub(crate) fn still(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -> String {
+    let is_halted = now.standing == RolloutHealth::Halted;
     let since_ms = status.waiting_since_ms;
     let long = since_ms.map(|since_ms| duration(now.at_ms.saturating_sub(since_ms)));
     let stands = match (is_halted, long) {
@@ -518,16 +521,16 @@ pub(crate) fn still(status: &RolloutStatus, now: &Situation, zone: &TimeZone) ->
 }
 
 /// Tells whether an event is worth a line to somebody who wants few.
-fn is_major(body: &Body) -> bool {
+fn is_major(body: &EventBody) -> bool {
     matches!(
         body,
-        Body::Started { .. }
-            | Body::Granted { .. }
-            | Body::Released { .. }
-            | Body::Skipped { .. }
-            | Body::Operator { .. }
-            | Body::State { .. }
-            | Body::FinalVerification { .. }
+        EventBody::Started { .. }
+            | EventBody::Granted { .. }
+            | EventBody::Released { .. }
+            | EventBody::Skipped { .. }
+            | EventBody::Operator { .. }
+            | EventBody::State { .. }
+            | EventBody::FinalVerification { .. }
     )
 }
 
@@ -538,9 +541,9 @@ mod tests {
     use super::*;
     use crate::cli::tests::{hundred, running};
 
-    fn shown(json: bool, quiet: bool) -> Shown {
+    fn shown(json: bool, quiet: bool) -> EventFormat {
         let output = Output { json, quiet, terminal: false, colour: false };
-        Shown { output, zone: TimeZone::UTC, told: Instant::now(), canary: String::new() }
+        EventFormat { output, zone: TimeZone::UTC, told: Instant::now(), canary: String::new() }
     }
 
     #[test]
@@ -572,8 +575,11 @@ mod tests {
             shown.event(&event).unwrap();
             shown.told.elapsed() >= LINE_AGE
         };
-        assert!(take(Body::Canary { canary: CanaryStatus::default() }), "it says nothing of waits");
-        assert!(!take(Body::Waiting { reasons: Vec::new() }));
+        assert!(
+            take(EventBody::Canary { canary: CanaryStatus::default() }),
+            "it says nothing of waits"
+        );
+        assert!(!take(EventBody::Waiting { reasons: Vec::new() }));
     }
 
     #[test]
@@ -596,7 +602,7 @@ mod tests {
         }
     }
 
-    fn drawn(status: &RolloutStatus, size: Size, silent: Duration) -> Vec<String> {
+    fn drawn(status: &RolloutStatus, size: TerminalSize, silent: Duration) -> Vec<String> {
         draw(status, size, silent).cut(size.columns, false).collect()
     }
 
@@ -604,7 +610,7 @@ mod tests {
     fn it_fits_any_terminal_and_says_that_nothing_ends_with_it() {
         for (rows, columns) in [(24, 60), (24, 80), (50, 200)] {
             for status in [running(), hundred()] {
-                let lines = drawn(&status, Size { rows, columns }, Duration::ZERO);
+                let lines = drawn(&status, TerminalSize { rows, columns }, Duration::ZERO);
                 assert!(lines.len() < rows, "{lines:#?}");
                 assert!(lines.iter().all(|line| line.len() < columns), "{lines:#?}");
                 assert!(lines.iter().any(|line| line.contains("upgrading")), "{lines:#?}");
@@ -621,7 +627,7 @@ mod tests {
                 format!("{}.dolphindb.shanghai.trade.example.com", host.host).parse().unwrap();
         }
         for columns in [60, 80] {
-            let lines = drawn(&status, Size { rows: 24, columns }, Duration::ZERO);
+            let lines = drawn(&status, TerminalSize { rows: 24, columns }, Duration::ZERO);
             assert!(lines.len() < 24 && lines.len() > 16, "{lines:#?}");
             assert!(lines.iter().all(|line| line.len() < columns), "{lines:#?}");
             let text = lines.join("\n");
@@ -631,7 +637,7 @@ mod tests {
 
     #[test]
     fn what_a_small_terminal_has_no_room_for_is_not_left_out_without_a_word() {
-        let lines = drawn(&running(), Size { rows: 10, columns: 60 }, Duration::ZERO);
+        let lines = drawn(&running(), TerminalSize { rows: 10, columns: 60 }, Duration::ZERO);
         assert!(lines.len() < 10 && lines[0].contains("upgrading db3"), "{lines:#?}");
         assert!(
             lines.iter().any(|line| line == "… `grayfin explain 4f1c` says more"),
@@ -643,9 +649,9 @@ mod tests {
     fn a_hundred_hosts_do_not_push_a_halt_off_the_screen() {
         let mut status = hundred();
         status.state = RolloutState::Halted;
-        status.situation.as_mut().unwrap().standing = Standing::Halted;
+        status.situation.as_mut().unwrap().standing = RolloutHealth::Halted;
         assert_eq!(status.end(), Some(Exit::Halted));
-        let lines = drawn(&status, Size { rows: 24, columns: 80 }, Duration::ZERO);
+        let lines = drawn(&status, TerminalSize { rows: 24, columns: 80 }, Duration::ZERO);
         assert!(lines.len() < 24, "{lines:#?}");
         assert!(lines.iter().any(|line| line.contains(" more hosts: ")), "{lines:#?}");
         status.stale = true;
@@ -654,7 +660,7 @@ mod tests {
 
     #[test]
     fn a_silent_coordinator_is_named_and_nobody_fears_for_the_host() {
-        let lines = drawn(&running(), Size { rows: 24, columns: 80 }, SILENT).join("\n");
+        let lines = drawn(&running(), TerminalSize { rows: 24, columns: 80 }, SILENT).join("\n");
         assert!(lines.contains("No coordinator answers. A host that is being"), "{lines}");
     }
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use tonic::Status;
 
 use crate::{
-    calls,
+    auth,
     cli::{
         client::Client,
         output::{Error, Exit, Output},
@@ -23,7 +23,7 @@ use crate::{
 };
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Web {
+pub(crate) enum WebCommand {
     /// Print a link that opens the page with your rights; it works once, for five minutes
     Login,
 }
@@ -33,7 +33,7 @@ fn too_old(status: Status) -> Status {
         return status;
     }
     let why = "the coordinators are too old to draw pages: upgrade them";
-    calls::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
+    auth::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
 }
 
 pub(crate) async fn login(client: &Client, output: Output) -> Result<Exit, Error> {

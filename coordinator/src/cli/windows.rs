@@ -10,7 +10,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     ClusterId, Code,
-    fleet::{ClusterLine, FleetShown, Settings, Strategy, Wave},
+    fleet::{ClusterLine, FleetConfig, FleetOverview, Strategy, Wave},
     text::{bytes, duration, some},
     windows::{self, Selector, Span},
 };
@@ -20,24 +20,24 @@ use tonic::transport::Channel;
 
 use crate::cli::{
     client::{Client, new_id},
-    fleet_drawn::names,
+    fleet_view::names,
     output::{Error, Exit, Output, accepted},
     rollout::CONTROL_MAX,
     show::READ_MAX,
-    text::{Row, Text, Tone, day},
+    text::{TableRow, Text, Tone, day},
 };
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Freeze {
+pub(crate) enum FreezeCommand {
     /// Forbid upgrades for some time, also in maintenance windows
     Add {
         /// When it begins: `now`, `2026-12-24`, `2026-12-24T18:00`, with `+08:00` behind it in another zone than
         /// this machine's
-        #[arg(long, value_name = "TIME", default_value = "now", value_parser = Moment::start)]
-        from: Moment,
+        #[arg(long, value_name = "TIME", default_value = "now", value_parser = TimeArg::start)]
+        from: TimeArg,
         /// When it ends; a day counts whole
-        #[arg(long, value_name = "TIME", value_parser = Moment::end)]
-        until: Moment,
+        #[arg(long, value_name = "TIME", value_parser = TimeArg::end)]
+        until: TimeArg,
         /// The reason; everybody whose upgrade waits for this freeze sees it
         #[arg(long)]
         reason: String,
@@ -58,7 +58,7 @@ pub(crate) enum Freeze {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Window {
+pub(crate) enum WindowCommand {
     /// Show when hosts may be stopped next
     Next {
         /// Only this cluster, with more than one window
@@ -83,7 +83,7 @@ pub(super) async fn apply(client: &Client, file: &Path, output: Output) -> Resul
 }
 
 /// Makes the request to apply settings. No coordinator would take one that is too large.
-fn to_apply(file: &Path, settings: &Settings) -> Result<FleetSettings, Error> {
+fn to_apply(file: &Path, settings: &FleetConfig) -> Result<FleetSettings, Error> {
     let settings = Some(documents::wrap(settings));
     let request = FleetSettings { request_id: new_id(), settings };
     let size = documents::size(&request);
@@ -102,26 +102,30 @@ fn to_apply(file: &Path, settings: &Settings) -> Result<FleetSettings, Error> {
 
 /// `fleet show`.
 pub(super) async fn show(client: &Client, output: Output) -> Result<Exit, Error> {
-    let shown = look(client).await?;
+    let shown = fetch_overview(client).await?;
     output.view(&shown, |width| self::shown(&shown, &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
 
 /// Asks what is declared, and what follows from it.
-pub(super) async fn look(client: &Client) -> Result<FleetShown, Error> {
+pub(super) async fn fetch_overview(client: &Client) -> Result<FleetOverview, Error> {
     client
         .document("FleetShown", READ_MAX, async |channel| service(channel).show(Empty {}).await)
         .await
 }
 
 /// Runs a verb of `freeze`.
-pub(crate) async fn freeze(client: &Client, verb: &Freeze, output: Output) -> Result<Exit, Error> {
+pub(crate) async fn freeze(
+    client: &Client,
+    verb: &FreezeCommand,
+    output: Output,
+) -> Result<Exit, Error> {
     match verb {
-        Freeze::List => {
-            let shown = look(client).await?;
+        FreezeCommand::List => {
+            let shown = fetch_overview(client).await?;
             output.view(&shown.freezes, |width| frozen(&shown, width))?;
         }
-        Freeze::Add { from, until, reason, select } => {
+        FreezeCommand::Add { from, until, reason, select } => {
             let wish = FreezeWish {
                 request_id: new_id(),
                 end: 0,
@@ -132,7 +136,7 @@ pub(crate) async fn freeze(client: &Client, verb: &Freeze, output: Output) -> Re
             };
             change(client, wish, "the freeze").await?;
             // Its number is in the list, and so is whatever else is in force.
-            let shown = look(client).await?;
+            let shown = fetch_overview(client).await?;
             output.view(&shown.freezes, |width| frozen(&shown, width))?;
             let counts = |line: &ClusterLine| select.matches(&line.labels);
             if !select.is_empty() && !shown.clusters.iter().any(counts) {
@@ -141,7 +145,7 @@ pub(crate) async fn freeze(client: &Client, verb: &Freeze, output: Output) -> Re
                 ));
             }
         }
-        Freeze::End { id, reason } => {
+        FreezeCommand::End { id, reason } => {
             let wish = FreezeWish {
                 request_id: new_id(),
                 end: *id,
@@ -156,7 +160,7 @@ pub(crate) async fn freeze(client: &Client, verb: &Freeze, output: Output) -> Re
     Ok(Exit::Done)
 }
 
-fn frozen(shown: &FleetShown, width: usize) -> Text {
+fn frozen(shown: &FleetOverview, width: usize) -> Text {
     let mut text = Text::default();
     freezes(&mut text, &shown.freezes, shown.at_ms, &TimeZone::system(), width);
     text
@@ -170,9 +174,13 @@ async fn change(client: &Client, wish: FreezeWish, what: &str) -> Result<(), Err
 }
 
 /// Runs a verb of `window`.
-pub(crate) async fn window(client: &Client, verb: &Window, output: Output) -> Result<Exit, Error> {
-    let Window::Next { cluster } = verb;
-    let shown = look(client).await?;
+pub(crate) async fn window(
+    client: &Client,
+    verb: &WindowCommand,
+    output: Output,
+) -> Result<Exit, Error> {
+    let WindowCommand::Next { cluster } = verb;
+    let shown = fetch_overview(client).await?;
     let wanted = |line: &&ClusterLine| cluster.as_ref().is_none_or(|name| *name == line.cluster);
     let lines: Vec<&ClusterLine> = shown.clusters.iter().filter(wanted).collect();
     if let (Some(cluster), []) = (cluster, lines.as_slice()) {
@@ -198,13 +206,13 @@ fn windows(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width: usize) -
 // ----
 // Moments as people write them.
 
-/// A point in time, milliseconds since 1970.
+/// A time from the command line, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct TimeArg {
     ms: u64,
 }
 
-impl Moment {
+impl TimeArg {
     /// Reads when something begins.
     pub(super) fn start(text: &str) -> Result<Self, String> {
         Self::read(text, false, &TimeZone::system())
@@ -244,7 +252,7 @@ impl Moment {
 // What is declared of a fleet, and when hosts may be taken down.
 
 /// Draws what was declared, and what follows from it now.
-pub(crate) fn shown(shown: &FleetShown, zone: &TimeZone, width: usize) -> Text {
+pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     match shown.applied_ms {
         Some(at_ms) => {
@@ -256,7 +264,7 @@ pub(crate) fn shown(shown: &FleetShown, zone: &TimeZone, width: usize) -> Text {
         }
     }
     out.gap();
-    let mut rows = vec![Row::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
+    let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
     for line in &shown.clusters {
         let hosts = if line.hosts == 0 {
             // Somebody may have misspelt it, and its partner would not be protected.
@@ -271,7 +279,7 @@ pub(crate) fn shown(shown: &FleetShown, zone: &TimeZone, width: usize) -> Text {
         let there = line.hosts > 0 && line.connected == line.hosts;
         let tone = if there { Tone::Plain } else { Tone::Wait };
         let now = now(line, shown.at_ms, zone);
-        rows.push(Row::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &now]));
+        rows.push(TableRow::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &now]));
     }
     out.table(&rows, 3, width);
     for (cluster, declared) in &shown.settings.clusters {
@@ -304,7 +312,7 @@ pub(crate) fn shown(shown: &FleetShown, zone: &TimeZone, width: usize) -> Text {
 
 fn waves(out: &mut Text, strategy: &Strategy, width: usize) {
     let head = ["WAVE", "CLUSTERS", "AT ONCE", "MAY FAIL", "THEN WATCHED", "APPROVAL"];
-    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
     for wave in &strategy.waves {
         let approval = if wave.approval { "needed" } else { "" };
         let soak = if wave.soak_ms == 0 { String::new() } else { duration(wave.soak_ms) };
@@ -316,7 +324,7 @@ fn waves(out: &mut Text, strategy: &Strategy, width: usize) {
             &soak,
             approval,
         ];
-        rows.push(Row::new(Tone::Plain, cells));
+        rows.push(TableRow::new(Tone::Plain, cells));
     }
     out.table(&rows, 1, width);
 }
@@ -349,7 +357,7 @@ pub(crate) fn freezes(
         return;
     }
     let head = ["FREEZE", "FROM", "UNTIL", "CLUSTERS", "BY", "WHY"];
-    let mut rows = vec![Row::new(Tone::Title, head)];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
     for freeze in freezes {
         let clusters =
             if freeze.select.is_empty() { "all".to_owned() } else { freeze.select.to_string() };
@@ -362,7 +370,7 @@ pub(crate) fn freezes(
             &freeze.by,
             &freeze.reason,
         ];
-        rows.push(Row::new(tone, cells));
+        rows.push(TableRow::new(tone, cells));
     }
     out.table(&rows, 5, width);
 }
@@ -375,14 +383,16 @@ pub(crate) fn draw_windows(
     width: usize,
 ) -> Text {
     let mut out = Text::default();
-    let mut rows = vec![Row::new(Tone::Title, ["CLUSTER", "WINDOW"])];
+    let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "WINDOW"])];
     for line in lines {
         let tone = if line.window.open { Tone::Good } else { Tone::Plain };
-        rows.push(Row::new(tone, [line.cluster.as_str(), &now(line, now_ms, zone)]));
+        rows.push(TableRow::new(tone, [line.cluster.as_str(), &now(line, now_ms, zone)]));
         if let [_] = lines {
             // The present one is in the first line.
             let next = line.window.next.iter().skip(usize::from(line.window.open));
-            rows.extend(next.map(|span| Row::new(Tone::Plain, ["", &words(span, zone)])));
+            rows.extend(
+                next.map(|span| TableRow::new(Tone::Plain, ["", &describe_span(span, zone)])),
+            );
         }
     }
     out.table(&rows, 1, width);
@@ -401,7 +411,7 @@ fn now(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
     }
 }
 
-fn words(span: &Span, zone: &TimeZone) -> String {
+fn describe_span(span: &Span, zone: &TimeZone) -> String {
     if span.until_ms == u64::MAX {
         return format!("from {} on", day(span.from_ms, zone));
     }
@@ -412,7 +422,7 @@ fn words(span: &Span, zone: &TimeZone) -> String {
 #[cfg(test)]
 mod tests {
     use grayfin_proto::documents;
-    use grayfin_types::fleet::{Calendar, WindowNow};
+    use grayfin_types::fleet::{Calendar, WindowStatus};
 
     use super::*;
 
@@ -424,7 +434,7 @@ mod tests {
             labels: std::collections::BTreeMap::new(),
             hosts: 3,
             connected: 3,
-            window: WindowNow {
+            window: WindowStatus {
                 open: false,
                 text: closed.to_owned(),
                 next: vec![Span { from_ms: 1_798_308_000_000, until_ms: 1_798_329_600_000 }],
@@ -445,7 +455,7 @@ calendar `XSHG` of its DolphinDB ends on 2026-12-31
     }
 
     /// So many clusters, each with all that can be declared of one, and the trading days of ten years.
-    fn settings(clusters: usize) -> Settings {
+    fn settings(clusters: usize) -> FleetConfig {
         let one = r#"
 [cluster.trade]
 labels = { env = "production", region = "shanghai", tier = "1", owner = "market-data" }
@@ -495,11 +505,11 @@ trading_days = [2026-12-21]
             ("2026-12-24T18:00[Europe/Berlin]", true, "2026-12-24T17:00:00Z"),
         ] {
             let expected: Timestamp = utc.parse().unwrap();
-            let read = Moment::read(text, whole_day, &shanghai).unwrap().ms;
+            let read = TimeArg::read(text, whole_day, &shanghai).unwrap().ms;
             assert_eq!(read, u64::try_from(expected.as_millisecond()).unwrap(), "{text}");
         }
         for bad in ["", "tomorrow", "18:00", "2026-13-01", "2026-12-24T25:00", "1969-01-01"] {
-            assert!(Moment::read(bad, false, &shanghai).is_err(), "{bad}");
+            assert!(TimeArg::read(bad, false, &shanghai).is_err(), "{bad}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
     Cmd, Response, State,
-    state::{Act, GroupAct, joining::CoordinatorsWish},
+    state::{GroupAction, GroupChangeRecord, joining::GroupChangeRequest},
 };
 use grayfin_proto::{
     certificate_files,
@@ -21,27 +21,27 @@ use tokio::task::JoinSet;
 use tonic::{Request, Status};
 
 use crate::{
-    calls::{self, check_reason, check_request_id, control_answer},
-    raft::{Change, Member, Refused, Store, is_restored},
-    shared::Shared,
+    auth::{self, check_reason, check_request_id, control_answer},
+    context::CoordinatorContext,
+    raft::{Member, MembershipChange, Store, StoreRefusal, is_restored},
 };
 
 /// Fails unless this coordinator leads, confirmed now, and drives.
-pub(crate) async fn must_lead(shared: &Shared) -> Result<(), Status> {
+pub(crate) async fn must_lead(shared: &CoordinatorContext) -> Result<(), Status> {
     let Err(why) = leads(shared).await else { return Ok(()) };
-    if matches!(why, Refused::NoQuorum | Refused::NotLeader { leader: None })
+    if matches!(why, StoreRefusal::NoQuorum | StoreRefusal::NotLeader { leader: None })
         && let Some(missing) = missing(shared).await
     {
-        return Err(calls::status_with(Code::NoQuorum, tonic::Code::Unavailable, &missing));
+        return Err(auth::status_with(Code::NoQuorum, tonic::Code::Unavailable, &missing));
     }
-    Err(calls::refused(&why))
+    Err(auth::refused(&why))
 }
 
 /// Confirms that this coordinator leads and drives.
-pub(crate) async fn leads(shared: &Shared) -> Result<(), Refused> {
+pub(crate) async fn leads(shared: &CoordinatorContext) -> Result<(), StoreRefusal> {
     shared.store.linearizable().await?;
     // It may lead and not be ready: it drives only after its lead was recorded.
-    if shared.drives() { Ok(()) } else { Err(Refused::NotLeader { leader: None }) }
+    if shared.drives() { Ok(()) } else { Err(StoreRefusal::NotLeader { leader: None }) }
 }
 
 /// A change waits for a newcomer to catch up, a minute at most, and then for two majorities.
@@ -51,7 +51,7 @@ pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(90);
 const ADDRESS_MAX: usize = 4_096;
 
 /// Describes the group as it is seen from here.
-pub(crate) async fn describe(shared: &Shared) -> CoordinatorsAnswer {
+pub(crate) async fn describe(shared: &CoordinatorContext) -> CoordinatorsAnswer {
     let members = shared.store.members();
     let (confirmed, reached) = tokio::join!(
         shared.store.linearizable(),
@@ -113,14 +113,14 @@ fn is_diverged(own: &State, member: &Member, who: &Introduction) -> bool {
 }
 
 /// Returns the ids of those that are diverged among members that were asked.
-fn diverged_among(own: &State, members: &[Member], reached: &[Reached]) -> Vec<u64> {
+fn diverged_among(own: &State, members: &[Member], reached: &[MemberReachability]) -> Vec<u64> {
     let answer = |id| reached.iter().find(|reached| reached.id == id)?.who.as_ref();
     let diverged =
         members.iter().filter(|it| answer(it.id).is_some_and(|who| is_diverged(own, it, who)));
     diverged.map(|member| member.id).collect()
 }
 
-fn act(act: &Act) -> CoordinatorsAct {
+fn act(act: &GroupChangeRecord) -> CoordinatorsAct {
     CoordinatorsAct {
         at_ms: act.at_ms,
         by: act.by.clone(),
@@ -134,7 +134,7 @@ fn act(act: &Act) -> CoordinatorsAct {
 }
 
 /// Says why nobody leads: which coordinators are missing, or diverged; none if there is nothing to say.
-async fn missing(shared: &Shared) -> Option<String> {
+async fn missing(shared: &CoordinatorContext) -> Option<String> {
     let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
     if voters.len() < 2 {
         return None;
@@ -152,7 +152,7 @@ async fn missing(shared: &Shared) -> Option<String> {
     let needed = voters.len() / 2 + 1;
     let here = voters.len() - silent.len();
     if here >= needed {
-        return diverged.first().map(|id| calls::diverged_words(*id));
+        return diverged.first().map(|id| auth::diverged_words(*id));
     }
     let missing = format!(
         "{here} of {} coordinators answer and {needed} are needed; missing: {}",
@@ -164,15 +164,15 @@ async fn missing(shared: &Shared) -> Option<String> {
 
 /// Changes the group, step by step; a repeat goes on where the first one ended.
 pub(crate) async fn change(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
-    by: calls::Operator,
+    by: auth::Operator,
 ) -> Result<ControlAnswer, Status> {
     check_request_id(&wish.request_id)?;
     check_reason(&wish.reason)?;
     if wish.address.len() > ADDRESS_MAX {
         let why = format!("an address has {ADDRESS_MAX} bytes at most");
-        return Err(calls::bad_request(&why));
+        return Err(auth::bad_request(&why));
     }
     // Until a repair there may be nobody who can lead.
     if wish.action() != CoordinatorsAction::Repair {
@@ -185,72 +185,72 @@ pub(crate) async fn change(
         CoordinatorsAction::Revoke => revoke(shared, wish, by).await,
         CoordinatorsAction::Repair => repair(shared, by).await,
         CoordinatorsAction::Unspecified => {
-            return Err(calls::bad_request("the action is missing or unknown"));
+            return Err(auth::bad_request("the action is missing or unknown"));
         }
     };
     match done {
         Ok(()) => Ok(control_answer(Response::Done)),
-        Err(Refused::Group(why)) => {
+        Err(StoreRefusal::Group(why)) => {
             Ok(control_answer(Response::Refused { code: Code::GroupChange, why }))
         }
-        Err(refused) => Err(calls::refused(&refused)),
+        Err(refused) => Err(auth::refused(&refused)),
     }
 }
 
 /// Learner first, then voter: a newcomer that is still empty must not be counted on.
 async fn add(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
-    by: calls::Operator,
-) -> Result<(), Refused> {
+    by: auth::Operator,
+) -> Result<(), StoreRefusal> {
     let (id, address) = (wish.id, wish.address.clone());
     let revoked = revoked(shared.store.as_ref());
     let who = introduce(&shared.config.tls, &address, revoked).await.map_err(|why| {
-        Refused::Group(format!(
+        StoreRefusal::Group(format!(
             "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with `id = {id}`, `join = true` and an empty state folder"
         ))
     })?;
     check_newcomer(shared, &wish, &who)?;
-    record(shared, wish, GroupAct::Add, by).await?;
+    record(shared, wish, GroupAction::Add, by).await?;
     let known = || shared.store.members().into_iter().find(|member| member.id == id);
     if known().is_none() {
         tracing::info!(coordinator = id, address, "a newcomer learns the log");
         let instance = who.instance;
         let address = address.clone();
-        shared.store.change(Change::Learn { id, address, instance }).await?;
+        shared.store.change(MembershipChange::Learn { id, address, instance }).await?;
     }
     if known().is_some_and(|member| member.address != address) {
         tracing::info!(coordinator = id, address, "it is reached at another address");
-        shared.store.change(Change::Move { id, address }).await?;
+        shared.store.change(MembershipChange::Move { id, address }).await?;
     }
     if known().is_some_and(|member| !member.voter) {
-        shared.store.change(Change::Vote(id)).await?;
+        shared.store.change(MembershipChange::Vote(id)).await?;
     }
     tracing::info!(coordinator = id, "it votes");
     Ok(())
 }
 
 fn check_newcomer(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     wish: &CoordinatorsRequest,
     who: &Introduction,
-) -> Result<(), Refused> {
+) -> Result<(), StoreRefusal> {
     let (id, address) = (wish.id, &wish.address);
     if who.id != id {
-        return Err(Refused::Group(format!(
+        return Err(StoreRefusal::Group(format!(
             "coordinator {} answers at `{address}`, not coordinator {id}",
             who.id
         )));
     }
     match shared.store.members().into_iter().find(|member| member.id == id) {
         Some(known) if known.instance == who.instance && !known.voter && who.diverged => {
-            Err(Refused::Group(calls::diverged_words(id)))
+            Err(StoreRefusal::Group(auth::diverged_words(id)))
         }
         Some(known) if known.instance == who.instance => Ok(()),
-        Some(_) => Err(Refused::Group(format!(
+        Some(_) => Err(StoreRefusal::Group(format!(
             "coordinator {id} has another state folder than before, and may have forgotten its votes: remove it from the group, and add the new one under a number that was never used"
         ))),
-        None if who.grouped => Err(Refused::Group(format!(
+        None if who.grouped => Err(StoreRefusal::Group(format!(
             "coordinator {id} at `{address}` is, or was, part of a group (`{}`): give it an empty state folder and `join = true`",
             who.group
         ))),
@@ -260,10 +260,10 @@ fn check_newcomer(
 
 /// Copies the state of this coordinator to every member that is diverged. The log cannot record that, for there may be no
 /// leader; and nothing that the group has agreed on changes.
-async fn repair(shared: &Shared, by: calls::Operator) -> Result<(), Refused> {
+async fn repair(shared: &CoordinatorContext, by: auth::Operator) -> Result<(), StoreRefusal> {
     let (state, members) = (shared.store.state(), shared.store.members());
     if !is_restored(state.incarnation) {
-        return Err(Refused::Group(format!(
+        return Err(StoreRefusal::Group(format!(
             "coordinator {} does not have a restored state",
             shared.store.id()
         )));
@@ -278,16 +278,16 @@ async fn repair(shared: &Shared, by: calls::Operator) -> Result<(), Refused> {
             "repair the state"
         );
         // One that is repaired may be what the next one needs: a leader.
-        outcome = outcome.and(shared.store.change(Change::Repair(id)).await);
+        outcome = outcome.and(shared.store.change(MembershipChange::Repair(id)).await);
     }
     outcome
 }
 
 async fn remove(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
-    by: calls::Operator,
-) -> Result<(), Refused> {
+    by: auth::Operator,
+) -> Result<(), StoreRefusal> {
     let id = wish.id;
     let members = shared.store.members();
     let gone = shared.store.state().coordinators.removed.contains(&id);
@@ -295,11 +295,11 @@ async fn remove(
         return if gone {
             Ok(())
         } else {
-            Err(Refused::Group(format!("there is no coordinator {id} in the group")))
+            Err(StoreRefusal::Group(format!("there is no coordinator {id} in the group")))
         };
     };
     if id == shared.store.id() {
-        return Err(Refused::Group(format!(
+        return Err(StoreRefusal::Group(format!(
             "coordinator {id} leads: `grayfin coordinator transfer-lead` first"
         )));
     }
@@ -310,23 +310,23 @@ async fn remove(
         let silent: Vec<u64> =
             reached.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
         if rest.len() - silent.len() < rest.len() / 2 + 1 {
-            return Err(Refused::Group(format!(
+            return Err(StoreRefusal::Group(format!(
                 "the group would lose its majority: of the {} that stay, coordinators {silent:?} do not answer",
                 rest.len()
             )));
         }
     }
-    record(shared, wish, GroupAct::Remove, by).await?;
-    shared.store.change(Change::Drop(id)).await?;
+    record(shared, wish, GroupAction::Remove, by).await?;
+    shared.store.change(MembershipChange::Drop(id)).await?;
     tracing::info!(coordinator = id, "it was removed from the group");
     Ok(())
 }
 
 async fn transfer(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     mut wish: CoordinatorsRequest,
-    by: calls::Operator,
-) -> Result<(), Refused> {
+    by: auth::Operator,
+) -> Result<(), StoreRefusal> {
     let own = shared.store.id();
     if is_handed_over(&shared.store.state(), own, &wish.request_id) {
         // A repeat would go on from one to the next.
@@ -336,25 +336,25 @@ async fn transfer(
     let reached = reach(&shared.config.tls, shared.store.as_ref(), &voters).await;
     let alive = reached.iter().filter(|it| it.silent.is_none()).count();
     if let Some(id) = diverged_among(&shared.store.state(), &voters, &reached).first() {
-        return Err(Refused::Group(calls::diverged_words(*id)));
+        return Err(StoreRefusal::Group(auth::diverged_words(*id)));
     }
     // They elect one of them with this one silent, though it still votes.
     if voters.len() < 2 || alive < voters.len() / 2 + 1 || alive < 2 {
-        return Err(Refused::Group(format!(
+        return Err(StoreRefusal::Group(format!(
             "nobody could take over: {alive} of {} coordinators answer",
             voters.len()
         )));
     }
     wish.id = own;
-    record(shared, wish, GroupAct::TransferLead, by).await?;
-    shared.store.change(Change::StepAside).await
+    record(shared, wish, GroupAction::TransferLead, by).await?;
+    shared.store.change(MembershipChange::StepAside).await
 }
 
 /// Tells whether another coordinator has handed the lead over by this request. A hand-over is recorded first, and may
 /// fail then: the one that led still does.
 fn is_handed_over(state: &State, own: u64, request_id: &str) -> bool {
     let mut newest_first = state.coordinators.acts.iter().rev();
-    let last = newest_first.find(|act| act.what == GroupAct::TransferLead);
+    let last = newest_first.find(|act| act.what == GroupAction::TransferLead);
     let transfer = grayfin_coordinator_core::requests::transfer_digest(&crate::raft::sha256_hex);
     state.request_digests.get(request_id) == Some(&transfer)
         && last.is_some_and(|act| act.id != own)
@@ -362,25 +362,28 @@ fn is_handed_over(state: &State, own: u64, request_id: &str) -> bool {
 
 /// Every coordinator refuses it from then on, and host agents are told at their next hello.
 async fn revoke(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     mut wish: CoordinatorsRequest,
-    by: calls::Operator,
-) -> Result<(), Refused> {
+    by: auth::Operator,
+) -> Result<(), StoreRefusal> {
     wish.certificate = certificates::normal_serial(&wish.certificate).ok_or_else(|| {
-        Refused::Group(format!("`{}` is not the serial number of a certificate", wish.certificate))
+        StoreRefusal::Group(format!(
+            "`{}` is not the serial number of a certificate",
+            wish.certificate
+        ))
     })?;
     let agent = |holder: &str| matches!(holder.parse(), Ok(Identity::HostAgent { .. }));
     if !wish.holder.is_empty() && !agent(&wish.holder) {
-        return Err(Refused::Group(format!("`{}` is not a host agent", wish.holder)));
+        return Err(StoreRefusal::Group(format!("`{}` is not a host agent", wish.holder)));
     }
-    let own = shared.config.tls.serial().map_err(|e| Refused::Group(e.to_string()))?;
+    let own = shared.config.tls.serial().map_err(|e| StoreRefusal::Group(e.to_string()))?;
     if own == wish.certificate {
-        return Err(Refused::Group(
+        return Err(StoreRefusal::Group(
             "it is the certificate of the coordinator that leads: copy the file, give the coordinator another key and certificate, then revoke the copy"
                 .to_owned(),
         ));
     }
-    record(shared, wish, GroupAct::Revoke, by).await?;
+    record(shared, wish, GroupAction::Revoke, by).await?;
     // Some of these are read-only because of what the holder said.
     let state = shared.store.state();
     for host in state.hosts.values().filter(|it| it.stale_ledger.is_some()) {
@@ -392,20 +395,20 @@ async fn revoke(
 }
 
 /// Brings the group's knowledge of this coordinator's address in line with its configuration.
-pub(crate) async fn correct_address(shared: &Shared) {
+pub(crate) async fn correct_address(shared: &CoordinatorContext) {
     let (id, address) = (shared.store.id(), shared.config.advertise.clone());
     let members = shared.store.members();
     if members.iter().all(|member| member.id != id || member.address == address) {
         return;
     }
-    match shared.store.change(Change::Move { id, address: address.clone() }).await {
+    match shared.store.change(MembershipChange::Move { id, address: address.clone() }).await {
         Ok(()) => tracing::info!(address, "others reach this coordinator at another address now"),
         Err(error) => tracing::warn!(%error, address, "the group keeps the old address for now"),
     }
 }
 
 /// Returns a number that no coordinator of the group ever had.
-pub(crate) fn next_number(shared: &Shared) -> u64 {
+pub(crate) fn next_number(shared: &CoordinatorContext) -> u64 {
     let state = shared.store.state();
     let members = shared.store.members().into_iter().map(|member| member.id);
     let given = state.coordinators.removed.iter().chain(&state.joining.coordinators).copied();
@@ -414,13 +417,13 @@ pub(crate) fn next_number(shared: &Shared) -> u64 {
 
 /// Who wished it and when is durable before it is done.
 async fn record(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
-    what: GroupAct,
-    by: calls::Operator,
-) -> Result<(), Refused> {
+    what: GroupAction,
+    by: auth::Operator,
+) -> Result<(), StoreRefusal> {
     tracing::info!(%what, coordinator = wish.id, by = by.name, reason = wish.reason, "operator's request");
-    let command = Cmd::Coordinators(CoordinatorsWish {
+    let command = Cmd::Coordinators(GroupChangeRequest {
         request_id: wish.request_id,
         what,
         id: wish.id,
@@ -431,7 +434,7 @@ async fn record(
         by: by.name,
     });
     let answer = control_answer(shared.store.propose_signed(&by.certificate, command).await?);
-    if answer.accepted { Ok(()) } else { Err(Refused::Group(answer.why)) }
+    if answer.accepted { Ok(()) } else { Err(StoreRefusal::Group(answer.why)) }
 }
 
 // ----
@@ -440,9 +443,9 @@ async fn record(
 /// For the answer of a peer that lives: it needs no disk.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Whether a member answered.
+/// Whether a member of the coordinator group responded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reached {
+pub struct MemberReachability {
     /// The member's number.
     pub id: u64,
     /// Why not, if it did not.
@@ -458,28 +461,28 @@ pub fn revoked(store: &dyn Store) -> Arc<BTreeSet<String>> {
 
 /// Asks the coordinator at an address who it is. One whose certificate was revoked is not heard.
 pub async fn introduce(
-    files: &certificate_files::Files,
+    files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Result<Introduction, String> {
-    ask(files, address, revoked).await.map_err(|refused| calls::status_words(&refused))
+    ask(files, address, revoked).await.map_err(|refused| auth::status_words(&refused))
 }
 
 /// Asks the coordinator at an address whether it takes this one for removed; returns its words if so. One whose
 /// certificate was revoked is not heard.
 async fn refusal(
-    files: &certificate_files::Files,
+    files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Option<String> {
     let refused = ask(files, address, revoked).await.err()?;
     let removed = refused.code() == tonic::Code::PermissionDenied
-        && calls::has_code(&refused, Code::CoordinatorRefused);
+        && auth::has_code(&refused, Code::CoordinatorRefused);
     removed.then(|| refused.message().to_owned())
 }
 
 async fn ask(
-    files: &certificate_files::Files,
+    files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Result<Introduction, Status> {
@@ -499,10 +502,10 @@ async fn ask(
 
 /// Asks these members at the same time whether they are there; the answers come in the members' order.
 pub async fn reach(
-    files: &certificate_files::Files,
+    files: &certificate_files::TlsFiles,
     store: &dyn Store,
     members: &[Member],
-) -> Vec<Reached> {
+) -> Vec<MemberReachability> {
     let (own, revoked) = (store.id(), revoked(store));
     let mut asked = JoinSet::new();
     for member in members.iter().filter(|member| member.id != own).cloned() {
@@ -517,11 +520,15 @@ pub async fn reach(
                 }
                 answer => answer,
             };
-            Reached { id: member.id, silent: answer.as_ref().err().cloned(), who: answer.ok() }
+            MemberReachability {
+                id: member.id,
+                silent: answer.as_ref().err().cloned(),
+                who: answer.ok(),
+            }
         });
     }
     let mut all = asked.join_all().await;
-    all.push(Reached { id: own, silent: None, who: None });
+    all.push(MemberReachability { id: own, silent: None, who: None });
     all.sort_by_key(|reached| reached.id);
     all
 }

@@ -9,8 +9,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    calling::chain,
     certificate_files,
+    client::error_chain,
     v1::{Empty, Introduction, Known, Sealed, group_client::GroupClient, group_server::Group},
 };
 use grayfin_types::{Code, Incarnation};
@@ -22,9 +22,9 @@ use tokio::{sync::watch, task::JoinSet};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    calls,
+    auth,
     coordinators::{reach, refusal, revoked},
-    raft::{Member, NodeInfo, Raft, Replicated, Store, TypeConfig, is_restored, network},
+    raft::{Member, NodeInfo, Raft, ReplicatedStore, Store, TypeConfig, is_restored, network},
 };
 
 /// The largest snapshot that is taken in; it is held in memory while it is installed.
@@ -36,11 +36,11 @@ const SETTLES_IN: Duration = Duration::from_secs(2);
 /// The `Group` service of this coordinator.
 #[derive(Clone)]
 pub struct GroupService {
-    store: Replicated,
+    store: ReplicatedStore,
     raft: Raft,
     instance: String,
-    tls: certificate_files::Files,
-    strangers: Arc<Strangers>,
+    tls: certificate_files::TlsFiles,
+    strangers: Arc<UnknownPeers>,
     /// Who takes this coordinator for a member of a group that it does not know.
     claimed_by: watch::Sender<Option<u64>>,
 }
@@ -53,7 +53,7 @@ impl fmt::Debug for GroupService {
 
 impl GroupService {
     /// Serves the engine of this store; `tls` is for asking the others about a stranger.
-    pub fn new(store: &Replicated, tls: &certificate_files::Files) -> Self {
+    pub fn new(store: &ReplicatedStore, tls: &certificate_files::TlsFiles) -> Self {
         Self {
             store: store.clone(),
             raft: store.raft().clone(),
@@ -101,7 +101,7 @@ impl GroupService {
             who.incarnation.map_or_else(|| is_other(&who.group), |it| is_restored(Incarnation(it)))
         }) && let Err(error) = self.store.note_restored_peer().await
         {
-            tracing::error!(error = chain(&error), "record that the state is diverged");
+            tracing::error!(error = error_chain(&error), "record that the state is diverged");
         }
     }
 
@@ -114,21 +114,21 @@ impl GroupService {
             let why = format!(
                 "coordinator {caller} lacks the state that was restored before it was added"
             );
-            return Err(calls::status_with(
+            return Err(auth::status_with(
                 Code::StateDiverged,
                 tonic::Code::FailedPrecondition,
                 &why,
             ));
         }
         if is_restored(theirs) {
-            self.store.note_restored_peer().await.map_err(|e| Status::internal(chain(&e)))?;
+            self.store.note_restored_peer().await.map_err(|e| Status::internal(error_chain(&e)))?;
         }
         Ok(())
     }
 
     /// Lets in coordinators that were not removed, and returns the caller's id.
     fn check_caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
-        let id = calls::coordinator(request)?;
+        let id = auth::coordinator(request)?;
         let removed = self.store.state().coordinators.removed.contains(&id);
         if removed { Err(self.refuse_removed(id)) } else { Ok(id) }
     }
@@ -141,7 +141,7 @@ impl GroupService {
         } else {
             (tonic::Code::PermissionDenied, "was removed from the group: stop it")
         };
-        calls::status_with(Code::CoordinatorRefused, kind, &format!("coordinator {id} {why}"))
+        auth::status_with(Code::CoordinatorRefused, kind, &format!("coordinator {id} {why}"))
     }
 
     /// Both ends must have the state folder that the group knows: a wiped voter under its old id may have
@@ -181,7 +181,7 @@ impl GroupService {
             self.claimed_by.send_replace(Some(caller));
             return Err(never_added(caller));
         }
-        let ask = Ask { files: self.tls.clone(), revoked: revoked(&self.store), others };
+        let ask = PeerLookup { files: self.tls.clone(), revoked: revoked(&self.store), others };
         self.strangers.check(ask, caller, instance)
     }
 }
@@ -270,7 +270,7 @@ impl Group for GroupService {
         self.check_incarnation(caller, &head).await?;
         if self.store.is_diverged() {
             let repaired = self.store.accept_repair(meta, rest_of(stream).await?).await;
-            repaired.map_err(|e| Status::failed_precondition(chain(&e)))?;
+            repaired.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
             tracing::info!(from = caller, "the state was repaired");
         }
         Ok(Response::new(Empty {}))
@@ -312,43 +312,44 @@ const HOLDS_FOR: Duration = Duration::from_secs(10);
 /// Strangers that are remembered; more ask in vain until some are forgotten.
 const KEPT: usize = 64;
 
-/// What the other members say of a stranger.
+/// Whether the other members know a coordinator that this one does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum PeerVerdict {
     Asking,
     /// One of them knows it, or nobody could be asked.
     Welcome,
     Refused,
 }
 
-/// Who is asked about a stranger, and how.
+/// The members to ask about an unknown coordinator, and the TLS files to ask with.
 #[derive(Debug)]
-struct Ask {
-    pub(crate) files: certificate_files::Files,
+struct PeerLookup {
+    pub(crate) files: certificate_files::TlsFiles,
     /// Whoever shows one of these certificates is not heard.
     pub(crate) revoked: Arc<BTreeSet<String>>,
     others: Vec<Member>,
 }
 
-/// Remembers them.
+/// Caches the [`PeerVerdict`] on each unknown coordinator.
 #[derive(Debug, Default)]
-struct Strangers {
-    verdicts: Mutex<BTreeMap<(u64, String), (Verdict, Instant)>>,
+struct UnknownPeers {
+    verdicts: Mutex<BTreeMap<(u64, String), (PeerVerdict, Instant)>>,
 }
 
-impl Strangers {
+impl UnknownPeers {
     /// Refuses a caller that the group never added. The first call only has the others asked: the engine
     /// calls again before long, and must not wait.
-    fn check(self: &Arc<Self>, ask: Ask, caller: u64, instance: &str) -> Result<(), Status> {
+    fn check(self: &Arc<Self>, ask: PeerLookup, caller: u64, instance: &str) -> Result<(), Status> {
         let key = (caller, instance.to_owned());
         let mut verdicts = self.lock();
-        verdicts.retain(|_, (verdict, at)| *verdict == Verdict::Asking || at.elapsed() < HOLDS_FOR);
+        verdicts
+            .retain(|_, (verdict, at)| *verdict == PeerVerdict::Asking || at.elapsed() < HOLDS_FOR);
         match verdicts.get(&key) {
-            Some((Verdict::Welcome, _)) => return Ok(()),
-            Some((Verdict::Refused, _)) => return Err(never_added(caller)),
-            Some((Verdict::Asking, _)) => {}
+            Some((PeerVerdict::Welcome, _)) => return Ok(()),
+            Some((PeerVerdict::Refused, _)) => return Err(never_added(caller)),
+            Some((PeerVerdict::Asking, _)) => {}
             None if verdicts.len() < KEPT => {
-                verdicts.insert(key.clone(), (Verdict::Asking, Instant::now()));
+                verdicts.insert(key.clone(), (PeerVerdict::Asking, Instant::now()));
                 let strangers = Arc::clone(self);
                 tokio::spawn(async move {
                     let verdict = ask.about(&key).await;
@@ -362,7 +363,7 @@ impl Strangers {
         )))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, String), (Verdict, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, String), (PeerVerdict, Instant)>> {
         self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -372,13 +373,13 @@ fn never_added(caller: u64) -> Status {
     let why = format!(
         "coordinator {caller} was never added to the group: `grayfin coordinator add` does it"
     );
-    calls::status_with(Code::CoordinatorRefused, tonic::Code::FailedPrecondition, &why)
+    auth::status_with(Code::CoordinatorRefused, tonic::Code::FailedPrecondition, &why)
 }
 
-impl Ask {
+impl PeerLookup {
     /// Asks all at once. One that knows it is enough; with nobody there to ask, it may be the one that keeps the
     /// group alive.
-    async fn about(self, who: &(u64, String)) -> Verdict {
+    async fn about(self, who: &(u64, String)) -> PeerVerdict {
         let mut asked = JoinSet::new();
         for member in self.others.into_iter().filter(|member| member.id != who.0) {
             let (files, revoked) = (self.files.clone(), Arc::clone(&self.revoked));
@@ -393,9 +394,9 @@ impl Ask {
         }
         let answers: Vec<bool> = asked.join_all().await.into_iter().flatten().collect();
         if answers.is_empty() || answers.contains(&true) {
-            Verdict::Welcome
+            PeerVerdict::Welcome
         } else {
-            Verdict::Refused
+            PeerVerdict::Refused
         }
     }
 }
@@ -411,7 +412,7 @@ const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// Waits until a member of the group says that this coordinator was removed, and returns its words.
 /// Nobody is asked while a leader is followed, or while a majority follows this one.
-pub async fn removed(store: &Replicated, files: &certificate_files::Files) -> String {
+pub async fn removed(store: &ReplicatedStore, files: &certificate_files::TlsFiles) -> String {
     loop {
         tokio::time::sleep(ASK_EVERY).await;
         let now = store.leadership().borrow().clone();
@@ -437,15 +438,19 @@ mod tests {
 
     #[tokio::test]
     async fn who_is_asked_about_waits_and_is_let_in_when_nobody_else_is_there() {
-        let ask = || Ask {
-            files: certificate_files::Files { ca: "a".into(), cert: "b".into(), key: "c".into() },
+        let ask = || PeerLookup {
+            files: certificate_files::TlsFiles {
+                ca: "a".into(),
+                cert: "b".into(),
+                key: "c".into(),
+            },
             revoked: Arc::default(),
             others: Vec::new(),
         };
-        let strangers = Arc::new(Strangers::default());
+        let strangers = Arc::new(UnknownPeers::default());
         let refused = strangers.check(ask(), 4, "x").unwrap_err();
         assert_eq!(refused.code(), tonic::Code::Unavailable);
-        while strangers.lock().values().any(|(verdict, _)| *verdict == Verdict::Asking) {
+        while strangers.lock().values().any(|(verdict, _)| *verdict == PeerVerdict::Asking) {
             tokio::task::yield_now().await;
         }
         assert!(strangers.check(ask(), 4, "x").is_ok());

@@ -12,7 +12,7 @@ use std::{
 use grayfin_proto::documents;
 use grayfin_types::{
     ClusterId,
-    fleet::{Calendar, ClusterSettings, Settings, Strategy, Wave, Wrong},
+    fleet::{Calendar, ClusterSettings, FleetConfig, SettingsError, Strategy, Wave},
     windows::{Day, MaintenanceWindow, Selector, TimeOfDay},
 };
 use jiff::{civil::Date, tz::TimeZone};
@@ -29,30 +29,30 @@ use crate::config::{Duration, Error, read_text};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Form {
+struct RawFleet {
     #[serde(default)]
-    cluster: BTreeMap<ClusterId, ClusterForm>,
+    cluster: BTreeMap<ClusterId, RawCluster>,
     #[serde(default)]
-    strategy: BTreeMap<String, StrategyForm>,
+    strategy: BTreeMap<String, RawStrategy>,
     #[serde(default)]
-    calendar: BTreeMap<String, CalendarForm>,
+    calendar: BTreeMap<String, RawCalendar>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ClusterForm {
+struct RawCluster {
     #[serde(default)]
     labels: BTreeMap<String, String>,
     #[serde(default, deserialize_with = "one_or_many")]
-    window: Vec<WindowForm>,
-    calendar: Option<CalendarOf>,
+    window: Vec<RawWindow>,
+    calendar: Option<CalendarRef>,
     #[serde(default)]
     never_with: BTreeSet<ClusterId>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WindowForm {
+struct RawWindow {
     zone: String,
     #[serde(default)]
     days: Vec<Day>,
@@ -61,8 +61,8 @@ struct WindowForm {
     duration: u64,
 }
 
-/// Which calendar a cluster has.
-enum CalendarOf {
+/// The source of a cluster's trading calendar.
+enum CalendarRef {
     /// One of the file, by its name.
     File(String),
     /// That of a market, which the cluster's own DolphinDB tells.
@@ -71,13 +71,13 @@ enum CalendarOf {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MarketForm {
+struct RawMarket {
     market: String,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct CalendarForm {
+struct RawCalendar {
     #[serde(default)]
     trading_days: Vec<Spanned<toml::Value>>,
     file: Option<Spanned<PathBuf>>,
@@ -85,13 +85,13 @@ struct CalendarForm {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct StrategyForm {
-    waves: Vec<WaveForm>,
+struct RawStrategy {
+    waves: Vec<RawWave>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WaveForm {
+struct RawWave {
     name: Option<String>,
     #[serde(default)]
     select: Selector,
@@ -140,23 +140,23 @@ fn one_or_many<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer.deserialize_any(Either(PhantomData))
 }
 
-impl<'de> Deserialize<'de> for CalendarOf {
+impl<'de> Deserialize<'de> for CalendarRef {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Either;
         impl<'de> Visitor<'de> for Either {
-            type Value = CalendarOf;
+            type Value = CalendarRef;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("the name of a `[calendar]`, or `{ market = \"XSHG\" }`")
             }
 
-            fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<CalendarOf, E> {
-                Ok(CalendarOf::File(name.to_owned()))
+            fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<CalendarRef, E> {
+                Ok(CalendarRef::File(name.to_owned()))
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<CalendarOf, A::Error> {
-                MarketForm::deserialize(MapAccessDeserializer::new(map))
-                    .map(|form| CalendarOf::Market(form.market))
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<CalendarRef, A::Error> {
+                RawMarket::deserialize(MapAccessDeserializer::new(map))
+                    .map(|form| CalendarRef::Market(form.market))
             }
         }
         deserializer.deserialize_any(Either)
@@ -164,13 +164,14 @@ impl<'de> Deserialize<'de> for CalendarOf {
 }
 
 /// Reads and checks a file of settings. Calendars that it names start at its own folder.
-pub fn read(file: &Path) -> Result<Settings, Error> {
+pub fn read(file: &Path) -> Result<FleetConfig, Error> {
     parse(file, &read_text(file)?)
 }
 
 /// Checks a file's text; `file` is named in errors, and calendars are sought beside it.
-pub fn parse(file: &Path, text: &str) -> Result<Settings, Error> {
-    let form: Form = toml::from_str(text).map_err(|e| crate::config::line_error(file, text, &e))?;
+pub fn parse(file: &Path, text: &str) -> Result<FleetConfig, Error> {
+    let form: RawFleet =
+        toml::from_str(text).map_err(|e| crate::config::line_error(file, text, &e))?;
     let mut calendars = BTreeMap::new();
     for (name, calendar) in form.calendar {
         calendars.insert(name, read_calendar(file, text, calendar)?);
@@ -181,12 +182,12 @@ pub fn parse(file: &Path, text: &str) -> Result<Settings, Error> {
         (name, Strategy { waves: waves.map(|(at, wave)| planned(at, wave)).collect() })
     });
     let settings =
-        Settings { clusters: clusters.collect(), strategies: strategies.collect(), calendars };
+        FleetConfig { clusters: clusters.collect(), strategies: strategies.collect(), calendars };
     check(&settings).map_err(|wrong| located(file, text, wrong))?;
     Ok(settings)
 }
 
-fn declared(form: ClusterForm) -> ClusterSettings {
+fn declared(form: RawCluster) -> ClusterSettings {
     let windows = form.window.into_iter().map(|window| MaintenanceWindow {
         zone: window.zone,
         days: window.days,
@@ -194,8 +195,8 @@ fn declared(form: ClusterForm) -> ClusterSettings {
         duration_ms: window.duration,
     });
     let (calendar, market) = match form.calendar {
-        Some(CalendarOf::File(name)) => (Some(name), None),
-        Some(CalendarOf::Market(market)) => (None, Some(market)),
+        Some(CalendarRef::File(name)) => (Some(name), None),
+        Some(CalendarRef::Market(market)) => (None, Some(market)),
         None => (None, None),
     };
     ClusterSettings {
@@ -207,7 +208,7 @@ fn declared(form: ClusterForm) -> ClusterSettings {
     }
 }
 
-fn planned(at: usize, form: WaveForm) -> Wave {
+fn planned(at: usize, form: RawWave) -> Wave {
     Wave {
         name: form.name.unwrap_or_else(|| (at + 1).to_string()),
         select: form.select,
@@ -221,7 +222,7 @@ fn planned(at: usize, form: WaveForm) -> Wave {
 }
 
 /// Takes days from the settings, and from a file with one in each line.
-fn read_calendar(file: &Path, text: &str, form: CalendarForm) -> Result<Calendar, Error> {
+fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar, Error> {
     let mut trading_days = BTreeSet::new();
     for day in form.trading_days {
         let span = day.span();
@@ -260,7 +261,7 @@ fn read_calendar(file: &Path, text: &str, form: CalendarForm) -> Result<Calendar
 }
 
 /// Names the line of a key.
-fn located(file: &Path, text: &str, wrong: Wrong) -> Error {
+fn located(file: &Path, text: &str, wrong: SettingsError) -> Error {
     let document = DeTable::parse(text).ok();
     let mut table = document.as_ref().map(Spanned::get_ref);
     let mut span = None;
@@ -288,7 +289,7 @@ fn at(file: &Path, text: &str, span: &Range<usize>, why: String) -> Error {
 // What a site declares of its fleet: read from a file, and turned into times.
 
 /// Checks what the core cannot: zones and dates.
-pub(crate) fn check(settings: &Settings) -> Result<(), Wrong> {
+pub(crate) fn check(settings: &FleetConfig) -> Result<(), SettingsError> {
     settings.check()?;
     for (cluster, declared) in &settings.clusters {
         for window in &declared.windows {
@@ -298,7 +299,7 @@ pub(crate) fn check(settings: &Settings) -> Result<(), Wrong> {
                 let why = format!(
                     "the zone `{zone}` is not known here: use a name such as `Asia/Shanghai`, and see that tzdata is installed"
                 );
-                return Err(Wrong { key, why });
+                return Err(SettingsError { key, why });
             }
         }
     }
@@ -306,7 +307,7 @@ pub(crate) fn check(settings: &Settings) -> Result<(), Wrong> {
         let bad = calendar.trading_days.iter().find(|day| day.parse::<Date>().is_err());
         if let Some(day) = bad {
             let key = ["calendar", name.as_str(), "trading_days"].map(str::to_owned).to_vec();
-            return Err(Wrong { key, why: not_a_day(day) });
+            return Err(SettingsError { key, why: not_a_day(day) });
         }
     }
     Ok(())

@@ -10,35 +10,37 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd,
-    fleet::{self, Candidate, PlanToMake, decide, found},
+    fleet::{self, Candidate, PendingPlan, decide, found},
     gates::proofs,
     state::{
-        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
-        rollout::Start,
+        fleet::{
+            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+        },
+        rollout::RolloutStart,
     },
 };
 use grayfin_proto::{
     documents,
     v1::{
-        CampaignAction, CampaignControl, CampaignName, CampaignStart, CampaignStarted,
-        ControlAnswer, Document, Empty, FleetSettings, FreezeWish, fleet_server::Fleet,
+        self, CampaignControl, CampaignName, CampaignStart, CampaignStarted, ControlAnswer,
+        Document, Empty, FleetSettings, FreezeWish, fleet_server::Fleet,
     },
 };
 use grayfin_types::{
     CampaignId, ClusterId, Code, DdbVersion,
-    fleet::{FleetRequest, Settings, Strategy},
-    why::Reason,
+    fleet::{FleetConfig, FleetRequest, Strategy},
+    reason::Reason,
     windows::Selector,
 };
 use tokio::task::{Id, JoinSet};
 use tonic::{Request, Response, Status};
 
 use crate::{
-    calls::{self, bad_request, check_reason, check_request_id, control_answer, read},
+    auth::{self, bad_request, check_reason, check_request_id, control_answer, read},
+    context::CoordinatorContext,
     coordinators::must_lead,
     planning,
-    raft::{Refused, monotonic_ms, sha256_hex},
-    shared::Shared,
+    raft::{StoreRefusal, monotonic_ms, sha256_hex},
 };
 
 /// Each plan has every host agent of a cluster hash its package and weigh its backup.
@@ -47,11 +49,11 @@ const ASKED_PLANS_AT_ONCE: usize = 8;
 /// The `Fleet` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct FleetService {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
 }
 
 fn none(why: &str) -> Status {
-    calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, why)
+    auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, why)
 }
 
 fn cluster(text: &str) -> Result<ClusterId, Status> {
@@ -66,23 +68,23 @@ fn campaign_of(request_id: &str) -> CampaignId {
 
 impl FleetService {
     /// Serves operators and viewers.
-    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) const fn new(shared: Arc<CoordinatorContext>) -> Self {
         Self { shared }
     }
 
     async fn wish(
         &self,
-        by: calls::Operator,
+        by: auth::Operator,
         request_id: String,
-        act: FleetAct,
+        act: FleetAction,
         reason: String,
     ) -> Result<ControlAnswer, Status> {
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         must_lead(&self.shared).await?;
-        let wish = FleetCmd::Wish(FleetWish { request_id, act, reason, by: by.name });
+        let wish = FleetCmd::Wish(FleetChangeRequest { request_id, act, reason, by: by.name });
         let applied = self.shared.store.propose_signed(&by.certificate, Cmd::Fleet(wish)).await;
-        applied.map(control_answer).map_err(|e| calls::refused(&e))
+        applied.map(control_answer).map_err(|e| auth::refused(&e))
     }
 
     /// Says what an operator has to agree to before a campaign starts: none of its clusters is to stand still for
@@ -153,14 +155,14 @@ impl FleetService {
 
 fn version(text: &str) -> Result<DdbVersion, Status> {
     text.parse().map_err(|e: grayfin_types::version::BadVersion| {
-        calls::status_with(Code::UnknownVersion, tonic::Code::InvalidArgument, &e.to_string())
+        auth::status_with(Code::UnknownVersion, tonic::Code::InvalidArgument, &e.to_string())
     })
 }
 
 #[tonic::async_trait]
 impl Fleet for FleetService {
     async fn show(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        calls::viewer(&request)?;
+        auth::viewer(&request)?;
         must_lead(&self.shared).await?;
         let state = self.shared.store.state();
         let shown = self.shared.view.read(|view| fleet::shown(&state, view));
@@ -171,11 +173,11 @@ impl Fleet for FleetService {
         &self,
         request: Request<FleetSettings>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let wish = request.into_inner();
-        let settings: Settings = read("Settings", wish.settings.as_ref())?;
+        let settings: FleetConfig = read("Settings", wish.settings.as_ref())?;
         file::check(&settings).map_err(|wrong| bad_request(&wrong.to_string()))?;
-        let act = FleetAct::Declare { settings: Box::new(settings) };
+        let act = FleetAction::Declare { settings: Box::new(settings) };
         self.wish(by, wish.request_id, act, String::new()).await.map(Response::new)
     }
 
@@ -183,22 +185,22 @@ impl Fleet for FleetService {
         &self,
         request: Request<FreezeWish>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let wish = request.into_inner();
         let select: Selector = wish
             .select
             .parse()
             .map_err(|e: grayfin_types::windows::BadSelector| bad_request(&e.to_string()))?;
         let act = if wish.end == 0 {
-            FleetAct::Freeze { from_ms: wish.from_ms, until_ms: wish.until_ms, select }
+            FleetAction::Freeze { from_ms: wish.from_ms, until_ms: wish.until_ms, select }
         } else {
-            FleetAct::Unfreeze { id: wish.end }
+            FleetAction::Unfreeze { id: wish.end }
         };
         self.wish(by, wish.request_id, act, wish.reason).await.map(Response::new)
     }
 
     async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
-        let by = calls::viewer(&request)?;
+        let by = auth::viewer(&request)?;
         let wanted: FleetRequest = read("FleetRequest", Some(request.get_ref()))?;
         let target = version(&wanted.target)?;
         must_lead(&self.shared).await?;
@@ -221,7 +223,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<CampaignStart>,
     ) -> Result<Response<CampaignStarted>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let CampaignStart { request_id, request } = request.into_inner();
         let wanted: FleetRequest = read("FleetRequest", request.as_ref())?;
         let target = version(&wanted.target)?;
@@ -232,8 +234,8 @@ impl Fleet for FleetService {
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
         }
         let (strategy, terms) = (wanted.strategy, wanted.terms);
-        let launch = Launch { campaign: campaign.clone(), target, strategy, terms };
-        let act = FleetAct::Launch(Box::new(launch));
+        let launch = CampaignSpec { campaign: campaign.clone(), target, strategy, terms };
+        let act = FleetAction::Launch(Box::new(launch));
         let answer = self.wish(by, request_id, act, String::new()).await?;
         let campaign = if answer.accepted { campaign.to_string() } else { String::new() };
         let ControlAnswer { code, why, .. } = answer;
@@ -241,7 +243,7 @@ impl Fleet for FleetService {
     }
 
     async fn status(&self, request: Request<CampaignName>) -> Result<Response<Document>, Status> {
-        calls::viewer(&request)?;
+        auth::viewer(&request)?;
         must_lead(&self.shared).await?;
         let id = &request.get_ref().id;
         let state = self.shared.store.state();
@@ -264,22 +266,22 @@ impl Fleet for FleetService {
         &self,
         request: Request<CampaignControl>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = calls::operator(&request)?;
+        let by = auth::operator(&request)?;
         let wish = request.into_inner();
         let steer = match wish.action() {
-            CampaignAction::Unspecified => {
+            v1::CampaignAction::Unspecified => {
                 return Err(bad_request("the action is missing or unknown"));
             }
-            CampaignAction::Pause => Steer::Pause,
-            CampaignAction::Resume => Steer::Resume,
-            CampaignAction::Approve => Steer::Approve,
-            CampaignAction::Skip => Steer::Skip { cluster: cluster(&wish.cluster)? },
-            CampaignAction::Retry => Steer::Retry { cluster: cluster(&wish.cluster)? },
-            CampaignAction::Stop => Steer::Stop,
+            v1::CampaignAction::Pause => CampaignAction::Pause,
+            v1::CampaignAction::Resume => CampaignAction::Resume,
+            v1::CampaignAction::Approve => CampaignAction::Approve,
+            v1::CampaignAction::Skip => CampaignAction::Skip { cluster: cluster(&wish.cluster)? },
+            v1::CampaignAction::Retry => CampaignAction::Retry { cluster: cluster(&wish.cluster)? },
+            v1::CampaignAction::Stop => CampaignAction::Stop,
         };
         let named = Some(wish.campaign).filter(|id| !id.is_empty()).map(CampaignId::new);
         let campaign = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
-        let act = FleetAct::Steer { campaign, steer };
+        let act = FleetAction::Steer { campaign, steer };
         self.wish(by, wish.request_id, act, wish.reason).await.map(Response::new)
     }
 }
@@ -294,7 +296,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const OWN_PLANS_AT_ONCE: usize = 4;
 
 /// Runs while this coordinator leads.
-pub(crate) async fn run(shared: &Arc<Shared>) {
+pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
     let mut plans = JoinSet::new();
     let mut planned: HashMap<Id, ClusterId> = HashMap::new();
     loop {
@@ -337,11 +339,11 @@ pub(crate) async fn run(shared: &Arc<Shared>) {
 
 /// Looks at a cluster, and starts its rollout if its turn has come and nothing stands against it.
 async fn attend(
-    shared: &Arc<Shared>,
+    shared: &Arc<CoordinatorContext>,
     campaign: CampaignId,
-    wanted: PlanToMake,
+    wanted: PendingPlan,
 ) -> Result<(), String> {
-    let PlanToMake { request, start } = wanted;
+    let PendingPlan { request, start } = wanted;
     let (cluster, by) = (request.cluster.clone(), request.by.clone());
     let answer = planning::plan(shared, request, by.clone()).await;
     let answer = answer.map_err(|status| status.message().to_owned())?;
@@ -352,8 +354,8 @@ async fn attend(
     let checked =
         |found| FleetCmd::Checked { campaign: campaign.clone(), cluster: cluster.clone(), found };
     let Some(plan) = plan else { return propose(shared, checked(found)).await.map(drop) };
-    let rollout = calls::new_id(&shared.store.state());
-    let start = Start {
+    let rollout = auth::new_id(&shared.store.state());
+    let start = RolloutStart {
         request_id: format!("{campaign}/{rollout}"),
         rollout,
         plan,
@@ -371,16 +373,16 @@ async fn attend(
             "it is tried again by itself"
         };
         let reason = Reason::new(code, cluster.as_str(), why, remedy);
-        let found = Found { reason: Some(reason), ..found };
+        let found = CheckOutcome { reason: Some(reason), ..found };
         propose(shared, checked(found)).await?;
     }
     Ok(())
 }
 
 async fn propose(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     cmd: FleetCmd,
 ) -> Result<grayfin_coordinator_core::Response, String> {
     let applied = shared.store.propose(Cmd::Fleet(cmd)).await;
-    applied.map_err(|refused: Refused| refused.to_string())
+    applied.map_err(|refused: StoreRefusal| refused.to_string())
 }

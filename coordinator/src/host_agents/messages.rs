@@ -8,8 +8,8 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, Response, State, TOKEN_LEAP, permit,
-    state::commands::{CanaryReported, Enrol, LedgerSaid, OrderAnswered, PromiseAnswered},
-    view::{Connection, Fence},
+    state::commands::{CanaryReported, Enrol, LedgerClaims, OrderAnswered, PromiseAnswered},
+    view::{AgentConnection, Fence},
 };
 use grayfin_proto::{
     WIRE, documents,
@@ -21,20 +21,20 @@ use grayfin_types::{
     host::HostFacts,
     host_sequence::{Report, SequenceState},
     lost_state::LedgerMark,
+    reason::Reason,
     rollout::CanaryStatus,
-    rule::broken,
-    why::Reason,
+    rule::mutant_active,
 };
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tonic::Status;
 
 use crate::{
-    calls,
-    raft::{Refused, monotonic_ms},
-    shared::{
-        Shared,
+    auth,
+    context::{
+        CoordinatorContext,
         host_agents::{Outgoing, committed, to_host},
     },
+    raft::{StoreRefusal, monotonic_ms},
 };
 
 // ----
@@ -81,9 +81,9 @@ fn malformed(error: impl std::fmt::Display) -> Error {
     Error::Malformed(error.to_string())
 }
 
-/// Whose certificate it is.
+/// The host agent that a client certificate names.
 #[derive(Debug, Clone)]
-pub(crate) struct Holder {
+pub(crate) struct CertHolder {
     pub(crate) host: HostId,
     pub(crate) generation: Generation,
     /// The clusters that it names; none in certificates that are good for any.
@@ -100,8 +100,8 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// Checks a hello against the certificate's identity.
-    pub(crate) fn greet(holder: Holder, hello: &Hello) -> Result<Self, Error> {
-        let Holder { host, generation, clusters: named } = holder;
+    pub(crate) fn greet(holder: CertHolder, hello: &Hello) -> Result<Self, Error> {
+        let CertHolder { host, generation, clusters: named } = holder;
         if hello.wire != WIRE {
             return Err(Error::Malformed(format!(
                 "the host agent of `{host}` does not fit this coordinator (wire version {}, not {WIRE}): upgrade the older side",
@@ -138,8 +138,8 @@ impl Peer {
     /// Makes the enrolment of a hello.
     pub(crate) fn enrol(&self, hello: &Hello, proof: Option<LedgerMark>) -> Result<Enrol, Error> {
         let fences = self.fences(hello)?;
-        let said = LedgerSaid {
-            chain: chain(&hello.ledger_chain),
+        let said = LedgerClaims {
+            chain: sanitize_hash(&hello.ledger_chain),
             proof,
             floor: fences.values().map(|fence| fence.floor).max().unwrap_or_default(),
             open_lock: fences.values().find_map(|fence| fence.open_lock),
@@ -162,8 +162,8 @@ impl Peer {
     }
 
     /// Makes what the view keeps of a hello; the session has no number yet.
-    pub(crate) fn connection(&self, hello: &Hello, now_ms: u64) -> Result<Connection, Error> {
-        Ok(Connection {
+    pub(crate) fn connection(&self, hello: &Hello, now_ms: u64) -> Result<AgentConnection, Error> {
+        Ok(AgentConnection {
             session: 0,
             since_ms: now_ms,
             ledger_id: LedgerId::new(hello.ledger_id.clone()).map_err(malformed)?,
@@ -229,7 +229,7 @@ impl Peer {
             code: code(&answer.code),
             why: cut(&answer.why, WHY_MAX),
             ledger_position: answer.ledger_position,
-            chain: chain(&answer.ledger_chain),
+            chain: sanitize_hash(&answer.ledger_chain),
         }))
     }
 
@@ -247,7 +247,7 @@ impl Peer {
             code: code(&answer.code),
             why: cut(&answer.why, WHY_MAX),
             ledger_position: answer.ledger_position,
-            chain: chain(&answer.ledger_chain),
+            chain: sanitize_hash(&answer.ledger_chain),
             state,
         }))
     }
@@ -317,7 +317,7 @@ fn promised_for(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error> {
 }
 
 /// A running hash has 32 characters; it is only ever compared.
-pub(crate) fn chain(text: &str) -> String {
+pub(crate) fn sanitize_hash(text: &str) -> String {
     cut(text, 64)
 }
 
@@ -351,9 +351,9 @@ const PERMIT_WAITS_MAX: Duration = Duration::from_secs(8);
 /// They are asked for again after this.
 const PERMIT_AGAIN: Duration = Duration::from_millis(250);
 
-/// Something that a host agent said.
+/// A message of a host agent that must be committed in order.
 #[derive(Debug)]
-pub(crate) enum Item {
+pub(crate) enum AgentUpdate {
     /// To be committed.
     Command(Box<Cmd>),
     /// A request for a permit, which is judged after everything that was said before it.
@@ -363,9 +363,9 @@ pub(crate) enum Item {
 /// Commits until the session's end. Returns why it cannot go on: then the host agent connects again, and says and asks
 /// once more what has no answer.
 pub(crate) async fn commit_in_order(
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
     peer: Peer,
-    mut queue: mpsc::Receiver<Item>,
+    mut queue: mpsc::Receiver<AgentUpdate>,
     out: Outgoing,
 ) -> Status {
     let committer = Committer { shared, peer, out };
@@ -374,8 +374,8 @@ pub(crate) async fn commit_in_order(
         let mut batch = Vec::new();
         for item in taken.drain(..) {
             match item {
-                Item::Command(command) => batch.push(*command),
-                Item::Go(ask) => {
+                AgentUpdate::Command(command) => batch.push(*command),
+                AgentUpdate::Go(ask) => {
                     let answered = match committer.commit(&mut batch).await {
                         Ok(()) => committer.answer_go(ask).await,
                         failed => failed,
@@ -394,7 +394,7 @@ pub(crate) async fn commit_in_order(
 }
 
 struct Committer {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
     peer: Peer,
     out: Outgoing,
 }
@@ -407,7 +407,7 @@ impl Committer {
         let commands = std::mem::take(batch);
         let telling = commands.iter().any(changes_the_cluster);
         let responses = self.shared.store.propose_all(commands).await;
-        let responses = responses.map_err(|refused| calls::refused(&refused))?;
+        let responses = responses.map_err(|refused| auth::refused(&refused))?;
         if telling {
             // The nodes are just up, or down: what comes next depends on how the cluster looks now.
             self.peer.clusters.iter().for_each(|cluster| self.shared.agent_sessions.hurry(cluster));
@@ -429,7 +429,7 @@ impl Committer {
                 | Response::Go { .. } => {}
             }
         }
-        position.map_or(Ok(()), |position| tell(&self.out, committed(position)))
+        position.map_or(Ok(()), |position| send_to_host(&self.out, committed(position)))
     }
 
     /// Confirms the lead, decides, commits the decision, and only then answers (Commitment).
@@ -457,12 +457,12 @@ impl Committer {
             allowed,
             reasons: Some(documents::wrap(&reasons)),
         };
-        tell(&self.out, to_host(to_host::Message::Go(answer)))
+        send_to_host(&self.out, to_host(to_host::Message::Go(answer)))
     }
 
     /// Waits until nothing is missing any more that a judgement needs.
     async fn facts_for(&self, ask: &permit::Request) {
-        let Shared { store, view, .. } = &*self.shared;
+        let CoordinatorContext { store, view, .. } = &*self.shared;
         let mut seen = view.changes();
         while seen.changed().await.is_ok() {
             let state = store.state();
@@ -473,11 +473,14 @@ impl Committer {
     }
 
     /// Judges, and commits the judgement. None when facts were missing all the time.
-    async fn judge(&self, ask: &permit::Request) -> Result<Option<(bool, Vec<Reason>)>, Refused> {
+    async fn judge(
+        &self,
+        ask: &permit::Request,
+    ) -> Result<Option<(bool, Vec<Reason>)>, StoreRefusal> {
         let store = &self.shared.store;
         let waits_since = tokio::time::Instant::now();
         loop {
-            if !broken("lead-confirmed") {
+            if !mutant_active("lead-confirmed") {
                 store.linearizable().await?;
             }
             let state = store.state();
@@ -508,7 +511,7 @@ impl Committer {
 
 /// Sends an answer. Nothing may be missing behind it, and nobody waits for a host agent that does not read: its session
 /// ends. One that is gone has nobody to be told; what it has said is committed all the same.
-fn tell(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> {
+fn send_to_host(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> {
     match out.try_send(Ok(message)) {
         Ok(()) | Err(TrySendError::Closed(_)) => Ok(()),
         Err(TrySendError::Full(_)) => {
@@ -517,7 +520,7 @@ fn tell(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> {
     }
 }
 
-fn no_go(ask: &permit::Request, refused: &Refused) -> Reason {
+fn no_go(ask: &permit::Request, refused: &StoreRefusal) -> Reason {
     Reason::new(
         Code::NoGo,
         ask.host.to_string(),
@@ -535,7 +538,7 @@ fn changes_the_cluster(command: &Cmd) -> bool {
 
 /// A certificate that names no clusters is good for those with which its host enrolled. Whether it may speak for
 /// another one, an operator says with a new certificate.
-pub(super) fn another_cluster(shared: &Shared, peer: &Peer) -> Result<(), Status> {
+pub(super) fn another_cluster(shared: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
     let state = shared.store.state();
     let known = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
     let another = known.and_then(|known| peer.clusters.difference(&known.clusters).next());
@@ -544,12 +547,12 @@ pub(super) fn another_cluster(shared: &Shared, peer: &Peer) -> Result<(), Status
         "`{}` has not enrolled for `{another}`, and its certificate names no clusters: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with `--cluster` for each of its clusters, or type `grayfin-agent join --replace` there",
         peer.host
     );
-    Err(calls::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
+    Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
 
 /// Refuses another host agent under the name of one that is there: it has a ledger of its own. The
 /// one that is there keeps its session; were it the wrong one, an operator would have to say so.
-pub(super) fn a_double(shared: &Shared, hello: &Enrol) -> Result<(), Status> {
+pub(super) fn a_double(shared: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
     let state = shared.store.state();
     let Some(known) = state.hosts.get(&hello.host) else { return Ok(()) };
     let double = known.generation == hello.generation
@@ -567,12 +570,12 @@ pub(super) fn a_double(shared: &Shared, hello: &Enrol) -> Result<(), Status> {
         "another host agent is connected as `{}`, with ledger `{}`: give each host a name and a certificate of its own; if this one is to take its place, stop the other first",
         hello.host, known.ledger_id
     );
-    Err(calls::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
+    Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
 
 /// Others would be told to refuse all tokens up to the largest one that is known. No host agent can know of one that
 /// these coordinators did not come near: restoring their state takes them past all that were allotted.
-pub(super) fn made_up_tokens(shared: &Shared, hello: &Hello) -> Result<(), Status> {
+pub(super) fn made_up_tokens(shared: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
     let last = shared.store.state().last_token;
     let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);
     let promised = hello.promised_for.iter().map(|said| said.token);
@@ -584,7 +587,7 @@ pub(super) fn made_up_tokens(shared: &Shared, hello: &Hello) -> Result<(), Statu
         "`{}` knows of token {largest}, and the newest one here is {last}. If somebody copied an old state back by hand, restore it with `grayfin state restore` instead. If not, revoke this host agent's certificate: `grayfin coordinator revoke`",
         hello.host
     );
-    Err(calls::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
+    Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
 }
 
 /// For which hosts it has promised tokens away is remembered for good, so it may not make up names without end.
@@ -602,7 +605,7 @@ pub(super) fn made_up_hosts(state: &State, hello: &Hello) -> Result<(), Status> 
         "`{}` has promised tokens away for more than {HELD_MAX} hosts, which no genuine host agent does: revoke its certificate with `grayfin coordinator revoke`",
         hello.host
     );
-    Err(calls::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
+    Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
 }
 
 #[cfg(test)]
@@ -629,7 +632,7 @@ mod tests {
     fn greet_with(clusters: &[&str], hello: &Hello) -> Result<Peer, Error> {
         let clusters = clusters.iter().map(ToString::to_string).collect();
         let holder =
-            Holder { host: HostId::new("db1").unwrap(), generation: Generation(1), clusters };
+            CertHolder { host: HostId::new("db1").unwrap(), generation: Generation(1), clusters };
         Peer::greet(holder, hello)
     }
 
@@ -663,11 +666,11 @@ mod tests {
     #[test]
     fn an_answer_that_has_no_room_ends_the_session_and_is_not_lost_in_silence() {
         let (out, read) = mpsc::channel(1);
-        tell(&out, committed(1)).unwrap();
-        let end = tell(&out, committed(2)).unwrap_err();
+        send_to_host(&out, committed(1)).unwrap();
+        let end = send_to_host(&out, committed(2)).unwrap_err();
         assert!(end.message().contains("does not read its session"), "{end}");
         drop(read);
-        tell(&out, committed(3)).unwrap();
+        send_to_host(&out, committed(3)).unwrap();
     }
 
     #[test]

@@ -4,10 +4,12 @@ mod messages;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use grayfin_coordinator_core::{Cmd, State, state::commands::CanaryReported, view::Connection};
+use grayfin_coordinator_core::{
+    Cmd, State, state::commands::CanaryReported, view::AgentConnection,
+};
 use grayfin_proto::{
     certificates::{self, Identity},
-    documents, outgoing,
+    dial, documents,
     v1::{
         self, CalendarsWanted, Certificate, Document, Empty, FetchPackageRequest, FromHost, Hello,
         PackageChunk, ToHost, Welcome, from_host, host_agent_link_server::HostAgentLink, to_host,
@@ -16,7 +18,7 @@ use grayfin_proto::{
 use grayfin_types::{
     Code, HostId,
     cluster::ClusterFacts,
-    host_sequence::Happened,
+    host_sequence::ReportKind,
     lost_state::{LedgerMark, Readmit},
     text::millis,
 };
@@ -27,15 +29,15 @@ use tokio::{
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
-use self::messages::{Error, Holder, Item, Peer};
+use self::messages::{AgentUpdate, CertHolder, Error, Peer};
 use crate::{
-    calls::{self, place_of},
-    packages,
-    raft::monotonic_ms,
-    shared::{
-        Shared,
+    auth::{self, place_of},
+    context::{
+        CoordinatorContext,
         host_agents::{Outgoing, come_back_within, ping_after, to_host},
     },
+    packages,
+    raft::monotonic_ms,
     windows,
 };
 
@@ -49,12 +51,12 @@ const QUEUE: usize = 256;
 /// The `HostAgentLink` service of this coordinator.
 #[derive(Debug, Clone)]
 pub struct HostAgentLinkService {
-    shared: Arc<Shared>,
+    shared: Arc<CoordinatorContext>,
 }
 
 impl HostAgentLinkService {
     /// Serves host agents.
-    pub const fn new(shared: Arc<Shared>) -> Self {
+    pub const fn new(shared: Arc<CoordinatorContext>) -> Self {
         Self { shared }
     }
 }
@@ -67,9 +69,9 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<Streaming<FromHost>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (host, generation) = calls::host_agent(&request)?;
+        let (host, generation) = auth::host_agent(&request)?;
         let holder =
-            Holder { host, generation, clusters: certificates::clusters_of_peer(&request) };
+            CertHolder { host, generation, clusters: certificates::clusters_of_peer(&request) };
         let (out, stream) = mpsc::channel(QUEUE);
         let (shared, counted) = (Arc::clone(&self.shared), place_of(&request));
         tokio::spawn(async move {
@@ -85,7 +87,7 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<FetchPackageRequest>,
     ) -> Result<Response<Self::FetchPackageStream>, Status> {
-        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
         let counted = place_of(&request);
         packages::send_to_host(&host, &self.shared, request.get_ref(), counted)
             .await
@@ -97,7 +99,7 @@ impl HostAgentLink for HostAgentLinkService {
         request: Request<Empty>,
     ) -> Result<Response<Certificate>, Status> {
         let state = self.shared.store.state();
-        let (host, generation) = calls::enrolled(&request, &state)?;
+        let (host, generation) = auth::enrolled(&request, &state)?;
         let refused =
             |why: &str| Status::failed_precondition(format!("{}: {why}", Code::CertificateEnds));
         let Some(ca) = self.shared.config.issuer_dir.clone() else {
@@ -126,7 +128,7 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<Document>,
     ) -> Result<Response<CalendarsWanted>, Status> {
-        let (host, _) = calls::enrolled(&request, &self.shared.store.state())?;
+        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
         windows::calendars_told(&self.shared, &host, request.get_ref()).await.map(Response::new)
     }
 }
@@ -155,8 +157,8 @@ const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 /// Runs a session to its end.
 async fn run(
-    shared: Arc<Shared>,
-    holder: Holder,
+    shared: Arc<CoordinatorContext>,
+    holder: CertHolder,
     mut incoming: Streaming<FromHost>,
     out: Outgoing,
 ) {
@@ -171,7 +173,7 @@ async fn run(
         }
     };
     let (code, reason) = (end.code(), end.message());
-    if calls::is_refusal(&end) {
+    if auth::is_refusal(&end) {
         let route = "/grayfin.v1.HostAgentLink/Session";
         tracing::warn!(route, %who, ?code, why = reason, "call refused");
     } else {
@@ -183,11 +185,11 @@ async fn run(
 
 /// Hello, enrolment, welcome. Returns none for a host agent that was sent to the leader.
 async fn greet(
-    shared: &Arc<Shared>,
-    holder: Holder,
+    shared: &Arc<CoordinatorContext>,
+    holder: CertHolder,
     incoming: &mut Streaming<FromHost>,
     out: &Outgoing,
-) -> Result<Option<Session>, Status> {
+) -> Result<Option<AgentSession>, Status> {
     let first = tokio::time::timeout(HELLO_MAX, incoming.message())
         .await
         .map_err(|_| Status::deadline_exceeded("the host agent sent nothing in time"))??;
@@ -224,16 +226,19 @@ async fn greet(
         }
         Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
         Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
-            Err(calls::status_with(code, tonic::Code::PermissionDenied, &why))
+            Err(auth::status_with(code, tonic::Code::PermissionDenied, &why))
         }
         Ok(other) => Err(Status::internal(format!("GF9999: an enrolment was answered {other:?}"))),
-        Err(refused) => Err(calls::refused(&refused)),
+        Err(refused) => Err(auth::refused(&refused)),
     }
 }
 
 /// Takes a seat among the host agents that are served. One that comes back, and one whose host is part of a
 /// rollout that is under way, needs none.
-fn take_seat(shared: &Shared, host: &HostId) -> Result<Option<OwnedSemaphorePermit>, Status> {
+fn take_seat(
+    shared: &CoordinatorContext,
+    host: &HostId,
+) -> Result<Option<OwnedSemaphorePermit>, Status> {
     let seat = shared.agent_sessions.take_seat();
     if seat.is_some() || shared.agent_sessions.has(host) || is_needed(&shared.store.state(), host) {
         return Ok(seat);
@@ -242,7 +247,7 @@ fn take_seat(shared: &Shared, host: &HostId) -> Result<Option<OwnedSemaphorePerm
         "this coordinator serves {} host agents and has no room for `{host}`: raise `host_agents_max` in its configuration",
         shared.config.host_agents_max
     );
-    Err(calls::status_with(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))
+    Err(auth::status_with(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))
 }
 
 fn is_needed(state: &State, host: &HostId) -> bool {
@@ -260,7 +265,7 @@ struct Enrolled {
 /// Asks what the host agent's ledger holds at the position at which it was known last (S8). None where
 /// nothing is known, or where the host agent does not know of the running hash.
 async fn prove(
-    shared: &Shared,
+    shared: &CoordinatorContext,
     peer: &Peer,
     hello: &Hello,
     incoming: &mut Streaming<FromHost>,
@@ -276,15 +281,15 @@ async fn prove(
     if let Some(from_host::Message::Proof(proof)) = answer.and_then(|m| m.message)
         && proof.position == position
     {
-        return Ok(Some(LedgerMark { position, chain: messages::chain(&proof.chain) }));
+        return Ok(Some(LedgerMark { position, chain: messages::sanitize_hash(&proof.chain) }));
     }
     Err(Status::invalid_argument("GF0703: the proof of the ledger was awaited"))
 }
 
 /// Waits until this coordinator drives, or does not lead.
-async fn drives(shared: &Shared) -> bool {
+async fn drives(shared: &CoordinatorContext) -> bool {
     let mut driving = shared.driving.subscribe();
-    // `Shared::drives` would read the same value a second time. With somebody who writes it in between, both
+    // `CoordinatorContext::drives` would read the same value a second time. With somebody who writes it in between, both
     // would wait for ever.
     let settled = driving.wait_for(|term| {
         let lead = shared.leadership();
@@ -295,7 +300,7 @@ async fn drives(shared: &Shared) -> bool {
 }
 
 /// Makes the welcome; one without an enrolment sends to the leader.
-fn welcome(shared: &Shared, enrolled: Option<&Enrolled>) -> Box<ToHost> {
+fn welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHost> {
     let leads = enrolled.is_some();
     let leader = shared.leadership().leader.map(|(_, address)| address);
     let hosts = shared.store.state().hosts.len();
@@ -320,13 +325,13 @@ fn welcome(shared: &Shared, enrolled: Option<&Enrolled>) -> Box<ToHost> {
 }
 
 async fn open(
-    shared: &Arc<Shared>,
+    shared: &Arc<CoordinatorContext>,
     peer: Peer,
     hello: &Hello,
     enrolled: &Enrolled,
     out: &Outgoing,
     seat: Option<OwnedSemaphorePermit>,
-) -> Result<Session, Status> {
+) -> Result<AgentSession, Status> {
     let committed_position = enrolled.committed_position;
     let connection = peer.connection(hello, monotonic_ms()).map_err(|e| e.status())?;
     // First of all, so that nothing can be in front of it.
@@ -339,7 +344,7 @@ async fn open(
         shared.agent_sessions.remove(&peer.host, registered.serial);
         return Err(shared.sent_on());
     }
-    let connection = Connection { session: registered.serial, ..connection };
+    let connection = AgentConnection { session: registered.serial, ..connection };
     shared.view.update(|view| view.connected(&peer.host, connection));
     // Its promises may show that others' ledgers are old; and theirs, just now, that its own is.
     let named = hello.promised_for.iter().filter_map(|said| HostId::new(said.host.clone()).ok());
@@ -350,7 +355,7 @@ async fn open(
         committed_position,
         "host agent connected"
     );
-    Ok(Session {
+    Ok(AgentSession {
         shared: Arc::clone(shared),
         peer,
         serial: registered.serial,
@@ -364,8 +369,8 @@ async fn send(out: &Outgoing, message: Box<ToHost>) -> Result<(), Status> {
     out.send(Ok(message)).await.map_err(|_| Status::cancelled("the host agent is gone"))
 }
 
-struct Session {
-    shared: Arc<Shared>,
+struct AgentSession {
+    shared: Arc<CoordinatorContext>,
     peer: Peer,
     serial: u64,
     ended: tokio::sync::oneshot::Receiver<Status>,
@@ -376,12 +381,12 @@ struct Session {
 /// Commits what a host agent says for good. Most of them only ever look, so it begins with the first item. It
 /// outlives the session until everything that was taken in is committed.
 struct Committer {
-    items: mpsc::Sender<Item>,
+    items: mpsc::Sender<AgentUpdate>,
     ended: JoinHandle<Status>,
 }
 
 impl Committer {
-    fn start(session: &Session) -> Self {
+    fn start(session: &AgentSession) -> Self {
         let (items, queue) = mpsc::channel(COMMIT_QUEUE);
         let (shared, peer) = (Arc::clone(&session.shared), session.peer.clone());
         Self {
@@ -407,7 +412,7 @@ impl Committer {
     }
 }
 
-impl Session {
+impl AgentSession {
     async fn serve(mut self, incoming: &mut Streaming<FromHost>) -> Status {
         let mut committer: Option<Committer> = None;
         // Made once: with thousands of sessions, getting in line for each message again is a cost of its own.
@@ -491,13 +496,13 @@ impl Session {
     }
 
     /// Puts observations into the view and returns what has to be committed.
-    fn read(&self, message: from_host::Message) -> Result<Option<Item>, Error> {
+    fn read(&self, message: from_host::Message) -> Result<Option<AgentUpdate>, Error> {
         let shared = &self.shared;
         Ok(match message {
             from_host::Message::HostFacts(facts) => {
                 let facts = self.peer.host_facts(&facts)?;
                 // A coordinator may live beside them.
-                outgoing::keep_off(facts.nodes.iter().map(|node| node.spec.port));
+                dial::keep_off(facts.nodes.iter().map(|node| node.spec.port));
                 shared.agent_sessions.looked(&facts.host, &facts.cluster, false);
                 let state = shared.store.state();
                 shared.view.notice(|view| view.host_facts(&state, facts, monotonic_ms()));
@@ -509,7 +514,7 @@ impl Session {
             }
             from_host::Message::Report(report) => {
                 let report = self.peer.report(&report)?;
-                if report.position == 0 && matches!(report.happened, Happened::Progress { .. }) {
+                if report.position == 0 && matches!(report.happened, ReportKind::Progress { .. }) {
                     shared.view.update(|view| view.progress(report));
                     None
                 } else {
@@ -517,7 +522,7 @@ impl Session {
                         view.said(&report);
                         view.trouble(&report, monotonic_ms());
                     });
-                    Some(Item::Command(Box::new(Cmd::Reported { report })))
+                    Some(AgentUpdate::Command(Box::new(Cmd::Reported { report })))
                 }
             }
             from_host::Message::Canary(report) => {
@@ -530,16 +535,16 @@ impl Session {
                     });
                     None
                 } else {
-                    Some(Item::Command(Box::new(Cmd::CanaryReported(report))))
+                    Some(AgentUpdate::Command(Box::new(Cmd::CanaryReported(report))))
                 }
             }
             from_host::Message::Promise(answer) => {
-                Some(Item::Command(Box::new(self.peer.promise(&answer)?)))
+                Some(AgentUpdate::Command(Box::new(self.peer.promise(&answer)?)))
             }
             from_host::Message::Order(answer) => {
-                Some(Item::Command(Box::new(self.peer.order(&answer)?)))
+                Some(AgentUpdate::Command(Box::new(self.peer.order(&answer)?)))
             }
-            from_host::Message::Go(request) => Some(Item::Go(self.peer.go(&request)?)),
+            from_host::Message::Go(request) => Some(AgentUpdate::Go(self.peer.go(&request)?)),
             from_host::Message::Hello(_) => {
                 return Err(Error::Malformed("a second hello in one session".to_owned()));
             }

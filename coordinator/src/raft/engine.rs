@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use grayfin_coordinator_core::{Response, Stamped, State, apply::Violation};
-use grayfin_proto::calling::{Trouble, chain};
+use grayfin_coordinator_core::{Response, StampedCmd, State, apply::Violation};
+use grayfin_proto::client::{ConnectError, error_chain};
 use grayfin_types::{Code, RolloutId, Seq, Term, events::Event};
 use openraft::{
     ChangeMembers, Config, Membership, RaftMetrics, ServerState, SnapshotMeta, SnapshotPolicy,
@@ -21,13 +21,13 @@ use tokio::{
 };
 
 use crate::raft::{
-    self, Batch, Change, Error, Leadership, LogId, Member, NodeInfo, Raft, Refused, Store,
-    TypeConfig, blocking,
-    file::File,
+    self, Batch, Error, Leadership, LogId, Member, MembershipChange, NodeInfo, Raft, Store,
+    StoreRefusal, TypeConfig, blocking,
+    database::SqliteFile,
     log::LogStore,
-    machine::{Health, Machine},
     network::Network,
     startup,
+    state_machine::{Health, StateMachine},
 };
 
 /// Entries between two snapshots. A rollout of 100 hosts makes some 5,000, a snapshot of it a few
@@ -60,22 +60,22 @@ pub struct Options {
     /// Where others reach it.
     pub address: String,
     /// Certificate files for calls to the others.
-    pub tls: grayfin_proto::certificate_files::Files,
+    pub tls: grayfin_proto::certificate_files::TlsFiles,
     /// How soon a silent leader is given up.
-    pub timing: crate::config::Raft,
+    pub timing: crate::config::RaftConfig,
     /// An empty folder becomes a group of one. Otherwise it waits until a group takes it in. A state that was restored,
     /// or goes on alone, becomes one in any case.
     pub form: bool,
 }
 
-/// The store of one coordinator. Clones are handles to the same one.
+/// The [`Store`] on openraft. Clones share it.
 #[derive(Clone)]
-pub struct Replicated {
+pub struct ReplicatedStore {
     id: u64,
     instance: String,
     raft: Raft,
     log: LogStore,
-    machine: Machine,
+    machine: StateMachine,
     network: Network,
     proposer: Proposer,
     leadership: watch::Receiver<Leadership>,
@@ -93,15 +93,15 @@ pub struct Replicated {
 
 /// Keeps this coordinator from calling an election until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Receiving(watch::Sender<usize>);
+pub(crate) struct ElectionGuard(watch::Sender<usize>);
 
-impl Drop for Receiving {
+impl Drop for ElectionGuard {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count -= 1);
     }
 }
 
-impl fmt::Debug for Replicated {
+impl fmt::Debug for ReplicatedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replicated")
             .field("id", &self.id)
@@ -110,11 +110,11 @@ impl fmt::Debug for Replicated {
     }
 }
 
-impl Replicated {
+impl ReplicatedStore {
     /// Opens log and state in a folder. Everything in it is checked; nothing is started.
-    pub fn open_files(dir: &Path) -> Result<(LogStore, Machine, String), Error> {
-        let file = Arc::new(File::open(dir)?);
-        let machine = Machine::load(Arc::clone(&file))?;
+    pub fn open_files(dir: &Path) -> Result<(LogStore, StateMachine, String), Error> {
+        let file = Arc::new(SqliteFile::open(dir)?);
+        let machine = StateMachine::load(Arc::clone(&file))?;
         let log = LogStore::open(dir, Arc::clone(&file), machine.clone())?;
         file.take_over(log.committed()? <= machine.applied())?;
         Ok((log, machine, file.instance().to_owned()))
@@ -220,9 +220,9 @@ impl Replicated {
     }
 
     /// Call it while a snapshot arrives. The leader sends no heartbeats meanwhile, and an election would make it begin again.
-    pub(crate) fn receiving(&self) -> Receiving {
+    pub(crate) fn receiving(&self) -> ElectionGuard {
         self.receiving.send_modify(|count| *count += 1);
-        Receiving(self.receiving.clone())
+        ElectionGuard(self.receiving.clone())
     }
 
     /// Returns the entry that a candidate's log must reach for this coordinator's vote, if its own log is too short to tell.
@@ -265,17 +265,17 @@ impl Replicated {
 }
 
 #[tonic::async_trait]
-impl Store for Replicated {
+impl Store for ReplicatedStore {
     fn id(&self) -> u64 {
         self.id
     }
 
-    async fn commit(&self, commands: Vec<Stamped>) -> Result<Vec<Response>, Refused> {
+    async fn commit(&self, commands: Vec<StampedCmd>) -> Result<Vec<Response>, StoreRefusal> {
         self.not_aside()?;
         self.proposer.commit(commands).await
     }
 
-    async fn linearizable(&self) -> Result<(), Refused> {
+    async fn linearizable(&self) -> Result<(), StoreRefusal> {
         // Asking the followers would make them wait longer for this leader.
         self.not_aside()?;
         let confirmed = async {
@@ -295,9 +295,9 @@ impl Store for Replicated {
                 Err(elsewhere(forward))
             }
             Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
-                Err(Refused::NoQuorum)
+                Err(StoreRefusal::NoQuorum)
             }
-            Ok(Err(RaftError::Fatal(fatal))) => Err(Refused::Stopped(fatal.to_string())),
+            Ok(Err(RaftError::Fatal(fatal))) => Err(StoreRefusal::Stopped(fatal.to_string())),
         }
     }
 
@@ -354,12 +354,12 @@ impl Store for Replicated {
         self.machine.membership()
     }
 
-    async fn change(&self, change: Change) -> Result<(), Refused> {
+    async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
         self.run_change(change).await
     }
 }
 
-fn engine_config(timing: crate::config::Raft) -> Result<Config, Error> {
+fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
     Config {
         cluster_name: "grayfin".to_owned(),
         heartbeat_interval: timing.heartbeat_ms,
@@ -468,22 +468,22 @@ const QUEUE: usize = 1024;
 /// timing takes about 3 s.
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
-pub(crate) type Outcome = Result<Vec<Response>, Refused>;
-type Waiting = (Vec<Stamped>, oneshot::Sender<Outcome>);
+pub(crate) type ProposalResult = Result<Vec<Response>, StoreRefusal>;
+type QueuedProposal = (Vec<StampedCmd>, oneshot::Sender<ProposalResult>);
 
-/// Who waits for answers, and to how many commands.
-type Asker = (usize, oneshot::Sender<Outcome>);
+/// The number of commands in a proposal, and the channel for their responses.
+type Responder = (usize, oneshot::Sender<ProposalResult>);
 
 /// Handle to the proposing task, which ends with its last handle.
 #[derive(Debug, Clone)]
 pub(crate) struct Proposer {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<QueuedProposal>,
 }
 
 impl Proposer {
     /// Starts the task.
     pub(crate) fn start(raft: Raft) -> Self {
-        let (queue, mut waiting) = mpsc::channel::<Waiting>(QUEUE);
+        let (queue, mut waiting) = mpsc::channel::<QueuedProposal>(QUEUE);
         tokio::spawn(async move {
             let mut taken = Vec::with_capacity(BATCH_MAX);
             while waiting.recv_many(&mut taken, BATCH_MAX).await > 0 {
@@ -499,19 +499,19 @@ impl Proposer {
     }
 
     /// Proposes commands and waits for what applying them answers.
-    pub(crate) async fn commit(&self, commands: Vec<Stamped>) -> Outcome {
+    pub(crate) async fn commit(&self, commands: Vec<StampedCmd>) -> ProposalResult {
         let (answer, answered) = oneshot::channel();
-        let stopped = || Refused::Stopped("the proposer has ended".to_owned());
+        let stopped = || StoreRefusal::Stopped("the proposer has ended".to_owned());
         let work = async {
             self.queue.send((commands, answer)).await.map_err(|_| stopped())?;
             answered.await.map_err(|_| stopped())?
         };
-        tokio::time::timeout(PROPOSE_MAX, work).await.unwrap_or(Err(Refused::NoQuorum))
+        tokio::time::timeout(PROPOSE_MAX, work).await.unwrap_or(Err(StoreRefusal::NoQuorum))
     }
 }
 
 /// Takes commands for one entry. Many wait when host agents come back after a while and report what they did.
-fn next_entry(taken: &mut Vec<Waiting>) -> (Vec<Stamped>, Vec<Asker>) {
+fn next_entry(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
     let mut count = 0;
     let fit = taken.iter().take_while(|(some, _)| {
         count += some.len();
@@ -530,7 +530,7 @@ fn next_entry(taken: &mut Vec<Waiting>) -> (Vec<Stamped>, Vec<Asker>) {
 }
 
 /// Writes one entry. A test may end the process before and after it.
-async fn write(raft: &Raft, commands: Vec<Stamped>) -> Written {
+async fn write(raft: &Raft, commands: Vec<StampedCmd>) -> WriteResponse {
     let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
     raft::pass_commit_points(&kinds, "before");
     let written = raft.client_write(Batch { commands }).await;
@@ -540,13 +540,13 @@ async fn write(raft: &Raft, commands: Vec<Stamped>) -> Written {
     written
 }
 
-/// What the engine says of an entry, once it is applied or refused.
-type Written = Result<
+/// openraft's result for an entry that was applied or refused.
+type WriteResponse = Result<
     openraft::raft::ClientWriteResponse<TypeConfig>,
     RaftError<u64, ClientWriteError<u64, NodeInfo>>,
 >;
 
-fn answer_all(written: Written, askers: Vec<Asker>) {
+fn answer_all(written: WriteResponse, askers: Vec<Responder>) {
     match written {
         Ok(written) => {
             let mut responses = written.data.responses.into_iter();
@@ -565,20 +565,20 @@ fn answer_all(written: Written, askers: Vec<Asker>) {
 }
 
 /// Says why the engine did not write an entry.
-fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) -> Refused {
+fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) -> StoreRefusal {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => elsewhere(forward),
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
-            Refused::Group(error.to_string())
+            StoreRefusal::Group(error.to_string())
         }
-        RaftError::Fatal(fatal) => Refused::Stopped(fatal.to_string()),
+        RaftError::Fatal(fatal) => StoreRefusal::Stopped(fatal.to_string()),
     }
 }
 
 /// Names the coordinator that leads instead, where it is known.
-fn elsewhere(forward: ForwardToLeader<u64, NodeInfo>) -> Refused {
+fn elsewhere(forward: ForwardToLeader<u64, NodeInfo>) -> StoreRefusal {
     let address = forward.leader_node.map(|node| node.address);
-    Refused::NotLeader { leader: forward.leader_id.zip(address) }
+    StoreRefusal::NotLeader { leader: forward.leader_id.zip(address) }
 }
 
 // ----
@@ -590,32 +590,34 @@ const LEARN_MAX: Duration = Duration::from_mins(1);
 /// A majority of the old and of the new group must agree in this time.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
-impl Replicated {
+impl ReplicatedStore {
     /// Refuses everything while this coordinator steps aside. A diverged one does so until it is repaired.
-    fn not_aside(&self) -> Result<(), Refused> {
+    fn not_aside(&self) -> Result<(), StoreRefusal> {
         if self.is_diverged() {
-            return Err(Refused::NotLeader { leader: self.leadership.borrow().leader.clone() });
+            return Err(StoreRefusal::NotLeader {
+                leader: self.leadership.borrow().leader.clone(),
+            });
         }
-        if *self.aside.borrow() { Err(Refused::NotLeader { leader: None }) } else { Ok(()) }
+        if *self.aside.borrow() { Err(StoreRefusal::NotLeader { leader: None }) } else { Ok(()) }
     }
 
-    async fn run_change(&self, change: Change) -> Result<(), Refused> {
+    async fn run_change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
         self.not_aside()?;
         match change {
-            Change::Learn { id, address, instance } => {
+            MembershipChange::Learn { id, address, instance } => {
                 let node = NodeInfo { address, instance };
                 bounded(CHANGE_MAX, self.raft.add_learner(id, node, false)).await
             }
-            Change::Vote(id) => {
+            MembershipChange::Vote(id) => {
                 self.await_caught_up(id).await?;
                 self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
             }
-            Change::Move { id, address } => {
+            MembershipChange::Move { id, address } => {
                 let known = self.node(id).await?;
                 let nodes = BTreeMap::from([(id, NodeInfo { address, ..known })]);
                 self.change_members(ChangeMembers::SetNodes(nodes)).await
             }
-            Change::Drop(id) => {
+            MembershipChange::Drop(id) => {
                 let voter = self.newest_membership().await?.voter_ids().any(|voter| voter == id);
                 let one = BTreeSet::from([id]);
                 self.change_members(if voter {
@@ -625,31 +627,31 @@ impl Replicated {
                 })
                 .await
             }
-            Change::StepAside => self.step_aside().await,
-            Change::Repair(id) => {
+            MembershipChange::StepAside => self.step_aside().await,
+            MembershipChange::Repair(id) => {
                 let store = self.clone();
                 // A task of its own: on a slow link it takes longer than the asker waits.
                 let sent = tokio::spawn(async move { store.repair(id).await }).await;
-                sent.map_err(|error| Refused::Stopped(error.to_string()))?
+                sent.map_err(|error| StoreRefusal::Stopped(error.to_string()))?
             }
         }
     }
 
     /// Waits until a learner keeps up with the log. A voter that does not would cost the group its majority.
-    async fn await_caught_up(&self, id: u64) -> Result<(), Refused> {
+    async fn await_caught_up(&self, id: u64) -> Result<(), StoreRefusal> {
         let mut metrics = self.raft.metrics();
         // Each round waits for what the log had when it began. A short one shows that little came on top.
         let rounds = async {
             loop {
                 let began = Instant::now();
                 let last = self.raft.with_raft_state(|state| state.committed).await;
-                let last = last.map_err(|fatal| Refused::Stopped(fatal.to_string()))?;
+                let last = last.map_err(|fatal| StoreRefusal::Stopped(fatal.to_string()))?;
                 let matched = |m: &RaftMetrics<u64, NodeInfo>| {
                     m.replication.as_ref().map(|all| all.get(&id).copied().flatten())
                 };
                 let ended = metrics.wait_for(|m| matched(m).is_none_or(|at| at >= last)).await;
                 if !ended.is_ok_and(|m| matched(&m).is_some()) {
-                    return Err(Refused::NotLeader { leader: None });
+                    return Err(StoreRefusal::NotLeader { leader: None });
                 }
                 if began.elapsed() <= self.lag_max {
                     return Ok(());
@@ -657,50 +659,55 @@ impl Replicated {
             }
         };
         tokio::time::timeout(LEARN_MAX, rounds).await.unwrap_or_else(|_| {
-            Err(Refused::Group(format!(
+            Err(StoreRefusal::Group(format!(
                 "coordinator {id} has not caught up within {} s, so it has no vote yet. It goes on copying the state: type the command again",
                 LEARN_MAX.as_secs()
             )))
         })
     }
 
-    async fn repair(&self, id: u64) -> Result<(), Refused> {
+    async fn repair(&self, id: u64) -> Result<(), StoreRefusal> {
         let _one_at_a_time = self.repairing.lock().await;
         let member = self.node(id).await?;
         let builder = self.machine.snapshot_builder();
         let encoded = blocking(move || builder.encode()).await;
-        let (meta, data) = encoded.map_err(|error| Refused::Stopped(chain(&error)))?;
+        let (meta, data) = encoded.map_err(|error| StoreRefusal::Stopped(error_chain(&error)))?;
         self.network.repair(&member, &meta, &data).await.map_err(|status| {
             let why = if status.code() == tonic::Code::Unimplemented {
                 "it runs an older `grayfin`: upgrade it first".to_owned()
             } else {
-                Trouble::find(&status)
+                ConnectError::find(&status)
                     .map_or_else(|| status.message().to_owned(), ToString::to_string)
             };
-            Refused::Group(format!("coordinator {id} was not repaired: {why}"))
+            StoreRefusal::Group(format!("coordinator {id} was not repaired: {why}"))
         })
     }
 
-    async fn node(&self, id: u64) -> Result<NodeInfo, Refused> {
+    async fn node(&self, id: u64) -> Result<NodeInfo, StoreRefusal> {
         let known = self.newest_membership().await?.get_node(&id).cloned();
-        known.ok_or_else(|| Refused::Group(format!("there is no coordinator {id} in the group")))
+        known.ok_or_else(|| {
+            StoreRefusal::Group(format!("there is no coordinator {id} in the group"))
+        })
     }
 
     /// Returns the newest membership of the log, also one that is not committed yet.
-    async fn newest_membership(&self) -> Result<Membership<u64, NodeInfo>, Refused> {
+    async fn newest_membership(&self) -> Result<Membership<u64, NodeInfo>, StoreRefusal> {
         self.raft
             .with_raft_state(|state| state.membership_state.effective().membership().clone())
             .await
-            .map_err(|fatal| Refused::Stopped(fatal.to_string()))
+            .map_err(|fatal| StoreRefusal::Stopped(fatal.to_string()))
     }
 
-    async fn change_members(&self, members: ChangeMembers<u64, NodeInfo>) -> Result<(), Refused> {
+    async fn change_members(
+        &self,
+        members: ChangeMembers<u64, NodeInfo>,
+    ) -> Result<(), StoreRefusal> {
         bounded(CHANGE_MAX, self.raft.change_membership(members, false)).await
     }
 
     /// The engine has no transfer: the leader falls silent and takes nothing, until the patience of
     /// the others is over and they elect one of them. It costs what a failover costs.
-    async fn step_aside(&self) -> Result<(), Refused> {
+    async fn step_aside(&self) -> Result<(), StoreRefusal> {
         let store = self.clone();
         // A task of its own: the asker may go away, and the silence must end in any case.
         let waited = tokio::spawn(async move {
@@ -714,16 +721,19 @@ impl Replicated {
         });
         match waited.await {
             Ok(true) => Ok(()),
-            Ok(false) => Err(Refused::Group(
+            Ok(false) => Err(StoreRefusal::Group(
                 "no other coordinator took over in time; this one still leads".to_owned(),
             )),
-            Err(error) => Err(Refused::Stopped(error.to_string())),
+            Err(error) => Err(StoreRefusal::Stopped(error.to_string())),
         }
     }
 }
 
-async fn bounded(limit: Duration, work: impl Future<Output = Written>) -> Result<(), Refused> {
-    let written = tokio::time::timeout(limit, work).await.map_err(|_| Refused::NoQuorum)?;
+async fn bounded(
+    limit: Duration,
+    work: impl Future<Output = WriteResponse>,
+) -> Result<(), StoreRefusal> {
+    let written = tokio::time::timeout(limit, work).await.map_err(|_| StoreRefusal::NoQuorum)?;
     written.map(drop).map_err(refused)
 }
 
@@ -735,7 +745,7 @@ mod tests {
 
     #[test]
     fn an_entry_has_so_many_commands_and_those_of_one_proposer_stay_together() {
-        let command = || Stamped::new(0, Cmd::Lease { coordinator: 1, term: Term(1) });
+        let command = || StampedCmd::new(0, Cmd::Lease { coordinator: 1, term: Term(1) });
         let (mut taken, mut waiting) = (Vec::new(), Vec::new());
         for count in [200, 50, 7, 300, 1, 2] {
             let (answer, answered) = oneshot::channel();

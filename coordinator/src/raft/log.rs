@@ -17,9 +17,9 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::raft::{
     EngineError, Entry, Error, LogId, TypeConfig, blocking,
-    file::{Durability, FILE_NAME, File, seal},
-    machine::Machine,
+    database::{Durability, FILE_NAME, SqliteFile, seal},
     startup,
+    state_machine::StateMachine,
 };
 
 const VOTE: &str = "vote";
@@ -33,18 +33,22 @@ const SENT_BYTES: usize = 64 << 10;
 /// Handle to log and vote.
 #[derive(Debug, Clone)]
 pub struct LogStore {
-    file: Arc<File>,
-    mark: Arc<Mark>,
+    file: Arc<SqliteFile>,
+    mark: Arc<OpenMarker>,
     // Makes the state durable before the log, from which it is rebuilt, is purged.
-    machine: Machine,
+    machine: StateMachine,
 }
 
 impl LogStore {
     /// Opens the log, and reads every entry once: no gap, no bad checksum, no entry that isn't one,
     /// none missing at the end.
-    pub(crate) fn open(dir: &Path, file: Arc<File>, machine: Machine) -> Result<Self, Error> {
+    pub(crate) fn open(
+        dir: &Path,
+        file: Arc<SqliteFile>,
+        machine: StateMachine,
+    ) -> Result<Self, Error> {
         let (term, end) = verify(&file)?;
-        let mark = Arc::new(Mark::open(dir, file.instance(), term, end)?);
+        let mark = Arc::new(OpenMarker::open(dir, file.instance(), term, end)?);
         let log = Self { file, mark, machine };
         log.roll_back_interrupted_install()?;
         startup::detect_divergence(&log, &log.machine)?;
@@ -193,7 +197,7 @@ impl LogStore {
 }
 
 /// Checks the whole log; returns the term of the vote and the index after the last entry.
-fn verify(file: &File) -> Result<(u64, u64), Error> {
+fn verify(file: &SqliteFile) -> Result<(u64, u64), Error> {
     file.read(|c| {
         let vote = file.meta::<Vote<u64>>(c, VOTE)?;
         file.meta::<Option<LogId>>(c, COMMITTED)?;
@@ -213,7 +217,7 @@ fn verify(file: &File) -> Result<(u64, u64), Error> {
     })
 }
 
-fn entry(file: &File, row: &rusqlite::Row<'_>) -> rusqlite::Result<Result<Entry, Error>> {
+fn entry(file: &SqliteFile, row: &rusqlite::Row<'_>) -> rusqlite::Result<Result<Entry, Error>> {
     let index: i64 = row.get(0)?;
     let place = format!("log entry {index}");
     let sealed = row.get_ref(1)?.as_blob()?;
@@ -370,18 +374,18 @@ const LENGTH: usize = 32;
 /// A sync takes about a millisecond on a plain disk, as does a commit: one in 64 is not felt.
 const SYNC_EVERY: u64 = 64;
 
-/// The open mark.
+/// A file beside the database that records how far the log is durable.
 #[derive(Debug)]
-pub(crate) struct Mark {
+pub(crate) struct OpenMarker {
     path: PathBuf,
     file: fs::File,
     instance: u32,
-    known: Mutex<Known>,
+    known: Mutex<DurableLogState>,
 }
 
-/// What is known to be durable.
+/// The term and the end of the log as of the last fsync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Known {
+struct DurableLogState {
     /// The term that was voted in.
     term: u64,
     /// The index after the last entry.
@@ -398,7 +402,7 @@ pub(super) fn remove_mark(dir: &Path) -> Result<(), Error> {
     }
 }
 
-impl Mark {
+impl OpenMarker {
     /// Opens the mark and compares it with what the database holds: the term of its vote, and the
     /// index after its last entry.
     pub(crate) fn open(dir: &Path, instance: &str, term: u64, end: u64) -> Result<Self, Error> {
@@ -415,7 +419,7 @@ impl Mark {
             place: "the mark of how far the log reaches".to_owned(),
             what: format!("{what}; if the database is known to be whole, move the mark away"),
         })?;
-        compare(dir, before, Known { term, end })?;
+        compare(dir, before, DurableLogState { term, end })?;
         let file = fs::OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -423,9 +427,9 @@ impl Mark {
             .mode(0o600)
             .open(&path)
             .map_err(folder)?;
-        let known = Mutex::new(Known::default());
+        let known = Mutex::new(DurableLogState::default());
         let mark = Self { path, file, instance, known };
-        mark.change(|known| *known = Known { term, end }).map_err(folder)?;
+        mark.change(|known| *known = DurableLogState { term, end }).map_err(folder)?;
         mark.file.sync_data().map_err(folder)?;
         Ok(mark)
     }
@@ -456,20 +460,20 @@ impl Mark {
     }
 
     /// Without the change the mark finds less damage, which is no reason to stop.
-    fn note(&self, change: impl FnOnce(&mut Known)) {
+    fn note(&self, change: impl FnOnce(&mut DurableLogState)) {
         if let Err(error) = self.change(change) {
             tracing::warn!(file = %self.path.display(), %error, "write the log's mark");
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Known)) -> std::io::Result<()> {
+    fn change(&self, change: impl FnOnce(&mut DurableLogState)) -> std::io::Result<()> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut known);
         self.file.write_all_at(&written(*known, self.instance), 0)
     }
 }
 
-fn written(known: Known, instance: u32) -> Vec<u8> {
+fn written(known: DurableLogState, instance: u32) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(instance.to_le_bytes());
     bytes.extend(known.term.to_le_bytes());
@@ -479,9 +483,9 @@ fn written(known: Known, instance: u32) -> Vec<u8> {
 }
 
 /// Reads the mark. One that was never written, or whose first write a power loss took, says nothing.
-fn read(bytes: &[u8], instance: u32) -> Result<Known, &'static str> {
+fn read(bytes: &[u8], instance: u32) -> Result<DurableLogState, &'static str> {
     if bytes.iter().all(|byte| *byte == 0) {
-        return Ok(Known::default());
+        return Ok(DurableLogState::default());
     }
     let number = |at: usize| -> Option<u64> {
         Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
@@ -489,7 +493,7 @@ fn read(bytes: &[u8], instance: u32) -> Result<Known, &'static str> {
     let (Some(term), Some(end)) = (number(12), number(20)) else {
         return Err("it is cut short");
     };
-    let known = Known { term, end };
+    let known = DurableLogState { term, end };
     if bytes == written(known, instance) {
         return Ok(known);
     }
@@ -501,7 +505,7 @@ fn read(bytes: &[u8], instance: u32) -> Result<Known, &'static str> {
     Err("its checksum does not match")
 }
 
-fn compare(dir: &Path, before: Known, found: Known) -> Result<(), Error> {
+fn compare(dir: &Path, before: DurableLogState, found: DurableLogState) -> Result<(), Error> {
     let damaged = |place: String, what: String| Error::Damaged {
         file: dir.join(format!("{FILE_NAME}-wal")),
         place,
@@ -527,7 +531,7 @@ fn compare(dir: &Path, before: Known, found: Known) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use grayfin_coordinator_core::{Cmd, Stamped};
+    use grayfin_coordinator_core::{Cmd, StampedCmd};
     use grayfin_types::Incarnation;
     use openraft::{CommittedLeaderId, EntryPayload};
 
@@ -537,14 +541,14 @@ mod tests {
     #[tokio::test]
     async fn a_peer_is_sent_a_bounded_number_of_bytes_and_one_entry_at_least() {
         let dir = tempfile::tempdir().unwrap();
-        let file = Arc::new(File::open(dir.path()).unwrap());
-        let machine = Machine::load(Arc::clone(&file)).unwrap();
+        let file = Arc::new(SqliteFile::open(dir.path()).unwrap());
+        let machine = StateMachine::load(Arc::clone(&file)).unwrap();
         let mut log = LogStore::open(dir.path(), Arc::clone(&file), machine).unwrap();
         let entry = |(index, bytes): (u64, usize)| {
             let cmd = Cmd::Found { group: "x".repeat(bytes), incarnation: Incarnation(1) };
             Entry {
                 log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
-                payload: EntryPayload::Normal(Batch { commands: vec![Stamped::new(0, cmd)] }),
+                payload: EntryPayload::Normal(Batch { commands: vec![StampedCmd::new(0, cmd)] }),
             }
         };
         let sizes = [(0, 1), (1, SENT_BYTES / 2), (2, SENT_BYTES / 2), (3, 2 * SENT_BYTES), (4, 1)];
@@ -558,26 +562,26 @@ mod tests {
     #[test]
     fn what_was_durable_and_is_missing_is_named() {
         let dir = tempfile::tempdir().unwrap();
-        let mark = Mark::open(dir.path(), "a", 0, 0).unwrap();
+        let mark = OpenMarker::open(dir.path(), "a", 0, 0).unwrap();
         mark.reaches(10);
         mark.voted(3);
         drop(mark);
-        let error = Mark::open(dir.path(), "a", 3, 7).unwrap_err().to_string();
+        let error = OpenMarker::open(dir.path(), "a", 3, 7).unwrap_err().to_string();
         assert!(error.contains("log entries 7 to 9") && error.contains("-wal"), "{error}");
         assert!(error.contains("grayfin state restore"), "{error}");
-        let error = Mark::open(dir.path(), "a", 2, 10).unwrap_err().to_string();
+        let error = OpenMarker::open(dir.path(), "a", 2, 10).unwrap_err().to_string();
         assert!(error.contains("term 3"), "{error}");
-        let mark = Mark::open(dir.path(), "a", 4, 12).unwrap();
+        let mark = OpenMarker::open(dir.path(), "a", 4, 12).unwrap();
         mark.shrinks(5).unwrap();
         drop(mark);
-        drop(Mark::open(dir.path(), "a", 4, 5).unwrap());
-        let error = Mark::open(dir.path(), "b", 4, 5).unwrap_err().to_string();
+        drop(OpenMarker::open(dir.path(), "a", 4, 5).unwrap());
+        let error = OpenMarker::open(dir.path(), "b", 4, 5).unwrap_err().to_string();
         assert!(error.contains("another database"), "{error}");
     }
 
     #[test]
     fn every_flipped_bit_and_every_cut_of_the_mark_is_found() {
-        let known = Known { term: 7, end: 300 };
+        let known = DurableLogState { term: 7, end: 300 };
         let whole = written(known, 5);
         assert_eq!((whole.len(), read(&whole, 5)), (LENGTH, Ok(known)));
         for at in 0..whole.len() {
@@ -588,6 +592,6 @@ mod tests {
             }
             assert!(at == 0 || read(&whole[..at], 5).is_err(), "cut at {at}");
         }
-        assert_eq!(read(&[0; LENGTH], 5), Ok(Known::default()));
+        assert_eq!(read(&[0; LENGTH], 5), Ok(DurableLogState::default()));
     }
 }

@@ -1,15 +1,15 @@
 //! The durable store: proposals, linearizable reads, the event log, who leads.
 //!
 //! The rest of the coordinator sees the [`Store`] trait only. Behind it is the Raft engine with
-//! one SQLite file ([`Replicated`]); a single coordinator is a group of one.
+//! one SQLite file ([`ReplicatedStore`]); a single coordinator is a group of one.
 
+mod database;
 pub mod engine;
-mod file;
 mod log;
-pub mod machine;
 pub mod network;
 pub mod recover;
 mod startup;
+pub mod state_machine;
 
 use std::{
     fmt,
@@ -18,16 +18,16 @@ use std::{
     time::Instant,
 };
 
-use grayfin_coordinator_core::{Cmd, Response, Stamped, State, apply::Violation, requests};
-use grayfin_proto::running::{pass_fail_point, wall_ms};
+use grayfin_coordinator_core::{Cmd, Response, StampedCmd, State, apply::Violation, requests};
+use grayfin_proto::{clock::wall_ms, failpoint::pass_fail_point};
 use grayfin_types::{Code, Incarnation, RolloutId, Seq, Term, events::Event, text::millis};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use engine::Replicated;
-pub use file::{FILE_NAME, open_seal, sha256_hex};
+pub use database::{FILE_NAME, open_seal, sha256_hex};
+pub use engine::ReplicatedStore;
 pub use log::{LogStore, MARK_NAME};
-pub use machine::Machine;
+pub use state_machine::StateMachine;
 
 /// Why the store's files cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -125,9 +125,9 @@ pub const fn is_restored(incarnation: Incarnation) -> bool {
     incarnation.0 > 1
 }
 
-/// Why a command or a linearizable read has no answer.
+/// Why a proposal or a linearizable read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum StoreRefusal {
     /// Another coordinator leads, or none does at the moment.
     #[error("GF0701: this coordinator does not lead{}", led_by(leader.as_ref()))]
     NotLeader {
@@ -147,7 +147,7 @@ pub enum Refused {
     Stopped(String),
 }
 
-impl Refused {
+impl StoreRefusal {
     /// Returns the error code.
     pub const fn code(&self) -> Code {
         match self {
@@ -195,9 +195,9 @@ pub struct Member {
     pub behind: Option<u64>,
 }
 
-/// A change of the group.
+/// A change of the Raft group's membership or leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     /// A newcomer is sent the log and does not vote.
     Learn {
         /// Its id.
@@ -232,21 +232,21 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 
     /// Makes commands durable on a majority and applies them in order, all together or not at
     /// all. Returns one response for each. Bounded in time.
-    async fn commit(&self, commands: Vec<Stamped>) -> Result<Vec<Response>, Refused>;
+    async fn commit(&self, commands: Vec<StampedCmd>) -> Result<Vec<Response>, StoreRefusal>;
 
     /// Does the same with commands that no operator has asked for.
-    async fn propose_all(&self, commands: Vec<Cmd>) -> Result<Vec<Response>, Refused> {
+    async fn propose_all(&self, commands: Vec<Cmd>) -> Result<Vec<Response>, StoreRefusal> {
         let at_ms = wall_ms();
-        self.commit(commands.into_iter().map(|cmd| Stamped::new(at_ms, cmd)).collect()).await
+        self.commit(commands.into_iter().map(|cmd| StampedCmd::new(at_ms, cmd)).collect()).await
     }
 
     /// Makes one command durable on a majority and applies it. Bounded in time.
-    async fn propose(&self, command: Cmd) -> Result<Response, Refused> {
+    async fn propose(&self, command: Cmd) -> Result<Response, StoreRefusal> {
         self.propose_signed("", command).await
     }
 
     /// Does the same with what an operator asks for, and records the serial number of the certificate.
-    async fn propose_signed(&self, with: &str, command: Cmd) -> Result<Response, Refused> {
+    async fn propose_signed(&self, with: &str, command: Cmd) -> Result<Response, StoreRefusal> {
         let digest = requests::digest(&command, &sha256_hex);
         self.propose_request(with, digest, command).await
     }
@@ -257,16 +257,18 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
         with: &str,
         request_digest: String,
         cmd: Cmd,
-    ) -> Result<Response, Refused> {
+    ) -> Result<Response, StoreRefusal> {
         let stamped =
-            Stamped { at_ms: wall_ms(), signed_with: with.to_owned(), request_digest, cmd };
+            StampedCmd { at_ms: wall_ms(), signed_with: with.to_owned(), request_digest, cmd };
         let mut responses = self.commit(vec![stamped]).await?;
-        responses.pop().ok_or_else(|| Refused::Stopped("a command was not answered".to_owned()))
+        responses
+            .pop()
+            .ok_or_else(|| StoreRefusal::Stopped("a command was not answered".to_owned()))
     }
 
     /// Confirms that this coordinator leads and that [`Store::state`] has everything that was
     /// acknowledged before. Bounded in time.
-    async fn linearizable(&self) -> Result<(), Refused>;
+    async fn linearizable(&self) -> Result<(), StoreRefusal>;
 
     /// Returns the state as applied here; it may lag behind the leader's.
     fn state(&self) -> Arc<State>;
@@ -295,7 +297,7 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     fn membership(&self) -> u64;
 
     /// Changes the group. Bounded in time; what was begun may be repeated.
-    async fn change(&self, change: Change) -> Result<(), Refused>;
+    async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal>;
 }
 
 // ----
@@ -308,12 +310,12 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Batch {
     /// In the order in which they are applied.
-    pub commands: Vec<Stamped>,
+    pub commands: Vec<StampedCmd>,
 }
 
-/// The answers to a batch, one for each command; none for the engine's own entries.
+/// One response per command of a batch; none for openraft's own entries.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Answers {
+pub struct BatchResponse {
     /// In the order of the commands.
     pub responses: Vec<Response>,
 }
@@ -337,7 +339,7 @@ openraft::declare_raft_types!(
     /// The engine's type parameters.
     pub TypeConfig:
         D = Batch,
-        R = Answers,
+        R = BatchResponse,
         NodeId = u64,
         Node = NodeInfo,
         Entry = openraft::Entry<TypeConfig>,
@@ -381,7 +383,7 @@ pub fn monotonic_ms() -> u64 {
 
 // ----
 // Fail points: the named places of the coordinator. What can be done at them, and how, is in
-// `grayfin_proto::running`.
+// `grayfin_proto::failpoint`.
 //
 // `commit.KIND.before` is a command of this kind that is about to be proposed, `commit.KIND.after`
 // one that is committed and applied, and nobody was answered yet. The kinds are those of the core's

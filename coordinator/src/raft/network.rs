@@ -27,7 +27,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::JoinSet;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::raft::{LogId, Machine, NodeInfo, TypeConfig};
+use crate::raft::{LogId, NodeInfo, StateMachine, TypeConfig};
 
 // ----
 // The calling side: how this coordinator reaches the others of its group.
@@ -68,24 +68,24 @@ const CHANNEL_AGE_MAX: Duration = Duration::from_mins(10);
 /// time.
 #[derive(Debug, Clone)]
 pub struct Network {
-    files: certificate_files::Files,
+    files: certificate_files::TlsFiles,
     instance: String,
     /// It knows which certificates were revoked.
-    machine: Machine,
+    machine: StateMachine,
     channels: Arc<Mutex<Channels>>,
 }
 
 /// The connections by address.
 #[derive(Debug, Default)]
 struct Channels {
-    kept: HashMap<String, Kept>,
+    kept: HashMap<String, CachedChannel>,
     /// How many were made.
     made: u64,
 }
 
-/// A connection that is used again.
+/// A gRPC channel to a member, reused between calls.
 #[derive(Debug, Clone)]
-struct Kept {
+struct CachedChannel {
     since: Instant,
     /// Tells it from the one that replaced it.
     number: u64,
@@ -94,13 +94,17 @@ struct Kept {
 
 impl Network {
     /// Calls peers with these certificate files and as this instance.
-    pub fn new(files: certificate_files::Files, instance: String, machine: Machine) -> Self {
+    pub fn new(
+        files: certificate_files::TlsFiles,
+        instance: String,
+        machine: StateMachine,
+    ) -> Self {
         Self { files, instance, machine, channels: Arc::default() }
     }
 
     /// The connection to an address. A certificate file that cannot be read at the moment must not bring
     /// the coordinator down.
-    fn connection(&self, address: &str) -> Result<Kept, Status> {
+    fn connection(&self, address: &str) -> Result<CachedChannel, Status> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let before = channels.kept.get(address);
         if let Some(kept) = before.filter(|kept| kept.since.elapsed() < CHANNEL_AGE_MAX) {
@@ -113,7 +117,7 @@ impl Network {
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
         channels.made += 1;
-        let kept = Kept { since: Instant::now(), number: channels.made, client };
+        let kept = CachedChannel { since: Instant::now(), number: channels.made, client };
         channels.kept.insert(address.to_owned(), kept.clone());
         Ok(kept)
     }

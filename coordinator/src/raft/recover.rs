@@ -13,7 +13,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     State, apply,
-    state::{Act, GroupAct},
+    state::{GroupAction, GroupChangeRecord},
 };
 use grayfin_types::{
     Incarnation,
@@ -22,23 +22,23 @@ use grayfin_types::{
 use rusqlite::{Connection, OpenFlags};
 
 use crate::raft::{
-    Error, FILE_NAME, LogStore, Machine,
-    file::{self, File, sha256_hex},
+    Error, FILE_NAME, LogStore, StateMachine,
+    database::{self, SqliteFile, sha256_hex},
     log,
 };
 
-/// The files of a coordinator that does not run, with the whole log applied.
+/// The store of a stopped coordinator, with the whole log applied.
 #[derive(Debug)]
-pub struct Stopped {
+pub struct OfflineStore {
     dir: PathBuf,
-    machine: Machine,
+    machine: StateMachine,
 }
 
-impl Stopped {
+impl OfflineStore {
     /// Opens the folder of a coordinator that does not run. Everything in it is checked.
     pub fn open(dir: &Path) -> Result<Self, Error> {
-        let file = Arc::new(File::open(dir)?);
-        let machine = Machine::load(Arc::clone(&file))?;
+        let file = Arc::new(SqliteFile::open(dir)?);
+        let machine = StateMachine::load(Arc::clone(&file))?;
         let log = LogStore::open(dir, file, machine.clone())?;
         // Also what is not known to be committed: it may have been acknowledged by others.
         machine.replay(log.entries_after(machine.applied())?)?;
@@ -70,7 +70,7 @@ impl Stopped {
     pub fn go_on_alone(
         self,
         own: u64,
-        act: GroupAct,
+        act: GroupAction,
         recovery_act: &RecoveryAct,
         signed: SignedRecoveryAct,
         by: &str,
@@ -87,7 +87,7 @@ impl Stopped {
             group.removed.extend(others);
             group.removed.remove(&own);
             group.recovery_act = Some(signed);
-            group.record(Act {
+            group.record(GroupChangeRecord {
                 at_ms: recovery_act.at_ms,
                 by: by.to_owned(),
                 signed_with: String::new(),
@@ -103,16 +103,16 @@ impl Stopped {
 }
 
 /// Opens a copy of the state of a coordinator, which may run meanwhile, in a folder that is there for it.
-fn copied(state_dir: &Path, scratch: &Path) -> Result<Stopped, Error> {
+fn copied(state_dir: &Path, scratch: &Path) -> Result<OfflineStore, Error> {
     let from = state_dir.join(FILE_NAME);
     let source = Connection::open_with_flags(&from, OpenFlags::SQLITE_OPEN_READ_ONLY)
         .map_err(|source| Error::Sql { file: from, source })?;
-    file::copy(&source, &scratch.join(FILE_NAME))?;
-    Stopped::open(scratch)
+    database::copy(&source, &scratch.join(FILE_NAME))?;
+    OfflineStore::open(scratch)
 }
 
 /// Returns what a coordinator knows, which may run meanwhile, and the ids of its group's members.
-pub fn look(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Error> {
+pub fn read_offline_state(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Error> {
     let scratch = state_dir.join(format!("look-{}", std::process::id()));
     let folder = |source| Error::Folder { folder: scratch.clone(), source };
     fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder)?;
@@ -122,7 +122,7 @@ pub fn look(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Error> {
 }
 
 /// Copies the state of a coordinator, which may run meanwhile, into one file and checks the copy.
-pub fn backup(state_dir: &Path, target: &Path) -> Result<Backed, Error> {
+pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
     let folder = |source| Error::Folder { folder: target.to_owned(), source };
     if target.exists() {
         return Err(folder(std::io::ErrorKind::AlreadyExists.into()));
@@ -146,7 +146,7 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<Backed, Error> {
                 "GF0609: this coordinator lacks the state that was restored before it was added, and so would its backup: `grayfin coordinator status` names the repair",
             ));
         }
-        let backed = Backed { group: stopped.group(), incarnation: stopped.incarnation() };
+        let backed = BackupSummary { group: stopped.group(), incarnation: stopped.incarnation() };
         stopped.machine.flush()?;
         drop(stopped);
         // The copy is about to leave the folder that nobody else can open.
@@ -162,9 +162,9 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<Backed, Error> {
     made
 }
 
-/// What was backed up.
+/// The group and incarnation of a state backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Backed {
+pub struct BackupSummary {
     /// The group's random id.
     pub group: String,
     /// Its incarnation.
@@ -209,7 +209,7 @@ mod tests {
     fn a_backup_is_for_its_owner_alone() {
         let dir = tempfile::tempdir().unwrap();
         let (state, target) = (dir.path().join("state"), dir.path().join("backup"));
-        let _runs = File::open(&state).unwrap();
+        let _runs = SqliteFile::open(&state).unwrap();
         backup(&state, &target).unwrap();
         let mode = fs::metadata(&target).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_coordinator_core::Cmd;
 use openraft::{EntryPayload, Membership, Vote};
 
-use crate::raft::{Entry, Error, LogId, LogStore, Machine, NodeInfo, is_restored};
+use crate::raft::{Entry, Error, LogId, LogStore, NodeInfo, StateMachine, is_restored};
 
 /// The first leader's first commands are within so many bytes of the log.
 const BEGINNING_BYTES: usize = 64 << 10;
 
 /// Marks the state as diverged if the log began with a restore, and the state did not.
-pub(super) fn detect_divergence(log: &LogStore, machine: &Machine) -> Result<(), Error> {
+pub(super) fn detect_divergence(log: &LogStore, machine: &StateMachine) -> Result<(), Error> {
     let state = machine.state();
     if is_restored(state.incarnation) || log.log_state()?.last_purged_log_id.is_some() {
         return Ok(());
@@ -33,7 +33,7 @@ pub(super) fn detect_divergence(log: &LogStore, machine: &Machine) -> Result<(),
 /// Each step is durable, and the next start goes on where this one ended.
 pub(super) fn purge_first_entry(
     log: &LogStore,
-    machine: &Machine,
+    machine: &StateMachine,
     (id, own): (u64, NodeInfo),
 ) -> Result<(), Error> {
     let before = log.log_state()?;
@@ -54,7 +54,11 @@ pub(super) fn purge_first_entry(
 }
 
 /// Keeps a diverged coordinator from taking up the lead that it had when it ended: the engine would, without an election.
-pub(super) fn resign_if_diverged(log: &LogStore, machine: &Machine, id: u64) -> Result<(), Error> {
+pub(super) fn resign_if_diverged(
+    log: &LogStore,
+    machine: &StateMachine,
+    id: u64,
+) -> Result<(), Error> {
     let diverged = machine.health().borrow().diverged;
     match log.vote()? {
         Some(vote) if diverged && vote.committed && vote.leader_id.node_id == id => {

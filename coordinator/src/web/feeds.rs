@@ -9,14 +9,14 @@ use std::{
 
 use axum::body::Bytes;
 use grayfin_language::Language;
-use grayfin_proto::{incoming::Place, v1::PageWish};
+use grayfin_proto::{server::CallSlot, v1::PageWish};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},
 };
 
 use crate::{
-    calls,
+    auth,
     web::{Page, WebService, page},
 };
 
@@ -27,15 +27,15 @@ const AT_LEAST_EVERY: Duration = Duration::from_secs(1);
 const RESTS: u32 = 3;
 const REST_MIN: Duration = Duration::from_millis(100);
 
-/// The last picture of a page.
+/// The latest rendering of a page, shared by all of its viewers.
 #[derive(Debug, Default)]
-pub(super) struct Picture {
+pub(super) struct RenderedPage {
     pub(super) page: Page,
     /// Each part as a server-sent event.
     pub(super) events: BTreeMap<String, Bytes>,
 }
 
-impl Picture {
+impl RenderedPage {
     fn of(page: Page) -> Self {
         let event = |(id, html): &(String, String)| {
             let data = serde_json::json!({ "id": id, "html": html });
@@ -46,12 +46,12 @@ impl Picture {
 }
 
 /// None until it is first drawn.
-pub(super) type Feed = watch::Receiver<Option<Arc<Picture>>>;
+pub(super) type Feed = watch::Receiver<Option<Arc<RenderedPage>>>;
 
-type Key = (String, bool, String);
+type PageKey = (String, bool, String);
 
 #[derive(Debug, Default)]
-pub(super) struct Feeds(Mutex<BTreeMap<Key, watch::Sender<Option<Arc<Picture>>>>>);
+pub(super) struct Feeds(Mutex<BTreeMap<PageKey, watch::Sender<Option<Arc<RenderedPage>>>>>);
 
 impl Feeds {
     /// Follows a page. One that nobody looks at yet needs a place from `count`, for as long as it is drawn.
@@ -59,7 +59,7 @@ impl Feeds {
         self: &Arc<Self>,
         pages: &WebService,
         wish: PageWish,
-        count: impl FnOnce() -> Option<Place>,
+        count: impl FnOnce() -> Option<CallSlot>,
     ) -> Option<Feed> {
         let key = (wish.path.clone(), wish.for_operator, wish.language.clone());
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,9 +79,9 @@ impl Feeds {
                 let page = pages.page(&wish).await.unwrap_or_else(|status| {
                     let last = out.borrow().as_ref().map(|last| last.page.clone());
                     let language: Language = wish.language.parse().unwrap_or_default();
-                    language.speaking(|| page::troubled(last, &calls::status_words(&status)))
+                    language.speaking(|| page::troubled(last, &auth::status_words(&status)))
                 });
-                out.send_replace(Some(Arc::new(Picture::of(page))));
+                out.send_replace(Some(Arc::new(RenderedPage::of(page))));
                 sleep((began.elapsed() * RESTS).clamp(REST_MIN, AT_LEAST_EVERY * 5)).await;
                 tokio::select! {
                     Ok(()) = changes.changed() => {}
@@ -93,7 +93,7 @@ impl Feeds {
     }
 
     /// Forgets one that nobody follows any more.
-    fn is_followed(&self, key: &Key, out: &watch::Sender<Option<Arc<Picture>>>) -> bool {
+    fn is_followed(&self, key: &PageKey, out: &watch::Sender<Option<Arc<RenderedPage>>>) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_followed = !out.is_closed();
         if !is_followed {

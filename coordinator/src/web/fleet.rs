@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::fleet;
-use grayfin_language::say;
+use grayfin_language::translate;
 use grayfin_types::{
     fleet::{CampaignState, CampaignStatus, ClusterLine, ClusterState, ClusterStatus, WaveState},
-    why::Who,
+    reason::Responsible,
 };
 use maud::{Markup, html};
 
 use crate::{
-    narrate::{cluster_word, rank, wave_word},
+    event_text::{cluster_word, rank, wave_word},
     web::{
         lists::{cluster_link, labels},
-        page::{Page, Query, Scene, Tone, Words, badge, bars, remedy, row},
+        page::{LocalizedText, Page, PageContext, Query, Tone, badge, bars, remedy, row},
     },
 };
 
@@ -22,7 +22,7 @@ use crate::{
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 const HOUR_MS: u64 = 3_600_000;
 
-pub(super) fn fleet(scene: &Scene<'_>, query: &Query) -> Page {
+pub(super) fn fleet(scene: &PageContext<'_>, query: &Query) -> Page {
     let shown = fleet::shown(scene.state, scene.view);
     let newest = scene.state.fleet.newest();
     let status = newest.map(|it| fleet::status(scene.state, scene.view, it, scene.now_ms));
@@ -31,24 +31,23 @@ pub(super) fn fleet(scene: &Scene<'_>, query: &Query) -> Page {
         .flat_map(|wave| wave.clusters.iter().map(|it| (&it.cluster, (&*wave.name, it))))
         .collect();
     let freezes = html! {
-        @if !shown.freezes.is_empty() { h2 { (say("Freezes")) } }
+        @if !shown.freezes.is_empty() { h2 { (translate("Freezes")) } }
         @for it in &shown.freezes {
-            (row(scene.date(it.from_ms), html! { (say(&format!("until {}", scene.date(it.until_ms)))) ": " (it.reason) " " span.faint { (it.select) } }, &it.by))
+            (row(scene.date(it.from_ms), html! { (translate(&format!("until {}", scene.date(it.until_ms)))) ": " (it.reason) " " span.faint { (it.select) } }, &it.by))
         }
     };
     let mut lines: Vec<&ClusterLine> = shown.clusters.iter().collect();
     lines.retain(|line| query.finds(line.cluster.as_str()) || query.finds(&labels(line)));
     lines.sort_by_key(|line| members.get(&line.cluster).map_or(u8::MAX, |(_, it)| rank(it.state)));
     let list = html! {
-        h2 { (say("Clusters and their windows")) }
-        p.faint { (say("A bar is the next seven days. Hosts may be stopped where it is green.")) }
+        h2 { (translate("Clusters and their windows")) }
+        p.faint { (translate("A bar is the next seven days. Hosts may be stopped where it is green.")) }
         (query.list(&lines, "No host has joined yet.", |line| cluster(scene, line, members.get(&line.cluster))))
     };
-    let none =
-        || html! { p.faint { (Words("There was no campaign yet: `grayfin help fleets.md`")) } };
+    let none = || html! { p.faint { (LocalizedText("There was no campaign yet: `grayfin help fleets.md`")) } };
     let campaign = status.as_ref().map_or_else(none, |it| campaign(scene, it));
-    let page =
-        scene.page(&say("Fleet"), [("campaign", campaign), ("freezes", freezes), ("list", list)]);
+    let page = scene
+        .page(&translate("Fleet"), [("campaign", campaign), ("freezes", freezes), ("list", list)]);
     Page { find: Some(query.find.clone()), ..page }
 }
 
@@ -56,12 +55,12 @@ fn note(remedy: Option<Markup>) -> Markup {
     html! { @if let Some(remedy) = remedy { p.note.wait { (remedy) } } }
 }
 
-fn campaign(scene: &Scene<'_>, status: &CampaignStatus) -> Markup {
+fn campaign(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup {
     let (tone, word) = match status.state {
         CampaignState::Halted => (Tone::Bad, "halted"),
         CampaignState::Paused => (Tone::Wait, "paused"),
         CampaignState::Checking | CampaignState::Running
-            if status.who.is_some_and(|who| who != Who::Itself) =>
+            if status.who.is_some_and(|who| who != Responsible::Itself) =>
         {
             (Tone::Wait, "needs you")
         }
@@ -76,10 +75,10 @@ fn campaign(scene: &Scene<'_>, status: &CampaignStatus) -> Markup {
     let ends = status.ends_ms.map(|ms| format!(", done by about {}", scene.date(ms)));
     let end = ended.or(ends).unwrap_or_default();
     html! {
-        h2 { (say(&format!("Campaign to {}", status.target))) }
-        p.lead { (badge(tone, word)) " " (Words(&status.text)) }
+        h2 { (translate(&format!("Campaign to {}", status.target))) }
+        p.lead { (badge(tone, word)) " " (LocalizedText(&status.text)) }
         (note(remedy(status.who, &status.remedy)))
-        p.faint { (say(&format!("Started by {} on {}{end}.", status.by, scene.date(status.started_ms)))) }
+        p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, scene.date(status.started_ms)))) }
         @for wave in &status.waves {
             @let is_done = |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);
             @let done = wave.clusters.iter().filter(is_done).count();
@@ -91,7 +90,7 @@ fn campaign(scene: &Scene<'_>, status: &CampaignStatus) -> Markup {
             };
             (row(
                 html! { b { (wave.name) } },
-                html! { (Words(&wave.text)) progress value=(done) max=(wave.clusters.len().max(1)) {} },
+                html! { (LocalizedText(&wave.text)) progress value=(done) max=(wave.clusters.len().max(1)) {} },
                 badge(tone, wave_word(wave.state)),
             ))
         }
@@ -99,7 +98,7 @@ fn campaign(scene: &Scene<'_>, status: &CampaignStatus) -> Markup {
 }
 
 fn cluster(
-    scene: &Scene<'_>,
+    scene: &PageContext<'_>,
     line: &ClusterLine,
     member: Option<&(&str, &ClusterStatus)>,
 ) -> Markup {
@@ -113,12 +112,12 @@ fn cluster(
         @if let Some((wave, it)) = member {
             div {
                 span.faint { (wave) ": " }
-                @if let Some(id) = &it.rollout { a href={ "/rollout/" (id) } { (Words(&it.text)) } } @else { (Words(&it.text)) }
+                @if let Some(id) = &it.rollout { a href={ "/rollout/" (id) } { (LocalizedText(&it.text)) } } @else { (LocalizedText(&it.text)) }
             }
             @if it.state != ClusterState::Waiting || it.code != Some(grayfin_types::Code::ApprovalMissing) { (note(remedy(it.who, &it.remedy))) }
         }
         (bars(Tone::Good, (from_ms, from_ms + WEEK_MS), open))
-        .faint { (Words(&format!("Window: {}. ", line.window.text))) (labels(line)) }
+        .faint { (LocalizedText(&format!("Window: {}. ", line.window.text))) (labels(line)) }
     };
     let state = member.map(|(_, it)| {
         let tone = match it.state {

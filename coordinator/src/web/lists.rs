@@ -5,39 +5,39 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
     data_loss, fleet,
-    situation::{self, lists},
+    status_view::{self, lists},
 };
-use grayfin_language::say;
+use grayfin_language::translate;
 use grayfin_types::{
     ClusterId,
     fleet::ClusterLine,
     rollout::{HostLine, RolloutStatus},
-    situation::{HostGroup, Situation},
+    status_view::{HostGroup, StatusView},
     text::{duration, some},
 };
 use maud::{Markup, html};
 
 use crate::{
-    narrate::title,
-    web::page::{Page, Query, Scene, Tone, Words, badge, row, standing, tile},
+    event_text::title,
+    web::page::{LocalizedText, Page, PageContext, Query, Tone, badge, row, standing, tile},
 };
 
-type Told = (RolloutStatus, Situation);
+type ClusterSummary = (RolloutStatus, StatusView);
 
 /// The rollouts that are wanted, the newest first.
-fn told(scene: &Scene<'_>, wanted: impl Fn(&RolloutStatus) -> bool) -> Vec<Told> {
+fn told(scene: &PageContext<'_>, wanted: impl Fn(&RolloutStatus) -> bool) -> Vec<ClusterSummary> {
     let all = lists::list(scene.state, scene.live()).into_iter().filter(wanted);
     let with_words = |status: RolloutStatus| {
         let rollout = scene.state.rollouts.get(&status.id)?;
-        let now = situation::of(scene.state, rollout, &status, scene.live(), scene.wall_ms);
+        let now = status_view::of(scene.state, rollout, &status, scene.live(), scene.wall_ms);
         Some((status, now))
     };
     all.filter_map(with_words).collect()
 }
 
-/// How the nodes of a cluster are, as their host agents see them.
+/// Counts of a cluster's nodes that are up, down and unknown.
 #[derive(Default)]
-struct Nodes {
+struct NodeHealth {
     up: usize,
     down: usize,
     /// Host agents that are away, or do not know whether a node runs.
@@ -46,8 +46,8 @@ struct Nodes {
     versions: BTreeSet<String>,
 }
 
-impl Nodes {
-    fn of(scene: &Scene<'_>, cluster: &ClusterId) -> Self {
+impl NodeHealth {
+    fn of(scene: &PageContext<'_>, cluster: &ClusterId) -> Self {
         let mut sum = Self::default();
         let age_max_ms = scene.shared.config.policy(cluster).fact_age_max_ms;
         for host in scene.state.hosts_of(cluster) {
@@ -79,12 +79,12 @@ impl Nodes {
         }
     }
 
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         let mut words = vec![format!("{} of {} up", self.up, some(self.up + self.down, "node"))];
         if self.unknown > 0 {
             words.push(format!("no news of {}", some(self.unknown, "host")));
         }
-        let said = words.iter().map(|it| say(it).into_owned());
+        let said = words.iter().map(|it| translate(it).into_owned());
         said.chain(self.versions.iter().cloned()).collect::<Vec<_>>().join(" · ")
     }
 }
@@ -98,14 +98,15 @@ pub(super) fn cluster_link(cluster: &ClusterId) -> Markup {
 }
 
 /// All clusters; those that need somebody come first.
-pub(super) fn overview(scene: &Scene<'_>, query: &Query) -> Page {
+pub(super) fn overview(scene: &PageContext<'_>, query: &Query) -> Page {
     let running = told(scene, |status| !status.state.is_final());
     let lost = told(scene, |status| status.open_loss().is_some());
     // Lost rows speak for their cluster, whatever else runs there.
-    let shown: BTreeMap<&ClusterId, &Told> =
+    let shown: BTreeMap<&ClusterId, &ClusterSummary> =
         running.iter().chain(&lost).map(|it| (&it.0.cluster, it)).collect();
     let judge = |line: ClusterLine| {
-        let (nodes, rollout) = (Nodes::of(scene, &line.cluster), shown.get(&line.cluster).copied());
+        let (nodes, rollout) =
+            (NodeHealth::of(scene, &line.cluster), shown.get(&line.cluster).copied());
         let (tone, word) = match rollout {
             Some((status, now)) => standing(status, now),
             None => (nodes.standing().0, nodes.standing().1.to_owned()),
@@ -126,7 +127,7 @@ pub(super) fn overview(scene: &Scene<'_>, query: &Query) -> Page {
         }
         @if let Some(campaign) = scene.state.fleet.active() {
             @let status = fleet::status(scene.state, scene.view, campaign, scene.now_ms);
-            p { a href="/fleet" { (say(&format!("Campaign to {}", status.target))) } ": " (Words(&status.text)) }
+            p { a href="/fleet" { (translate(&format!("Campaign to {}", status.target))) } ": " (LocalizedText(&status.text)) }
         }
     };
     all.retain(|(_, _, line, ..)| query.finds(line.cluster.as_str()) || query.finds(&labels(line)));
@@ -135,40 +136,40 @@ pub(super) fn overview(scene: &Scene<'_>, query: &Query) -> Page {
     let list = query.list(&all, none, |(tone, word, line, nodes, rollout)| {
         let middle = html! {
             @if let Some((status, now)) = rollout {
-                p { a href={ "/rollout/" (status.id) } { (say(&title(status))) } ": " (Words(&now.now)) }
+                p { a href={ "/rollout/" (status.id) } { (translate(&title(status))) } ": " (LocalizedText(&now.now)) }
                 (hosts_done(now))
             }
-            (nodes.words()) " " span.faint { (labels(line)) }
+            (nodes.describe()) " " span.faint { (labels(line)) }
         };
         row(cluster_link(&line.cluster), middle, badge(*tone, word))
     });
     Page {
         find: Some(query.find.clone()),
-        ..scene.page(&say("Clusters"), [("sums", sums), ("list", list)])
+        ..scene.page(&translate("Clusters"), [("sums", sums), ("list", list)])
     }
 }
 
 /// The lost rows that nobody has acknowledged: they stand first on each list.
-fn losses(scene: &Scene<'_>, rollouts: &[Told]) -> Markup {
+fn losses(scene: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
     let lost = rollouts.iter().filter_map(|(status, _)| Some((status, status.open_loss()?)));
     html! {
         @for (status, loss) in lost {
             p.note.bad {
-                b { (Words(&data_loss::summary(loss))) } " "
-                a href={ "/rollout/" (status.id) } { (say(&title(status))) } " "
+                b { (LocalizedText(&data_loss::summary(loss))) } " "
+                a href={ "/rollout/" (status.id) } { (translate(&title(status))) } " "
                 span.faint { (scene.date(status.started_ms)) }
             }
         }
     }
 }
 
-pub(super) fn hosts_done(now: &Situation) -> Markup {
+pub(super) fn hosts_done(now: &StatusView) -> Markup {
     let is_over = |group| matches!(group, HostGroup::Done | HostGroup::LeftOut);
     let over = now.hosts.iter().filter(|host| is_over(host.group)).count();
-    html! { progress value=(over) max=(now.hosts.len()) aria-label=(say("hosts that are done")) {} }
+    html! { progress value=(over) max=(now.hosts.len()) aria-label=(translate("hosts that are done")) {} }
 }
 
-pub(super) fn cluster(scene: &Scene<'_>, name: &str, query: &Query) -> Option<Page> {
+pub(super) fn cluster(scene: &PageContext<'_>, name: &str, query: &Query) -> Option<Page> {
     let cluster: ClusterId = name.parse().ok()?;
     let line =
         fleet::shown(scene.state, scene.view).clusters.into_iter().find(|it| it.cluster == cluster);
@@ -176,24 +177,24 @@ pub(super) fn cluster(scene: &Scene<'_>, name: &str, query: &Query) -> Option<Pa
     if line.is_none() && rollouts.is_empty() {
         return None;
     }
-    let nodes = Nodes::of(scene, &cluster);
+    let nodes = NodeHealth::of(scene, &cluster);
     let (tone, word) = nodes.standing();
     let sums = html! {
         (losses(scene, &rollouts))
-        p.lead { (badge(tone, word)) " " (nodes.words()) }
-        @if let Some(line) = &line { p.faint { (Words(&format!("Maintenance window: {}. ", line.window.text))) (labels(line)) } }
+        p.lead { (badge(tone, word)) " " (nodes.describe()) }
+        @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (labels(line)) } }
     };
     let mut hosts = lists::enrolled(scene.state, scene.view, scene.now_ms);
     scene.shared.refusals.add_to(&mut hosts, scene.state, &scene.shared.config);
     hosts.retain(|line| line.clusters.contains(&cluster));
-    let hosts = html! { h2 { (say("Hosts")) } (query.list(&hosts, "None has joined.", |line| host(scene, &cluster, line))) };
+    let hosts = html! { h2 { (translate("Hosts")) } (query.list(&hosts, "None has joined.", |line| host(scene, &cluster, line))) };
     let rollouts = html! {
-        @if !rollouts.is_empty() { h2 { (say("Rollouts")) } @for told in &rollouts { (rollout(scene, told)) } }
+        @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for told in &rollouts { (rollout(scene, told)) } }
     };
     Some(scene.page(name, [("sums", sums), ("hosts", hosts), ("rollouts", rollouts)]))
 }
 
-fn host(scene: &Scene<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
+fn host(scene: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
     let seen = scene.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in seen.iter().flat_map(|seen| &seen.value.nodes) {
@@ -203,11 +204,11 @@ fn host(scene: &Scene<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
                 None => (Tone::Wait, "not known"),
             };
             div {
-                (node.spec.alias) " " span class={ "word " (tone) } { (say(word)) } " "
-                span.faint { (say(&node.spec.role.to_string())) @if let Some(version) = node.version.known() { ", " (version) } }
+                (node.spec.alias) " " span class={ "word " (tone) } { (translate(word)) } " "
+                span.faint { (translate(&node.spec.role.to_string())) @if let Some(version) = node.version.known() { ", " (version) } }
             }
         }
-        @for problem in &line.problems { p.note.wait { (problem.subject) ": " (Words(&problem.detail)) " (" (problem.code) ")" } }
+        @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }
     };
     let age_max_ms = scene.shared.config.policy(cluster).fact_age_max_ms;
     let end = match line {
@@ -221,19 +222,19 @@ fn host(scene: &Scene<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
     row(html! { b { (line.host) } }, middle, end)
 }
 
-pub(super) fn rollouts(scene: &Scene<'_>, query: &Query) -> Page {
+pub(super) fn rollouts(scene: &PageContext<'_>, query: &Query) -> Page {
     let all = told(scene, |status| query.finds(&title(status)) || query.finds(status.id.as_str()));
     let list = query.list(&all, "There was no rollout yet.", |told| rollout(scene, told));
     let list = html! { (losses(scene, &all)) (list) };
-    Page { find: Some(query.find.clone()), ..scene.page(&say("Rollouts"), [("list", list)]) }
+    Page { find: Some(query.find.clone()), ..scene.page(&translate("Rollouts"), [("list", list)]) }
 }
 
-fn rollout(scene: &Scene<'_>, (status, now): &Told) -> Markup {
+fn rollout(scene: &PageContext<'_>, (status, now): &ClusterSummary) -> Markup {
     let middle = html! {
-        a href={ "/rollout/" (status.id) } { (say(&title(status))) } ": " (Words(&now.now))
+        a href={ "/rollout/" (status.id) } { (translate(&title(status))) } ": " (LocalizedText(&now.now))
         .faint {
-            (say(&format!("{} by {}", status.id, status.by)))
-            @if let Some(ended_ms) = status.ended_ms { (say(&format!(", took {}", duration(ended_ms.saturating_sub(status.started_ms))))) }
+            (translate(&format!("{} by {}", status.id, status.by)))
+            @if let Some(ended_ms) = status.ended_ms { (translate(&format!(", took {}", duration(ended_ms.saturating_sub(status.started_ms))))) }
         }
     };
     let (tone, word) = standing(status, now);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use data_encoding::BASE64URL_NOPAD;
-use grayfin_proto::incoming::Secret;
+use grayfin_proto::server::KeyMaterial;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -22,9 +22,9 @@ pub(super) const COOKIE_MS: u64 = 7 * 24 * 3_600_000;
 /// Links of one person that are not used yet; the oldest gives way.
 const LINKS_MAX: usize = 16;
 
-/// Somebody with a certificate.
+/// An authenticated user of the web page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Person {
+pub(super) struct Principal {
     pub(super) name: String,
     pub(super) is_operator: bool,
     pub(super) serial: String,
@@ -32,7 +32,7 @@ pub(super) struct Person {
     pub(super) until_ms: u64,
 }
 
-impl Person {
+impl Principal {
     pub(super) fn may_look(&self, revoked: &BTreeSet<String>, now_ms: u64) -> bool {
         // No cookie that was made here lasts longer, even if the clock was set back a little since.
         let latest_ms = now_ms.saturating_add(COOKIE_MS + LINK_MS);
@@ -42,13 +42,13 @@ impl Person {
 
 #[derive(Debug)]
 pub(super) struct Logins {
-    secret: Arc<Secret>,
+    secret: Arc<KeyMaterial>,
     /// By their secrets' signatures, so that how long a search takes tells nothing: whose, and when it was made.
-    links: Mutex<BTreeMap<String, (Person, u64)>>,
+    links: Mutex<BTreeMap<String, (Principal, u64)>>,
 }
 
 impl Logins {
-    pub(super) fn new(coordinators_key: Arc<Secret>) -> Self {
+    pub(super) fn new(coordinators_key: Arc<KeyMaterial>) -> Self {
         Self { secret: coordinators_key, links: Mutex::default() }
     }
 
@@ -63,7 +63,7 @@ impl Logins {
     }
 
     /// Makes the secret of a link.
-    pub(super) fn link(&self, person: Person, now_ms: u64) -> String {
+    pub(super) fn link(&self, person: Principal, now_ms: u64) -> String {
         let secret = uuid::Uuid::new_v4().simple().to_string();
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|_, (_, made_ms)| now_ms.abs_diff(*made_ms) < LINK_MS);
@@ -79,21 +79,21 @@ impl Logins {
     }
 
     /// Uses a link up.
-    pub(super) fn redeem(&self, secret: &str, now_ms: u64) -> Option<Person> {
+    pub(super) fn redeem(&self, secret: &str, now_ms: u64) -> Option<Principal> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let (person, made_ms) = links.remove(&self.sign(secret))?;
         let until_ms = person.until_ms.min(now_ms.saturating_add(COOKIE_MS));
-        (now_ms.abs_diff(made_ms) < LINK_MS).then_some(Person { until_ms, ..person })
+        (now_ms.abs_diff(made_ms) < LINK_MS).then_some(Principal { until_ms, ..person })
     }
 
-    pub(super) fn cookie(&self, person: &Person) -> String {
+    pub(super) fn cookie(&self, person: &Principal) -> String {
         let text = serde_json::to_vec(person).expect("plain data types always serialise");
         let text = BASE64URL_NOPAD.encode(&text);
         format!("{text}.{}", self.sign(&text))
     }
 
     /// Reads one that was made here.
-    pub(super) fn person(&self, cookie: &str) -> Option<Person> {
+    pub(super) fn person(&self, cookie: &str) -> Option<Principal> {
         let (text, signature) = cookie.split_once('.')?;
         hmac::verify(
             &self.key(),
@@ -122,8 +122,8 @@ mod tests {
         );
     }
 
-    fn viewer(until_ms: u64) -> Person {
-        Person { name: "ann".to_owned(), is_operator: false, serial: "3f".to_owned(), until_ms }
+    fn viewer(until_ms: u64) -> Principal {
+        Principal { name: "ann".to_owned(), is_operator: false, serial: "3f".to_owned(), until_ms }
     }
 
     #[test]
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(logins.redeem(&first, LINK_MS), None);
         assert_eq!(logins.redeem(&second, 1_000 + LINK_MS), None);
         let many: Vec<String> = (0..40).map(|now_ms| logins.link(viewer(99), now_ms)).collect();
-        let work: Vec<Person> = many.iter().filter_map(|link| logins.redeem(link, 50)).collect();
+        let work: Vec<Principal> = many.iter().filter_map(|link| logins.redeem(link, 50)).collect();
         assert_eq!(work, vec![viewer(99); LINKS_MAX], "no cookie outlasts its certificate");
     }
 
@@ -144,7 +144,7 @@ mod tests {
         let cookie = logins.cookie(&viewer(9));
         assert_eq!(with_key(b"key").person(&cookie), Some(viewer(9)));
         assert_eq!(with_key(b"other").person(&cookie), None);
-        let raised = logins.cookie(&Person { is_operator: true, ..viewer(9) });
+        let raised = logins.cookie(&Principal { is_operator: true, ..viewer(9) });
         let forged =
             format!("{}.{}", raised.split_once('.').unwrap().0, cookie.split_once('.').unwrap().1);
         assert_eq!(logins.person(&forged), None);

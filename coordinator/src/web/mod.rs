@@ -18,10 +18,11 @@ use std::{
 use grayfin_coordinator_core::View;
 use grayfin_proto::{
     MESSAGE_MAX,
-    calling::chain,
-    certificate_files::{self, Files, Lifetime},
-    certificates, documents, incoming,
-    running::{system_ms, wall_ms},
+    certificate_files::{self, TlsFiles, Validity},
+    certificates,
+    client::error_chain,
+    clock::{system_ms, wall_ms},
+    documents, server,
     v1::{Document, Empty, PageWish, WebLink, web_client::WebClient, web_server::Web},
 };
 use grayfin_types::Code;
@@ -31,16 +32,16 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, transport::Channel};
 
 use self::{
-    login::{LINK_MS, Logins, Person},
-    page::Scene,
+    login::{LINK_MS, Logins, Principal},
+    page::PageContext,
 };
 use crate::{
-    calls,
+    auth,
     config::Config,
+    context::CoordinatorContext,
     coordinators::{self, must_lead},
-    http::{self, Visit},
+    http::{self, ConnectInfo},
     raft::monotonic_ms,
-    shared::Shared,
 };
 
 pub(crate) use page::Page;
@@ -54,24 +55,24 @@ pub(crate) const DRAW_MAX: Duration = Duration::from_secs(20);
 /// Between two looks whether the files have another certificate.
 const RELOAD_EVERY: Duration = Duration::from_secs(60);
 
-/// What browsers come through; it is checked before a port is bound.
+/// TLS and login state of the web server, validated before its port is bound.
 #[derive(Debug)]
-pub struct Entrance {
-    tls: Option<(Files, incoming::Server)>,
+pub struct WebListener {
+    tls: Option<(TlsFiles, server::TlsServer)>,
     connections_max: usize,
     logins: Arc<Logins>,
 }
 
-impl Entrance {
+impl WebListener {
     /// None without `[web]`. Cookies are signed by the key that the port of `calls` has at the time.
     pub(crate) fn new(
         config: &Config,
-        calls: &incoming::Server,
+        calls: &server::TlsServer,
         connections_max: u32,
     ) -> Result<Option<Self>, certificate_files::Error> {
         let Some(web) = &config.web else { return Ok(None) };
         let connections_max = connections_max as usize;
-        let server = |files: &Files| {
+        let server = |files: &TlsFiles| {
             files.check_pair()?;
             Ok((files.clone(), files.server_for_browsers(connections_max)?))
         };
@@ -92,7 +93,7 @@ impl Entrance {
             loop {
                 tokio::select! {
                     Some(Ok(mut connection)) = connections.next() => {
-                        let visit = Visit::anonymous(connection.take_anonymous_places());
+                        let visit = ConnectInfo::anonymous(connection.take_anonymous_places());
                         let shared = Arc::clone(&shared);
                         tokio::spawn(http::serve(shared, connection, visit, routes.clone()));
                     }
@@ -110,14 +111,14 @@ impl Entrance {
     }
 }
 
-fn read_again(files: &Files, server: &incoming::Server) {
+fn read_again(files: &TlsFiles, server: &server::TlsServer) {
     if let Err(error) = files.check_pair().and_then(|()| server.reload()) {
-        tracing::warn!(error = chain(&error), "the page keeps the certificate that it had");
+        tracing::warn!(error = error_chain(&error), "the page keeps the certificate that it had");
     }
 }
 
 async fn serve_plain(
-    shared: &Arc<Shared>,
+    shared: &Arc<CoordinatorContext>,
     listener: TcpListener,
     max: usize,
     routes: &axum::Router,
@@ -130,7 +131,8 @@ async fn serve_plain(
             continue;
         };
         // All come from the proxy on this machine: only that can tell their addresses apart.
-        let serving = http::serve(Arc::clone(shared), connection, Visit::default(), routes.clone());
+        let serving =
+            http::serve(Arc::clone(shared), connection, ConnectInfo::default(), routes.clone());
         tokio::spawn(async move {
             serving.await;
             drop(place);
@@ -140,11 +142,11 @@ async fn serve_plain(
 
 /// The `Web` service of this coordinator. It draws reports also without `[web]`.
 #[derive(Debug, Clone)]
-pub struct WebService(Arc<Parts>);
+pub struct WebService(Arc<WebContext>);
 
 #[derive(Debug)]
-struct Parts {
-    shared: Arc<Shared>,
+struct WebContext {
+    shared: Arc<CoordinatorContext>,
     logins: Option<Arc<Logins>>,
     /// The way to whoever led last.
     leader: Mutex<Option<(String, Channel)>>,
@@ -152,9 +154,9 @@ struct Parts {
 
 impl WebService {
     /// Serves people, and coordinators that do not lead.
-    pub fn new(shared: &Arc<Shared>, entrance: Option<&Entrance>) -> Self {
+    pub fn new(shared: &Arc<CoordinatorContext>, entrance: Option<&WebListener>) -> Self {
         let logins = entrance.map(|it| Arc::clone(&it.logins));
-        Self(Arc::new(Parts { shared: Arc::clone(shared), logins, leader: Mutex::default() }))
+        Self(Arc::new(WebContext { shared: Arc::clone(shared), logins, leader: Mutex::default() }))
     }
 
     /// Has a page drawn by whoever leads.
@@ -168,12 +170,9 @@ impl WebService {
             // Its certificate may have been renewed: the next call reads it again.
             let forget =
                 |_: &Status| *self.0.leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            calls::read(
-                "Page",
-                Some(leader.draw(wish.clone()).await.inspect_err(forget)?.get_ref()),
-            )
+            auth::read("Page", Some(leader.draw(wish.clone()).await.inspect_err(forget)?.get_ref()))
         };
-        calls::bounded(DRAW_MAX, page).await.map(Response::into_inner)
+        auth::bounded(DRAW_MAX, page).await.map(Response::into_inner)
     }
 
     fn channel(&self, address: String) -> Result<Channel, Status> {
@@ -186,7 +185,7 @@ impl WebService {
             .config
             .tls
             .channel_without(&address, coordinators::revoked(shared.store.as_ref()));
-        let channel = channel.map_err(|e| Status::unavailable(chain(&e)))?;
+        let channel = channel.map_err(|e| Status::unavailable(error_chain(&e)))?;
         *known = Some((address, channel.clone()));
         Ok(channel)
     }
@@ -199,7 +198,7 @@ impl WebService {
         let draw = move || {
             // A copy: nobody who decides waits for a page.
             let (state, view) = (shared.store.state(), shared.view.read(View::clone));
-            let scene = Scene {
+            let scene = PageContext {
                 shared: &shared,
                 state: &state,
                 view: &view,
@@ -217,7 +216,7 @@ impl WebService {
     }
 }
 
-fn draw(scene: &Scene<'_>, address: &str) -> Page {
+fn draw(scene: &PageContext<'_>, address: &str) -> Page {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let query: page::Query = serde_urlencoded::from_str(query).unwrap_or_default();
     let drawn = match path.split('/').collect::<Vec<_>>()[..] {
@@ -235,19 +234,19 @@ fn draw(scene: &Scene<'_>, address: &str) -> Page {
 #[tonic::async_trait]
 impl Web for WebService {
     async fn login(&self, request: Request<Empty>) -> Result<Response<WebLink>, Status> {
-        let name = calls::viewer(&request)?;
+        let name = auth::viewer(&request)?;
         let Some((logins, web)) = self.0.logins.as_ref().zip(self.0.shared.config.web.as_ref())
         else {
             let why = format!(
                 "coordinator {} has no page: its coordinator.toml has no `[web]`. `grayfin help web.md` says what to write",
                 self.0.shared.store.id()
             );
-            return Err(calls::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
+            return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
         };
-        let life = request.peer_certs().and_then(|chain| Lifetime::of(chain.first()?));
-        let person = Person {
+        let life = request.peer_certs().and_then(|chain| Validity::of(chain.first()?));
+        let person = Principal {
             name,
-            is_operator: calls::is_operator(&request),
+            is_operator: auth::is_operator(&request),
             serial: certificates::serial_of_peer(&request),
             until_ms: life.map_or(0, |life| life.until_ms),
         };
@@ -261,13 +260,13 @@ impl Web for WebService {
     }
 
     async fn draw(&self, request: Request<PageWish>) -> Result<Response<Document>, Status> {
-        let for_operator = if calls::coordinator(&request).is_ok() {
+        let for_operator = if auth::coordinator(&request).is_ok() {
             request.get_ref().for_operator
         } else {
-            calls::viewer(&request)?;
-            calls::is_operator(&request)
+            auth::viewer(&request)?;
+            auth::is_operator(&request)
         };
         let page = self.draw_here(PageWish { for_operator, ..request.into_inner() });
-        calls::bounded(DRAW_MAX, async { Ok(documents::wrap(&page.await?)) }).await
+        auth::bounded(DRAW_MAX, async { Ok(documents::wrap(&page.await?)) }).await
     }
 }

@@ -1,18 +1,18 @@
 //! What all pages are made of. Maud escapes whatever is put into a template; only what it has made is put in as it is.
 
 use grayfin_coordinator_core::{State, View};
-use grayfin_language::{Language, say};
+use grayfin_language::{Language, translate};
 use grayfin_types::{
+    reason::Responsible,
     rollout::{RolloutState, RolloutStatus},
-    situation::{Situation, Standing},
+    status_view::{RolloutHealth, StatusView},
     text::count,
-    why::Who,
 };
 use jiff::tz::TimeZone;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 use serde::{Deserialize, Serialize};
 
-use crate::{narrate::formatted, shared::Shared};
+use crate::{context::CoordinatorContext, event_text::formatted};
 
 pub(super) const STYLE: &str = include_str!("style.css");
 pub(super) const SCRIPT: &str = include_str!("live.js");
@@ -26,9 +26,9 @@ const TROUBLE: &str = "trouble";
 /// Lines of a list that are shown at once.
 const LINES_MAX: usize = 50;
 
-/// What a page is drawn from.
-pub(super) struct Scene<'a> {
-    pub(super) shared: &'a Shared,
+/// The snapshot that a page is rendered from.
+pub(super) struct PageContext<'a> {
+    pub(super) shared: &'a CoordinatorContext,
     pub(super) state: &'a State,
     pub(super) view: &'a View,
     /// By the view's clock.
@@ -38,7 +38,7 @@ pub(super) struct Scene<'a> {
     pub(super) for_operator: bool,
 }
 
-impl Scene<'_> {
+impl PageContext<'_> {
     pub(super) const fn live(&self) -> Option<(&View, u64)> {
         Some((self.view, self.now_ms))
     }
@@ -55,7 +55,7 @@ impl Scene<'_> {
     /// Makes a page of parts, each of which is sent again when it has changed.
     pub(super) fn page<const N: usize>(&self, title: &str, parts: [(&str, Markup); N]) -> Page {
         let when = format!("as of {}", self.time(self.wall_ms, "%Y-%m-%d %H:%M:%S %:z"));
-        let head = html! { h1 { (title) } p.faint { (Words(&when)) } };
+        let head = html! { h1 { (title) } p.faint { (LocalizedText(&when)) } };
         let all = [(HEAD, head), (TROUBLE, html! {})].into_iter().chain(parts);
         let parts = all.map(|(id, html)| (id.to_owned(), html.into_string())).collect();
         Page {
@@ -87,7 +87,7 @@ impl Page {
             main {
                 @for (id, part) in &self.parts {
                     @if let Some(find) = self.find.as_ref().filter(|_| id == "list") {
-                        form.find { input type="search" name="find" value=(find) placeholder=(say("Name or label")) aria-label=(say("Name or label")); button { (say("Find")) } }
+                        form.find { input type="search" name="find" value=(find) placeholder=(translate("Name or label")) aria-label=(translate("Name or label")); button { (translate("Find")) } }
                     }
                     section id=(id) { (PreEscaped(part)) }
                 }
@@ -105,11 +105,11 @@ impl Page {
         let body = || {
             html! {
                 nav {
-                    b { "Grayfin" } a href="/" { (say("Clusters")) } a href="/rollouts" { (say("Rollouts")) } a href="/fleet" { (say("Fleet")) }
+                    b { "Grayfin" } a href="/" { (translate("Clusters")) } a href="/rollouts" { (translate("Rollouts")) } a href="/fleet" { (translate("Fleet")) }
                     a #language href={ "?lang=" (other.code()) } { (name) }
-                    form method="post" action="/logout" { button { (say("Log out")) span.name { " " (person) } } }
+                    form method="post" action="/logout" { button { (translate("Log out")) span.name { " " (person) } } }
                 }
-                p #old role="alert" { (say("No news from the coordinator: this page is old. If that lasts, load it again.")) }
+                p #old role="alert" { (translate("No news from the coordinator: this page is old. If that lasts, load it again.")) }
                 (self.body())
             }
         };
@@ -145,29 +145,29 @@ fn document(title: &str, head: &Markup, body: &Markup) -> String {
 
 /// A page for somebody who is not logged in.
 pub(super) fn outside(title: &str, text: &Markup) -> String {
-    let title = &say(title);
+    let title = &translate(title);
     let body = html! { nav { p { b { "Grayfin" } } } main { section { h2 { (title) } (text) } } };
     document(title, &html! { link rel="stylesheet" href="/style.css"; }, &body)
 }
 
-pub(super) fn missing(scene: &Scene<'_>) -> Page {
-    let text = html! { p { (say("There is no such cluster, rollout or page. ")) a href="/" { (say("These are the clusters.")) } } };
-    Page { is_missing: true, ..scene.page(&say("Not found"), [("missing", text)]) }
+pub(super) fn missing(scene: &PageContext<'_>) -> Page {
+    let text = html! { p { (translate("There is no such cluster, rollout or page. ")) a href="/" { (translate("These are the clusters.")) } } };
+    Page { is_missing: true, ..scene.page(&translate("Not found"), [("missing", text)]) }
 }
 
 /// The last page, if there was one, with why there is no newer one.
 pub(super) fn troubled(last: Option<Page>, why: &str) -> Page {
     let empty = || [HEAD, TROUBLE].map(|id| (id.to_owned(), String::new())).into();
     let mut page = last.unwrap_or_else(|| Page {
-        title: say("No news").into_owned(),
+        title: translate("No news").into_owned(),
         language: Language::spoken(),
         parts: empty(),
         ..Page::default()
     });
     let text = html! {
         .note.bad {
-            p.word { (say("No news from the leading coordinator. What you see is old.")) }
-            p { (Words(why)) } p { (Words("`grayfin coordinators` shows how they are.")) }
+            p.word { (translate("No news from the leading coordinator. What you see is old.")) }
+            p { (LocalizedText(why)) } p { (LocalizedText("`grayfin coordinators` shows how they are.")) }
         }
     };
     page.parts
@@ -177,13 +177,13 @@ pub(super) fn troubled(last: Option<Page>, why: &str) -> Page {
     page
 }
 
-/// One of our texts, in the reader's language: what stands in backticks is a name or a command.
-pub(super) struct Words<'a>(pub(super) &'a str);
+/// A text to render in the reader's language. Backticks mark names and commands.
+pub(super) struct LocalizedText<'a>(pub(super) &'a str);
 
-impl Render for Words<'_> {
+impl Render for LocalizedText<'_> {
     fn render(&self) -> Markup {
         html! {
-            @for (at, part) in say(self.0).split('`').enumerate() {
+            @for (at, part) in translate(self.0).split('`').enumerate() {
                 @if at % 2 == 1 { code { (part) } } @else { (part) }
             }
         }
@@ -213,32 +213,32 @@ impl Render for Tone {
 }
 
 pub(super) fn badge(tone: Tone, word: &str) -> Markup {
-    html! { span class={ "badge " (tone) } { (say(word)) } }
+    html! { span class={ "badge " (tone) } { (translate(word)) } }
 }
 
 /// How a rollout stands, in a colour and a word.
-pub(super) fn standing(status: &RolloutStatus, now: &Situation) -> (Tone, String) {
+pub(super) fn standing(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
     match now.standing {
         _ if status.open_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
-        Standing::Halted => (Tone::Bad, "halted".to_owned()),
-        Standing::NeedsPerson if status.state != RolloutState::Paused => {
+        RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),
+        RolloutHealth::NeedsPerson if status.state != RolloutState::Paused => {
             (Tone::Wait, "needs you".to_owned())
         }
-        Standing::NeedsPerson => (Tone::Wait, status.state.to_string()),
-        Standing::Ended if status.state == RolloutState::Succeeded => {
+        RolloutHealth::NeedsPerson => (Tone::Wait, status.state.to_string()),
+        RolloutHealth::Ended if status.state == RolloutState::Succeeded => {
             (Tone::Good, status.state.to_string())
         }
-        Standing::Ended => (Tone::Wait, status.state.to_string()),
-        Standing::Works | Standing::Waits | Standing::Other => {
+        RolloutHealth::Ended => (Tone::Wait, status.state.to_string()),
+        RolloutHealth::Works | RolloutHealth::Waits | RolloutHealth::Other => {
             (Tone::Works, status.state.to_string())
         }
     }
 }
 
 /// What somebody has to do, and who.
-pub(super) fn remedy(who: Option<Who>, remedy: &str) -> Option<Markup> {
-    let who = who.filter(|who| *who != Who::Itself && !remedy.is_empty())?;
-    Some(html! { b { (say(&format!("{}: ", who.words()))) } (Words(remedy)) })
+pub(super) fn remedy(who: Option<Responsible>, remedy: &str) -> Option<Markup> {
+    let who = who.filter(|who| *who != Responsible::Itself && !remedy.is_empty())?;
+    Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
 
 /// A line of a list. On a phone the middle goes below the two others.
@@ -248,7 +248,7 @@ pub(super) fn row(name: impl Render, middle: impl Render, end: impl Render) -> M
 
 /// A number with what it counts. Nothing is no reason for a colour.
 pub(super) fn tile(tone: Tone, number: usize, what: &str) -> Markup {
-    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (count(number as u64)) } (say(what)) } }
+    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (count(number as u64)) } (translate(what)) } }
 }
 
 /// Bars on a track that stands for `whole`; each has its beginning and its end.
@@ -295,13 +295,13 @@ impl Query {
             )
         };
         html! {
-            @if all.is_empty() { p.faint { (Words(if self.find.is_empty() { none } else { "Nothing is found." })) } }
+            @if all.is_empty() { p.faint { (LocalizedText(if self.find.is_empty() { none } else { "Nothing is found." })) } }
             @for one in all.iter().skip(page * LINES_MAX).take(LINES_MAX) { (line(one)) }
             @if last > 0 {
                 .pages {
-                    @if page > 0 { a href=(link(page - 1)) { (say("Previous page")) } }
-                    span.faint { (say(&format!("page {} of {}", page + 1, last + 1))) }
-                    @if page < last { a href=(link(page + 1)) { (say("Next page")) } }
+                    @if page > 0 { a href=(link(page - 1)) { (translate("Previous page")) } }
+                    span.faint { (translate(&format!("page {} of {}", page + 1, last + 1))) }
+                    @if page < last { a href=(link(page + 1)) { (translate("Next page")) } }
                 }
             }
         }

@@ -15,18 +15,18 @@ use axum::{
     routing::{get, post},
 };
 use grayfin_language::Language;
-use grayfin_proto::{incoming::CallLimits, running::system_ms, v1::PageWish};
+use grayfin_proto::{clock::system_ms, server::ConcurrencyLimits, v1::PageWish};
 use maud::{Markup, html};
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 
 use crate::{
-    http::Visit,
+    http::ConnectInfo,
     web::{
         WebService,
-        feeds::{Feed, Feeds, Picture},
-        login::{COOKIE_MS, Logins, Person},
-        page::{self, SCRIPT, STYLE, Words},
+        feeds::{Feed, Feeds, RenderedPage},
+        login::{COOKIE_MS, Logins, Principal},
+        page::{self, LocalizedText, SCRIPT, STYLE},
     },
 };
 
@@ -56,13 +56,13 @@ const HEADERS: [(HeaderName, &str); 5] = [
 ];
 
 #[derive(Debug, Clone)]
-struct Site {
+struct RouterState {
     pages: WebService,
     logins: Arc<Logins>,
     feeds: Arc<Feeds>,
     /// Connections and pages, by the person's name.
-    connections: Arc<CallLimits>,
-    drawn: Arc<CallLimits>,
+    connections: Arc<ConcurrencyLimits>,
+    drawn: Arc<ConcurrencyLimits>,
 }
 
 pub(super) fn all(pages: WebService, logins: Arc<Logins>) -> Router {
@@ -82,7 +82,7 @@ pub(super) fn all(pages: WebService, logins: Arc<Logins>) -> Router {
                 .extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
             answer
         }))
-        .with_state(Site {
+        .with_state(RouterState {
             pages,
             logins,
             feeds: Arc::default(),
@@ -91,7 +91,7 @@ pub(super) fn all(pages: WebService, logins: Arc<Logins>) -> Router {
         })
 }
 
-impl Site {
+impl RouterState {
     /// Browsers keep cookies by the name of a host, whatever the port.
     fn cookie_name(&self) -> String {
         format!("grayfin{}", self.pages.0.shared.store.id())
@@ -109,14 +109,14 @@ impl Site {
         )]
     }
 
-    fn may_look(&self, person: &Person) -> bool {
+    fn may_look(&self, person: &Principal) -> bool {
         let store = &self.pages.0.shared.store;
         // A diverged coordinator does not know all certificates that were revoked.
         !store.is_diverged() && person.may_look(&store.state().coordinators.revoked, system_ms())
     }
 
     /// Returns whose cookie comes with a request, if it is good now.
-    fn person(&self, headers: &HeaderMap) -> Option<Person> {
+    fn person(&self, headers: &HeaderMap) -> Option<Principal> {
         let name = self.cookie_name();
         let mut people = cookies(headers, &name).filter_map(|cookie| self.logins.person(cookie));
         people.find(|it| self.may_look(it))
@@ -132,10 +132,10 @@ impl Site {
     fn follow(
         &self,
         headers: &HeaderMap,
-        visit: &Visit,
+        visit: &ConnectInfo,
         address: &str,
         language: Language,
-    ) -> Result<(Person, Feed), StatusCode> {
+    ) -> Result<(Principal, Feed), StatusCode> {
         let person = self.person(headers).ok_or(StatusCode::FORBIDDEN)?;
         if !visit.let_stay_counted(|| self.connections.take(&person.name, CONNECTIONS_MAX)) {
             return Err(StatusCode::TOO_MANY_REQUESTS);
@@ -165,7 +165,7 @@ fn outside(status: StatusCode, title: &str, body: &Markup) -> Response {
 
 fn stranger(title: &str) -> Response {
     let how = "Type `grayfin web login` in a terminal, and open the link that it prints. It works once, within five minutes.";
-    outside(StatusCode::FORBIDDEN, title, &html! { p { (Words(how)) } })
+    outside(StatusCode::FORBIDDEN, title, &html! { p { (LocalizedText(how)) } })
 }
 
 fn too_many() -> Response {
@@ -173,20 +173,20 @@ fn too_many() -> Response {
     outside(
         StatusCode::TOO_MANY_REQUESTS,
         "You have too many pages open",
-        &html! { p { (Words(how)) } },
+        &html! { p { (LocalizedText(how)) } },
     )
 }
 
 /// Chat programs open links to show a preview: that must not use one up.
-async fn offer(State(site): State<Site>, uri: Uri, headers: HeaderMap) -> Response {
+async fn offer(State(site): State<RouterState>, uri: Uri, headers: HeaderMap) -> Response {
     site.language(&headers, &uri).speaking(|| {
-        let form = html! { form method="post" { button { (Words("Open the page")) } } };
+        let form = html! { form method="post" { button { (LocalizedText("Open the page")) } } };
         outside(StatusCode::OK, "This link works once", &form)
     })
 }
 
 async fn log_in(
-    State(site): State<Site>,
+    State(site): State<RouterState>,
     Path(secret): Path<String>,
     uri: Uri,
     headers: HeaderMap,
@@ -201,7 +201,7 @@ async fn log_in(
     (cookie, Redirect::to("/")).into_response()
 }
 
-async fn log_out(State(site): State<Site>) -> Response {
+async fn log_out(State(site): State<RouterState>) -> Response {
     (site.set_cookie(&site.cookie_name(), "", 0), Redirect::to("/")).into_response()
 }
 
@@ -210,8 +210,8 @@ fn address(uri: &Uri) -> &str {
 }
 
 async fn show(
-    State(site): State<Site>,
-    Extension(visit): Extension<Visit>,
+    State(site): State<RouterState>,
+    Extension(visit): Extension<ConnectInfo>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -230,8 +230,8 @@ async fn show(
 }
 
 async fn events(
-    State(site): State<Site>,
-    Extension(visit): Extension<Visit>,
+    State(site): State<RouterState>,
+    Extension(visit): Extension<ConnectInfo>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -244,7 +244,7 @@ async fn events(
     let (out, stream) = mpsc::channel::<Bytes>(4);
     feed.mark_changed();
     tokio::spawn(async move {
-        let mut sent = Arc::<Picture>::default();
+        let mut sent = Arc::<RenderedPage>::default();
         loop {
             tokio::select! {
                 Ok(()) = feed.changed() => {}

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use grayfin_proto::{
     MESSAGE_MAX, certificate_files,
     certificates::{self, Identity},
+    clock::system_ms,
     documents::REQUEST_MAX,
-    running::system_ms,
     v1::{
         CoordinatorsAction, CoordinatorsRequest, Document, Empty, FleetSettings, Hello, Sealed,
         StartRequest, fleet_client::FleetClient, group_client::GroupClient,
@@ -36,7 +36,8 @@ fn a_host_agents_certificate_is_renewed_for_the_same_key_where_a_ca_is_at_hand()
         let _running = start_with(config).await;
         let identity = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
         let clusters = [common::CLUSTER.to_owned()];
-        let terms = certificates::Terms { identity: &identity, clusters: &clusters, life: SHORT };
+        let terms =
+            certificates::CertParams { identity: &identity, clusters: &clusters, life: SHORT };
         let files = pki.issue(&terms, "short");
         let (key, before) = (std::fs::read(&files.key).unwrap(), files.lifetime().unwrap());
         let address = format!("127.0.0.1:{port}");
@@ -67,8 +68,10 @@ fn a_coordinator_with_a_ca_at_hand_renews_its_own_certificate() {
     let (pki, dir, port) = (Pki::new(), tempfile::tempdir().unwrap(), free_port());
     common::process(async {
         let identity = Identity::Coordinator(1);
-        let own = pki
-            .issue(&certificates::Terms { identity: &identity, clusters: &[], life: SHORT }, "own");
+        let own = pki.issue(
+            &certificates::CertParams { identity: &identity, clusters: &[], life: SHORT },
+            "own",
+        );
         let mut config = configuration(&pki, dir.path(), port);
         config.issuer_dir = Some(pki.dir().to_owned());
         config.tls = own.clone();
@@ -165,11 +168,11 @@ fn with_a_host_agents_certificate_all_of_its_generation_are_revoked() {
             assert_eq!(answer.get_ref().accepted, accepted, "{answer:?}");
         }
         // Whoever is let in is told that a host agent may not ask this.
-        let told = async |files: &certificate_files::Files| {
+        let told = async |files: &certificate_files::TlsFiles| {
             let channel = files.channel(&format!("127.0.0.1:{port}")).unwrap();
             OperatorClient::new(channel).hosts(Empty {}).await.unwrap_err().code()
         };
-        let terms = certificates::Terms { identity: &agent, clusters: &[], life: SHORT };
+        let terms = certificates::CertParams { identity: &agent, clusters: &[], life: SHORT };
         let other = pki.issue(&terms, "other");
         assert_ne!(other.serial().unwrap(), stolen);
         until_told("its other certificate to be shut out", async || {

@@ -8,12 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{certificate_files::Files, certificates::Identity};
+use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity};
 use grayfin_types::{
-    events::{Body, Event},
-    plan::PlanAnswer,
+    events::{Event, EventBody},
+    plan::PlanResponse,
+    reason::Decision,
     rollout::{Explanation, HostLine, LockStatus, RolloutState, RolloutStatus},
-    why::Decision,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -103,7 +103,7 @@ fn a_whole_rollout_from_the_command_line() {
         let shown = grayfin(&lab, &plan).await.expect(0);
         assert!(shown.out.starts_with("trade to "), "{}", shown.out);
         assert!(shown.out.contains("\nAfter the new version has started "), "{}", shown.out);
-        let answer: PlanAnswer =
+        let answer: PlanResponse =
             grayfin(&lab, &[&plan[..], &["--json"]].concat()).await.expect(0).document();
         assert!(answer.ready);
         let preflight = ["preflight", "trade", "--to", NEW, "--canary", "off"];
@@ -132,7 +132,10 @@ fn a_whole_rollout_from_the_command_line() {
         let watched = grayfin(&lab, &["rollout", "watch", &id, "--json"]).await.expect(0);
         let all = events(&watched.out);
         check_gapless(&all, 1);
-        assert!(matches!(all.last().unwrap().body, Body::State { state: RolloutState::Succeeded }));
+        assert!(matches!(
+            all.last().unwrap().body,
+            EventBody::State { state: RolloutState::Succeeded }
+        ));
         let later = grayfin(&lab, &["rollout", "watch", &id, "--json", "--from", "5"]).await;
         assert_eq!(events(&later.expect(0).out), all[4..]);
         let beyond = grayfin(&lab, &["rollout", "watch", &id, "--json", "--from", "99999"]).await;
@@ -191,9 +194,10 @@ fn a_refused_start_says_why_and_touches_nothing() {
             assert!(refused.out.is_empty());
         }
         let preflight = ["preflight", "trade", "--to", "2.00.8.4", "--json"];
-        let answer: PlanAnswer = grayfin(&lab, &preflight).await.expect(1).document();
+        let answer: PlanResponse = grayfin(&lab, &preflight).await.expect(1).document();
         assert!(!answer.ready);
-        let stop = |f: &grayfin_types::why::Finding| matches!(f.decision, Decision::Block { .. });
+        let stop =
+            |f: &grayfin_types::reason::Finding| matches!(f.decision, Decision::Block { .. });
         assert!(answer.findings.iter().any(stop));
         for id in ["nosuch", "r1"] {
             let missing = grayfin(&lab, &["rollout", "status", id]).await.expect(1);
@@ -323,7 +327,7 @@ fn what_waiting_does_not_mend_is_said_at_once() {
         let (own, other) = (pki.files(&ann), elsewhere.files(&ann));
         let address = format!("127.0.0.1:{port}");
         let with = |name, value: &Path| (name, value.display().to_string());
-        let certificate = |files: &Files| {
+        let certificate = |files: &TlsFiles| {
             vec![with("GRAYFIN_CERT", &files.cert), with("GRAYFIN_KEY", &files.key)]
         };
         let calls = |address: &str| vec![("GRAYFIN_COORDINATORS", address.to_owned())];

@@ -8,13 +8,13 @@ use std::{
 
 use grayfin_coordinator::{
     config,
-    raft::{NodeInfo, Raft, Replicated, engine},
+    raft::{NodeInfo, Raft, ReplicatedStore, engine},
 };
 use grayfin_coordinator_core::{
     Cmd,
     state::{
-        commands::{Action, Control, Enrol},
-        rollout::Start,
+        commands::{Control, ControlAction, Enrol},
+        rollout::RolloutStart,
     },
 };
 use grayfin_proto::{
@@ -82,11 +82,15 @@ impl Pki {
     }
 
     /// Issues a certificate on terms of its own.
-    pub fn issue(&self, terms: &certificates::Terms<'_>, name: &str) -> certificate_files::Files {
+    pub fn issue(
+        &self,
+        terms: &certificates::CertParams<'_>,
+        name: &str,
+    ) -> certificate_files::TlsFiles {
         let out = self.dir.path().join(name);
         certificates::issue_as(self.dir.path(), terms, &out).unwrap();
         let file = |suffix: &str| self.dir.path().join(format!("{name}{suffix}"));
-        certificate_files::Files {
+        certificate_files::TlsFiles {
             ca: self.dir.path().join("ca.pem"),
             cert: file(".pem"),
             key: file(".key"),
@@ -94,13 +98,13 @@ impl Pki {
     }
 
     /// Returns the certificate files of an identity; it is issued on first use.
-    pub fn files(&self, identity: &Identity) -> certificate_files::Files {
+    pub fn files(&self, identity: &Identity) -> certificate_files::TlsFiles {
         let out = self.dir.path().join(identity.to_string().replace(':', "-"));
         let file = |suffix: &str| PathBuf::from(format!("{}{suffix}", out.display()));
         if !file(".pem").exists() {
             certificates::issue(self.dir.path(), identity, &out).unwrap();
         }
-        certificate_files::Files {
+        certificate_files::TlsFiles {
             ca: self.dir.path().join("ca.pem"),
             cert: file(".pem"),
             key: file(".key"),
@@ -108,20 +112,24 @@ impl Pki {
     }
 
     /// Opens the store of coordinator 1 in a folder.
-    pub async fn open_store(&self, dir: &Path) -> Replicated {
+    pub async fn open_store(&self, dir: &Path) -> ReplicatedStore {
         self.open_store_as(dir, true).await
     }
 
     /// The same for one that may be told to join others.
-    pub async fn open_store_as(&self, dir: &Path, form: bool) -> Replicated {
+    pub async fn open_store_as(&self, dir: &Path, form: bool) -> ReplicatedStore {
         let options = engine::Options {
             id: 1,
             address: "127.0.0.1:1".to_owned(),
             tls: self.files(&Identity::Coordinator(1)),
-            timing: config::Raft { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 300 },
+            timing: config::RaftConfig {
+                heartbeat_ms: 50,
+                election_min_ms: 150,
+                election_max_ms: 300,
+            },
             form,
         };
-        Replicated::open(dir, &options).await.unwrap()
+        ReplicatedStore::open(dir, &options).await.unwrap()
     }
 }
 
@@ -147,7 +155,7 @@ pub fn enrol(host: &str) -> Cmd {
 
 /// Makes the start of a rollout over `db1` to `db3`.
 pub fn start(request_id: &str) -> Cmd {
-    Cmd::Start(Box::new(Start {
+    Cmd::Start(Box::new(RolloutStart {
         request_id: request_id.to_owned(),
         rollout: rollout_id(request_id),
         plan: plan(&["db1", "db2", "db3"]),
@@ -157,7 +165,7 @@ pub fn start(request_id: &str) -> Cmd {
 }
 
 /// Makes an operator's act.
-pub fn control(request_id: &str, rollout: &RolloutId, action: Action) -> Cmd {
+pub fn control(request_id: &str, rollout: &RolloutId, action: ControlAction) -> Cmd {
     Cmd::Control(Control {
         request_id: request_id.to_owned(),
         rollout: rollout.clone(),
@@ -181,8 +189,8 @@ pub fn rollout_id(request_id: &str) -> RolloutId {
 }
 
 /// An operator's act that every unfinished rollout takes.
-pub const fn pause() -> Action {
-    Action::Pause
+pub const fn pause() -> ControlAction {
+    ControlAction::Pause
 }
 
 /// Makes a snapshot and drops the log that it replaces.

@@ -6,13 +6,13 @@ use std::sync::{
 };
 
 use grayfin_coordinator::{
+    context::CoordinatorContext,
     coordinators::service::GroupService,
     driver,
-    raft::{Change, Error, Leadership, Member, Refused, Replicated, Store},
+    raft::{Error, Leadership, Member, MembershipChange, ReplicatedStore, Store, StoreRefusal},
     serve,
-    shared::Shared,
 };
-use grayfin_coordinator_core::{Response, Stamped, State, apply::Violation};
+use grayfin_coordinator_core::{Response, StampedCmd, State, apply::Violation};
 use grayfin_types::{RolloutId, Seq, events::Event, rollout::RolloutState};
 use tokio::sync::watch;
 
@@ -26,7 +26,7 @@ use crate::{
 /// A real store, whose lead nobody confirms for a while.
 #[derive(Debug)]
 struct Doubtful {
-    inner: Replicated,
+    inner: ReplicatedStore,
     alone: AtomicBool,
     /// How often it was asked in vain.
     asked: AtomicUsize,
@@ -38,14 +38,14 @@ impl Store for Doubtful {
         self.inner.id()
     }
 
-    async fn commit(&self, commands: Vec<Stamped>) -> Result<Vec<Response>, Refused> {
+    async fn commit(&self, commands: Vec<StampedCmd>) -> Result<Vec<Response>, StoreRefusal> {
         self.inner.commit(commands).await
     }
 
-    async fn linearizable(&self) -> Result<(), Refused> {
+    async fn linearizable(&self) -> Result<(), StoreRefusal> {
         if self.alone.load(Ordering::SeqCst) {
             self.asked.fetch_add(1, Ordering::SeqCst);
-            return Err(Refused::NoQuorum);
+            return Err(StoreRefusal::NoQuorum);
         }
         self.inner.linearizable().await
     }
@@ -82,7 +82,7 @@ impl Store for Doubtful {
         self.inner.membership()
     }
 
-    async fn change(&self, change: Change) -> Result<(), Refused> {
+    async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
         self.inner.change(change).await
     }
 }
@@ -97,7 +97,7 @@ fn without_a_confirmed_lead_no_go_is_given() {
         let listener = tokio::net::TcpListener::bind(config.listen).await.unwrap();
         let (alone, asked) = (AtomicBool::new(false), AtomicUsize::new(0));
         let store = Arc::new(Doubtful { inner, alone, asked });
-        let shared = Shared::new(config, Arc::clone(&store) as Arc<dyn Store>);
+        let shared = CoordinatorContext::new(config, Arc::clone(&store) as Arc<dyn Store>);
         tokio::spawn(driver::run(Arc::clone(&shared)));
         let pages = grayfin_coordinator::web::WebService::new(&shared, None);
         tokio::spawn(serve::serve_calls(shared, group, pages, tls, listener));

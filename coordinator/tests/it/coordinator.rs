@@ -7,8 +7,8 @@ use std::{
 };
 
 use grayfin_coordinator::{
-    config::{self, Config, Limits},
-    serve::{Error, Running},
+    config::{self, Config, PackageLimits},
+    serve::{CoordinatorHandle, Error},
 };
 use grayfin_proto::{
     certificates::Identity,
@@ -46,29 +46,29 @@ pub fn configuration(pki: &Pki, state_dir: &Path, port: u16) -> Config {
         look_interval: Duration::from_millis(50),
         host_agents_max: 1_000,
         package_dir: None,
-        packages: Limits::default(),
+        packages: PackageLimits::default(),
         language: grayfin_language::Language::English,
         notify: None,
         web: None,
         metrics: None,
         issuer_dir: None,
         tls: pki.files(&Identity::Coordinator(1)),
-        raft: config::Raft { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 300 },
+        raft: config::RaftConfig { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 300 },
         policy,
         policies: [].into(),
     }
 }
 
 /// Starts a coordinator that is alone, and waits until it leads.
-pub async fn start(pki: &Pki, state_dir: &Path, port: u16) -> Running {
+pub async fn start(pki: &Pki, state_dir: &Path, port: u16) -> CoordinatorHandle {
     start_with(configuration(pki, state_dir, port)).await
 }
 
 /// The same with a configuration of its own. A process that another test is just starting may still
 /// hold the port that this coordinator had before.
-pub async fn start_with(config: Config) -> Running {
+pub async fn start_with(config: Config) -> CoordinatorHandle {
     let running = until_told("the port to be free", async || {
-        match Box::pin(Running::start(config.clone())).await {
+        match Box::pin(CoordinatorHandle::start(config.clone())).await {
             Err(Error::Listen { .. }) => None,
             started => Some(started.unwrap()),
         }

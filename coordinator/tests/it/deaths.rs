@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 use grayfin_coordinator::raft;
 use grayfin_coordinator_core::Cmd;
 use grayfin_proto::{
-    documents, running,
+    documents, failpoint,
     v1::{ControlAction, ControlRequest, Empty, RolloutName, StartRequest, operator_client},
 };
 use grayfin_types::{
@@ -155,7 +155,7 @@ async fn lives(site: &Site, left: &mut BTreeSet<String>) {
         let mut process = site.serve_until(&config, &places.join(","));
         let status = common::until("the coordinator to end", || process.status()).await;
         let text = process.text();
-        assert_eq!(status.code(), Some(running::EXIT_CODE), "it ended by itself: {text}");
+        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "it ended by itself: {text}");
         let place = text.rsplit("fail point reached place=\"").next().unwrap();
         let place = place.split('"').next().unwrap();
         assert!(left.remove(place), "{place}: {text}");

@@ -10,8 +10,8 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     fleet::{
-        CampaignState, CampaignStatus, ClusterState, FleetPlan, FleetRequest, FleetShown,
-        Readiness, Settings, Terms,
+        CampaignState, CampaignStatus, ClusterState, FleetConfig, FleetOverview, FleetPlan,
+        FleetRequest, Readiness, RolloutOptions,
     },
     plan::CanarySpec,
 };
@@ -30,7 +30,7 @@ fn client(lab: &Lab, identity: &Identity) -> FleetClient<Channel> {
 }
 
 fn request() -> FleetRequest {
-    let terms = Terms { canary: CanarySpec::Off, ..Terms::default() };
+    let terms = RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() };
     FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms }
 }
 
@@ -78,7 +78,7 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
         assert_eq!(waits.id.as_str(), first.campaign);
         assert_eq!(waits.waves[0].clusters[0].state, ClusterState::Waiting);
 
-        let shown: FleetShown = read(ann.show(Empty {}).await.unwrap().get_ref());
+        let shown: FleetOverview = read(ann.show(Empty {}).await.unwrap().get_ref());
         assert!(!shown.clusters[0].window.open, "{shown:#?}");
         let end = FreezeWish {
             request_id: "end".to_owned(),
@@ -106,7 +106,7 @@ fn viewers_look_and_only_operators_change_anything() {
         assert!(vic.show(Empty {}).await.is_ok());
         let settings = FleetSettings {
             request_id: "apply".to_owned(),
-            settings: Some(documents::wrap(&Settings::default())),
+            settings: Some(documents::wrap(&FleetConfig::default())),
         };
         let start = CampaignStart {
             request_id: "start".to_owned(),

@@ -3,7 +3,7 @@
 use std::fs;
 
 use grayfin_types::{
-    fleet::{CampaignState, CampaignStatus, ClusterLine, FleetPlan, FleetShown, Readiness},
+    fleet::{CampaignState, CampaignStatus, ClusterLine, FleetOverview, FleetPlan, Readiness},
     windows::Freeze,
 };
 use serde_json::Value;
@@ -42,7 +42,7 @@ fn a_campaign_from_the_command_line() {
         for part in ["applied by ann", "env=prod", "always open", "strategy careful"] {
             assert!(applied.out.contains(part), "no `{part}` in {}", applied.out);
         }
-        let shown: FleetShown = run("fleet show --json").await.expect(0).document();
+        let shown: FleetOverview = run("fleet show --json").await.expect(0).document();
         assert_eq!(shown.settings.strategies.len(), 1);
 
         // A freeze keeps hosts up until it is ended.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use grayfin_coordinator::{
     config,
     coordinators::service::GroupService,
-    raft::{Change, NodeInfo, Refused, Replicated, Store, TypeConfig, engine},
+    raft::{MembershipChange, NodeInfo, ReplicatedStore, Store, StoreRefusal, TypeConfig, engine},
 };
 use grayfin_coordinator_core::{Cmd, FORM, Response};
 use grayfin_proto::{
@@ -31,24 +31,33 @@ use crate::{
 };
 
 struct Member {
-    store: Replicated,
+    store: ReplicatedStore,
     address: String,
 }
 
 impl Member {
     /// Opens a store and serves the group's messages to it. Only the first one forms a group.
     async fn open(pki: &Pki, dir: &Path, id: u64, first: bool) -> Self {
-        let timing =
-            config::Raft { heartbeat_ms: 100, election_min_ms: 2_000, election_max_ms: 4_000 };
+        let timing = config::RaftConfig {
+            heartbeat_ms: 100,
+            election_min_ms: 2_000,
+            election_max_ms: 4_000,
+        };
         Self::open_with(pki, dir, id, first, timing).await
     }
 
-    async fn open_with(pki: &Pki, dir: &Path, id: u64, first: bool, timing: config::Raft) -> Self {
+    async fn open_with(
+        pki: &Pki,
+        dir: &Path,
+        id: u64,
+        first: bool,
+        timing: config::RaftConfig,
+    ) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
         let tls = pki.files(&Identity::Coordinator(id));
         let options =
             engine::Options { id, address: address.clone(), tls: tls.clone(), timing, form: first };
-        let store = Replicated::open(&dir.join(id.to_string()), &options).await.unwrap();
+        let store = ReplicatedStore::open(&dir.join(id.to_string()), &options).await.unwrap();
         let listener = TcpListener::bind(&address).await.unwrap();
         let service = GroupService::new(&store, &tls);
         let incoming = tls.server().unwrap().incoming(listener);
@@ -64,9 +73,9 @@ impl Member {
         NodeInfo { address: self.address.clone(), instance: self.store.instance().to_owned() }
     }
 
-    fn as_learner(&self, address: &str) -> Change {
+    fn as_learner(&self, address: &str) -> MembershipChange {
         let (address, instance) = (address.to_owned(), self.store.instance().to_owned());
-        Change::Learn { id: self.store.id(), address, instance }
+        MembershipChange::Learn { id: self.store.id(), address, instance }
     }
 
     async fn wait_for(&self, events: usize) {
@@ -117,7 +126,7 @@ fn a_group_of_one_grows_to_three_by_snapshot_and_log_and_survives_its_leader() {
             assert_eq!(member.store.state(), one.store.state());
             // A follower refuses and says who leads.
             let refused = member.store.linearizable().await.unwrap_err();
-            assert_eq!(refused, Refused::NotLeader { leader: Some((1, one.address.clone())) });
+            assert_eq!(refused, StoreRefusal::NotLeader { leader: Some((1, one.address.clone())) });
         }
         one.store.close().await.unwrap();
         // Everything acknowledged is there, and it goes on. On a busy machine the lead may move once more.
@@ -219,7 +228,8 @@ fn large(number: usize, bytes: usize) -> Cmd {
 
 #[test]
 fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
-    let (pki, dir, timing) = (Pki::new(), tempfile::tempdir().unwrap(), config::Raft::default());
+    let (pki, dir, timing) =
+        (Pki::new(), tempfile::tempdir().unwrap(), config::RaftConfig::default());
     common::process(async {
         let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
         fill(&one.store).await;
@@ -237,7 +247,8 @@ fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
             assert!(one.store.members().iter().all(|member| member.voter == (member.id == 1)));
             link.is_up.send_replace(true);
         };
-        let (voted, ()) = tokio::join!(biased; one.store.change(Change::Vote(2)), meanwhile);
+        let (voted, ()) =
+            tokio::join!(biased; one.store.change(MembershipChange::Vote(2)), meanwhile);
         voted.unwrap();
         assert!(one.store.members().iter().all(|member| member.voter));
         common::until("the same state", || (two.store.state() == one.store.state()).then_some(()))
@@ -260,7 +271,8 @@ async fn surely(members: &[&Member], command: Cmd) {
 
 #[test]
 fn a_voter_gets_a_snapshot_that_takes_longer_than_its_election_timeout() {
-    let (pki, dir, timing) = (Pki::new(), tempfile::tempdir().unwrap(), config::Raft::default());
+    let (pki, dir, timing) =
+        (Pki::new(), tempfile::tempdir().unwrap(), config::RaftConfig::default());
     common::process(async {
         let one = Member::open_with(&pki, dir.path(), 1, true, timing).await;
         fill(&one.store).await;
@@ -297,7 +309,7 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
         common::purge_everything(one.store.raft()).await;
         let purged = one.store.raft().metrics().borrow().purged.unwrap();
         // What a crash left with older builds, once the next leader had sent one more entry.
-        let (mut log, ..) = Replicated::open_files(&dir.path().join("2")).unwrap();
+        let (mut log, ..) = ReplicatedStore::open_files(&dir.path().join("2")).unwrap();
         let next = blank_ent::<TypeConfig>(1, 1, purged.index + 1);
         let last = next.log_id;
         log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
@@ -317,10 +329,10 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
         assert!(refused.message().contains("lacks log entries"), "{refused}");
 
         one.store.change(two.as_learner(&two.address)).await.unwrap();
-        one.store.change(Change::Vote(2)).await.unwrap();
+        one.store.change(MembershipChange::Vote(2)).await.unwrap();
         common::until("the same state", || (two.store.state() == one.store.state()).then_some(()))
             .await;
-        one.store.change(Change::StepAside).await.expect("it may lead again");
+        one.store.change(MembershipChange::StepAside).await.expect("it may lead again");
     });
 }
 

@@ -4,11 +4,11 @@ use std::{fs, sync::Arc};
 
 use grayfin_coordinator::{
     config, coordinators,
-    serve::{Error, Running},
+    serve::{CoordinatorHandle, Error},
 };
 use grayfin_coordinator_core::{
     Cmd,
-    state::{GroupAct, joining::CoordinatorsWish},
+    state::{GroupAction, joining::GroupChangeRequest},
 };
 use grayfin_proto::{
     certificates::Identity,
@@ -34,7 +34,7 @@ pub struct Site {
 pub struct One {
     pub id: u64,
     pub port: u16,
-    pub running: Running,
+    pub running: CoordinatorHandle,
 }
 
 impl Site {
@@ -47,10 +47,13 @@ impl Site {
         config.id = id;
         config.join = join;
         // A heartbeat must fit a machine that runs all tests at once.
-        config.raft =
-            config::Raft { heartbeat_ms: 500, election_min_ms: 2_500, election_max_ms: 5_000 };
+        config.raft = config::RaftConfig {
+            heartbeat_ms: 500,
+            election_min_ms: 2_500,
+            election_max_ms: 5_000,
+        };
         config.tls = self.pki.files(&Identity::Coordinator(id));
-        One { id, port, running: Running::start(config).await.unwrap() }
+        One { id, port, running: CoordinatorHandle::start(config).await.unwrap() }
     }
 
     /// A new one that waits to be added.
@@ -146,9 +149,9 @@ fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back(
         assert_eq!(by.len(), 3, "two wishes and a third one that found it done: {by:?}");
 
         // This hand-over was recorded and then failed. Whoever asks for it again gets it.
-        let failed = CoordinatorsWish {
+        let failed = GroupChangeRequest {
             request_id: "hand-over".to_owned(),
-            what: GroupAct::TransferLead,
+            what: GroupAction::TransferLead,
             id: one.id,
             address: String::new(),
             certificate: String::new(),

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc, time::Duration};
 
-use grayfin_coordinator::{config::Config, serve::Running};
+use grayfin_coordinator::{config::Config, serve::CoordinatorHandle};
 use grayfin_proto::{
     WIRE,
-    certificate_files::Files,
+    certificate_files::TlsFiles,
     certificates::{self, Identity},
     joining::{self, Fingerprint, JoinToken},
     v1::{
@@ -52,7 +52,7 @@ impl Site {
         Config { issuer_dir, ..configuration(&self.pki, self.dir.path(), self.port) }
     }
 
-    async fn up(&self) -> Running {
+    async fn up(&self) -> CoordinatorHandle {
         start_with(self.config()).await
     }
 
@@ -94,13 +94,13 @@ impl Site {
     }
 
     /// Keeps what a host got, as its agent would.
-    fn keep(&self, name: &str, answer: &JoinAnswer, asking: &certificates::Asking) -> Files {
+    fn keep(&self, name: &str, answer: &JoinAnswer, asking: &certificates::KeyAndCsr) -> TlsFiles {
         let file = |suffix: &str, text: &str| -> PathBuf {
             let file = self.dir.path().join(format!("{name}{suffix}"));
             fs::write(&file, text).unwrap();
             file
         };
-        Files {
+        TlsFiles {
             ca: file("-ca.pem", &answer.ca),
             cert: file(".pem", &answer.certificate),
             key: file(".key", &asking.key),
@@ -108,7 +108,7 @@ impl Site {
     }
 }
 
-fn joins(name: &str, asking: &certificates::Asking) -> HostJoins {
+fn joins(name: &str, asking: &certificates::KeyAndCsr) -> HostJoins {
     HostJoins {
         name: name.to_owned(),
         clusters: vec![CLUSTER.to_owned()],
@@ -345,7 +345,7 @@ fn where_no_certificates_are_issued_nobody_joins() {
 }
 
 /// What somebody reads who calls with these files, once he is refused.
-async fn refusal(files: &Files, address: &str) -> String {
+async fn refusal(files: &TlsFiles, address: &str) -> String {
     let status = until_told("a refusal", async || {
         let channel = files.channel(address).unwrap();
         AdmissionClient::new(channel).greet(Empty {}).await.err()
@@ -369,8 +369,11 @@ fn both_sides_say_why_a_certificate_is_not_taken() {
         let (clusters, address) = ([], site.address());
 
         let identity = of("ended");
-        let terms =
-            certificates::Terms { identity: &identity, clusters: &clusters, life: Duration::ZERO };
+        let terms = certificates::CertParams {
+            identity: &identity,
+            clusters: &clusters,
+            life: Duration::ZERO,
+        };
         let files = site.pki.issue(&terms, "ended");
         assert!(refusal(&files, &address).await.contains("it ended on "));
         site.until_told_of("ended", "its certificate ended on ").await;
@@ -378,7 +381,8 @@ fn both_sides_say_why_a_certificate_is_not_taken() {
 
         // Its own certificate is from elsewhere, and it trusts these coordinators.
         let elsewhere = Pki::new();
-        let files = Files { ca: site.pki.dir().join("ca.pem"), ..elsewhere.files(&of("foreign")) };
+        let files =
+            TlsFiles { ca: site.pki.dir().join("ca.pem"), ..elsewhere.files(&of("foreign")) };
         assert!(refusal(&files, &address).await.contains("it is from another CA"));
         site.until_told_of("foreign", "its certificate is from another CA").await;
 

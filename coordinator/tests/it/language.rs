@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use grayfin_coordinator::raft::sha256_hex;
 use grayfin_coordinator_core::apply;
-use grayfin_types::{Code, events::Event, why::HasReasons};
+use grayfin_types::{Code, events::Event, reason::HasReasons};
 use serde_json::Value;
 
 use crate::{

@@ -6,9 +6,9 @@ use std::{
     sync::{Arc, Mutex, atomic::Ordering},
 };
 
-use grayfin_coordinator::{config::Config, serve::Running, ways::Fragment};
+use grayfin_coordinator::{config::Config, notifiers::RawNotifyConfig, serve::CoordinatorHandle};
 use grayfin_language::Language;
-use grayfin_types::notices::{Notice, Occasion};
+use grayfin_types::notices::{Notice, NoticeKind};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpListener,
@@ -57,7 +57,7 @@ async fn listen(listener: TcpListener, posted: Posted, answers: [(&str, &str); 2
 }
 
 fn with(lab: &Lab, notify: &str) -> Config {
-    let fragment: Fragment = toml::from_str(notify).unwrap();
+    let fragment: RawNotifyConfig = toml::from_str(notify).unwrap();
     let notify = Some(fragment.check(Path::new("/")).unwrap());
     Config { notify, ..configuration(&lab.pki, lab.dir.path(), lab.port) }
 }
@@ -77,7 +77,7 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
         let rollout = lab.begin("wish").await;
         until("the end to be told", || (!heard(&file).is_empty()).then_some(())).await;
         let [ended] = &heard(&file)[..] else { panic!("{:?}", heard(&file)) };
-        assert_eq!(ended.event, Occasion::Ended);
+        assert_eq!(ended.event, NoticeKind::Ended);
         assert_eq!(ended.rollout.as_ref().map(ToString::to_string), Some(rollout));
         assert!(ended.text.contains("is done"), "{}", ended.text);
         let shared = running.shared();
@@ -92,8 +92,8 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
         // Something else that is told shows that there was time for it.
         let tried = grayfin(&lab, &["notify", "test"]).await.expect(0);
         assert!(tried.out.contains("command sh: told"), "{}", tried.out);
-        let events: Vec<Occasion> = heard(&file).iter().map(|notice| notice.event).collect();
-        assert_eq!(events, [Occasion::Ended, Occasion::Test]);
+        let events: Vec<NoticeKind> = heard(&file).iter().map(|notice| notice.event).collect();
+        assert_eq!(events, [NoticeKind::Ended, NoticeKind::Test]);
         running.stop().await.unwrap();
     });
 }
@@ -142,11 +142,11 @@ fn a_webhook_that_fails_is_named_and_its_secrets_are_told_to_nobody() {
         for (first, body) in all {
             assert_eq!(first, "POST /hook?key=s3cret HTTP/1.1");
             let notice: Notice = serde_json::from_str(&body).unwrap();
-            assert_eq!(notice.event, Occasion::Test);
+            assert_eq!(notice.event, NoticeKind::Test);
         }
         running.stop().await.unwrap();
 
-        let running: Running = lab.up().await.0;
+        let running: CoordinatorHandle = lab.up().await.0;
         let nobody = grayfin(&lab, &["notify", "test"]).await.expect(1);
         assert!(nobody.out.contains("coordinator.toml has no `[notify]`"), "{}", nobody.out);
         running.stop().await.unwrap();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use grayfin_coordinator::{
-    config::{Config, Limits},
+    config::{Config, PackageLimits},
     raft::sha256_hex,
 };
 use grayfin_proto::{
@@ -21,7 +21,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Generation,
-    packages::{Arrival, PackageArrival, PackageLine},
+    packages::{PackageLine, PackageTransfer, TransferState},
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -168,7 +168,7 @@ fn what_leads_elsewhere_is_too_large_or_has_no_room_is_refused_before_it_is_sent
     let package = package(b"12345");
     common::process(async {
         let mut config: Config = configuration(&pki, dir.path(), port);
-        config.packages = Limits { package_bytes_max: 100, ..Limits::default() };
+        config.packages = PackageLimits { package_bytes_max: 100, ..PackageLimits::default() };
         let running = start_with(config).await;
         let mut ann = operator(&pki, port);
         for bad in ["../x.zip", "/etc/passwd", "p.zip", "", "DolphinDB_Linux64_V2.00.1.zip/../x"] {
@@ -219,9 +219,9 @@ fn a_host_agent_hears_of_packages_and_is_heard() {
         let (cluster, known) = (wanted[0].cluster.as_str(), wanted[0].package.clone());
         assert_eq!((cluster, known, wanted[0].needed), (CLUSTER, Some(package.clone()), true));
 
-        let arrival = Arrival::Coming { bytes: 7 };
+        let arrival = TransferState::Coming { bytes: 7 };
         let cluster = CLUSTER.parse().unwrap();
-        let one = PackageArrival { cluster, file: FILE.to_owned(), arrival: arrival.clone() };
+        let one = PackageTransfer { cluster, file: FILE.to_owned(), arrival: arrival.clone() };
         say.send(documents::wrap(&vec![one])).await.unwrap();
         until_told("it to be shown", async || {
             let answer = ann.clone().list(Empty {}).await.unwrap();
@@ -236,7 +236,7 @@ fn a_host_agent_hears_of_packages_and_is_heard() {
         until_told("it to be forgotten", async || {
             let answer = ann.clone().list(Empty {}).await.unwrap();
             let lines: Vec<PackageLine> = read(answer.get_ref());
-            lines[0].hosts.iter().all(|copy| copy.arrival == Arrival::Unknown).then_some(())
+            lines[0].hosts.iter().all(|copy| copy.arrival == TransferState::Unknown).then_some(())
         })
         .await;
         running.stop().await.unwrap();

@@ -7,11 +7,11 @@ use std::{
     sync::Arc,
 };
 
-use grayfin_coordinator::serve::Running;
+use grayfin_coordinator::serve::CoordinatorHandle;
 use grayfin_coordinator_core::{
     Cmd,
     gates::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
-    state::proofs::{TrialFact, TrialSeen},
+    state::proofs::{TrialFact, TrialObservation},
 };
 use grayfin_proto::{
     certificates::Identity,
@@ -19,9 +19,9 @@ use grayfin_proto::{
     v1::{CampaignStart, fleet_client::FleetClient},
 };
 use grayfin_types::{
-    fleet::{FleetRequest, Terms},
-    plan::{CanarySpec, PlanAnswer},
-    proofs::{EvidenceKind, Uses},
+    fleet::{FleetRequest, RolloutOptions},
+    plan::{CanarySpec, PlanResponse},
+    proofs::{EvidenceKind, FeaturesInUse},
     rollout::RolloutState,
 };
 use serde_json::Value;
@@ -64,7 +64,7 @@ async fn typed(lab: &Lab, args: &[&str], answers: &str) -> String {
 }
 
 /// Waits until the one rollout of a cluster is in a state. A busy machine may take minutes for that, but not for a step.
-async fn until_state(running: &Running, cluster: &str, wanted: RolloutState) {
+async fn until_state(running: &CoordinatorHandle, cluster: &str, wanted: RolloutState) {
     let now = || {
         let state = running.shared().store.state();
         let rollout = state.rollouts.values().find(|it| it.cluster.as_str() == cluster)?;
@@ -106,8 +106,8 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         until_state(&running, "test", RolloutState::Paused).await;
 
         // An hour passes, and a day later.
-        let seen = |fact| Cmd::Trial(TrialSeen { rollout: id.parse().unwrap(), fact });
-        let uses = Some(Uses::default());
+        let seen = |fact| Cmd::Trial(TrialObservation { rollout: id.parse().unwrap(), fact });
+        let uses = Some(FeaturesInUse::default());
         store.propose(seen(TrialFact::SideBySide { ms: SIDE_BY_SIDE_MS, uses })).await.unwrap();
         grayfin(&lab, &["rollout", "resume", &id]).await.expect(0);
         until_state(&running, "test", RolloutState::Succeeded).await;
@@ -124,7 +124,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         let operator = lab.pki.files(&Identity::Operator("ann".to_owned()));
         let address = format!("127.0.0.1:{}", lab.port);
         let mut fleet = FleetClient::new(operator.channel(&address).unwrap());
-        let terms = Terms { canary: CanarySpec::Off, ..Terms::default() };
+        let terms = RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() };
         let request = FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms };
         let wish = CampaignStart {
             request_id: "campaign".to_owned(),
@@ -149,7 +149,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
             lab.world.change(&host, |machine| machine.version = BEFORE.parse().unwrap());
         }
         let plan = ["plan", "trade", "--to", NEW, "--json"];
-        let answer: PlanAnswer = grayfin(&lab, &plan).await.expect(0).document();
+        let answer: PlanResponse = grayfin(&lab, &plan).await.expect(0).document();
         let evidence = answer.plan.unwrap().compatibility.evidence.unwrap();
         assert_eq!((evidence.kind, evidence.first), (EvidenceKind::Site, false));
         running.stop().await.unwrap();

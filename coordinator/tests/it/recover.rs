@@ -3,12 +3,12 @@
 use std::{mem::MaybeUninit, path::Path};
 
 use grayfin_coordinator::raft::{
-    Replicated, Store,
-    recover::{self, Stopped},
+    ReplicatedStore, Store,
+    recover::{self, OfflineStore},
 };
 use grayfin_coordinator_core::{
     Response, State,
-    state::{GroupAct, commands::Action},
+    state::{GroupAction, commands::ControlAction},
 };
 use grayfin_proto::{certificates::Identity, recovery_act};
 use grayfin_types::{Incarnation, Seq, lost_state::RecoveryAct, rollout::RolloutState};
@@ -16,7 +16,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
 use crate::common::{self, Pki};
 
-async fn fill(store: &Replicated) {
+async fn fill(store: &ReplicatedStore) {
     let group = "g".to_owned();
     let found = grayfin_coordinator_core::Cmd::Found { group, incarnation: Incarnation(1) };
     store.propose(found).await.unwrap();
@@ -28,8 +28,8 @@ async fn fill(store: &Replicated) {
 }
 
 /// What the command line does, without its questions.
-fn go_on_alone(pki: &Pki, dir: &Path, act: GroupAct) -> RecoveryAct {
-    let stopped = Stopped::open(dir).unwrap();
+fn go_on_alone(pki: &Pki, dir: &Path, act: GroupAction) -> RecoveryAct {
+    let stopped = OfflineStore::open(dir).unwrap();
     let act_word = act.to_string();
     let recovery_act = RecoveryAct {
         group: stopped.group(),
@@ -79,7 +79,7 @@ fn a_backup_of_a_running_coordinator_is_put_back_elsewhere_and_goes_on() {
     });
     recover::restore(&file, &new).unwrap();
     assert!(recover::restore(&file, &new).is_err(), "nothing is overwritten");
-    let recovery_act = go_on_alone(&pki, &new, GroupAct::Restore);
+    let recovery_act = go_on_alone(&pki, &new, GroupAction::Restore);
     common::process(async {
         let store = pki.open_store(&new).await;
         check(&before, &store.state(), &recovery_act);
@@ -87,7 +87,7 @@ fn a_backup_of_a_running_coordinator_is_put_back_elsewhere_and_goes_on() {
         let events = store.events_from(&rollout, Seq(1), usize::MAX).unwrap();
         assert_eq!(events.last().unwrap().seq, store.state().rollouts[&rollout].last_seq);
         // It comes to its end, also for an operator who asks for that.
-        let abort = common::control("end", &rollout, Action::Abort);
+        let abort = common::control("end", &rollout, ControlAction::Abort);
         assert_eq!(store.propose(abort).await.unwrap(), Response::Done);
         store.close().await.unwrap();
         // And once more from its own log.
@@ -138,7 +138,7 @@ fn the_one_that_is_left_goes_on_alone_and_knows_whom_it_left() {
         drop(tokio::time::timeout(std::time::Duration::from_secs(1), change).await);
         store.state()
     });
-    let recovery_act = go_on_alone(&pki, dir.path(), GroupAct::ForceRecover);
+    let recovery_act = go_on_alone(&pki, dir.path(), GroupAction::ForceRecover);
     common::process(async {
         // It had joined the others once, and its configuration still says so.
         let store = pki.open_store_as(dir.path(), false).await;

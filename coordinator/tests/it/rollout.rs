@@ -2,11 +2,11 @@
 
 use std::{cell::RefCell, sync::Arc};
 
-use grayfin_coordinator::{config::Config, serve::Running};
+use grayfin_coordinator::{config::Config, serve::CoordinatorHandle};
 use grayfin_proto::v1::{Empty, RolloutName, WatchRequest};
 use grayfin_types::{
-    events::{Body, Event},
-    plan::PlanAnswer,
+    events::{Event, EventBody},
+    plan::PlanResponse,
     rollout::{HostLine, RolloutState, RolloutStatus},
 };
 use tokio::task::JoinSet;
@@ -82,7 +82,7 @@ pub fn check_gapless(events: &[Event], from: u64) {
 
 pub fn is_final(events: &[Event]) -> Option<RolloutState> {
     match events.last()?.body {
-        Body::State { state } if state.is_final() => Some(state),
+        EventBody::State { state } if state.is_final() => Some(state),
         _ => None,
     }
 }
@@ -104,11 +104,11 @@ impl Lab {
         Self { pki, port, dir: tempfile::tempdir().unwrap(), world, fakes }
     }
 
-    pub async fn up(&self) -> (Running, JoinSet<()>) {
+    pub async fn up(&self) -> (CoordinatorHandle, JoinSet<()>) {
         self.up_with(configuration(&self.pki, self.dir.path(), self.port)).await
     }
 
-    pub async fn up_with(&self, config: Config) -> (Running, JoinSet<()>) {
+    pub async fn up_with(&self, config: Config) -> (CoordinatorHandle, JoinSet<()>) {
         let running = start_with(config).await;
         let fakes = play(&self.fakes);
         common::until_told("all host agents to be connected", async || {
@@ -121,7 +121,7 @@ impl Lab {
         (running, fakes)
     }
 
-    async fn plan(&self) -> PlanAnswer {
+    async fn plan(&self) -> PlanResponse {
         let request = grayfin_proto::documents::wrap(&plan_request());
         read(operator(&self.pki, self.port).plan(request).await.unwrap().get_ref())
     }
@@ -129,7 +129,7 @@ impl Lab {
     pub async fn begin(&self, request_id: &str) -> String {
         let answer = operator(&self.pki, self.port).start(wish(request_id)).await.unwrap();
         let answer = answer.into_inner();
-        let plan: PlanAnswer = read(answer.answer.as_ref().unwrap());
+        let plan: PlanResponse = read(answer.answer.as_ref().unwrap());
         assert!(plan.ready, "{:#?}", plan.findings);
         assert!(!answer.rollout.is_empty());
         answer.rollout
@@ -207,16 +207,16 @@ fn check_order(events: &[Event]) -> u32 {
     let mut goes = 0;
     for event in events {
         match &event.body {
-            Body::TokenAllotted { .. } => promised = 0,
-            Body::Promised { .. } => promised += 1,
-            Body::Granted { host, token, .. } => {
+            EventBody::TokenAllotted { .. } => promised = 0,
+            EventBody::Promised { .. } => promised += 1,
+            EventBody::Granted { host, token, .. } => {
                 assert_eq!((held.replace((host, token)), promised), (None, HOSTS.len() - 1));
             }
-            Body::Go { host, token, allowed, .. } => {
+            EventBody::Go { host, token, allowed, .. } => {
                 assert_eq!(held, Some((host, token)));
                 goes += u32::from(*allowed);
             }
-            Body::Released { host, token } => assert_eq!(held.take(), Some((host, token))),
+            EventBody::Released { host, token } => assert_eq!(held.take(), Some((host, token))),
             _ => {}
         }
     }
@@ -226,7 +226,10 @@ fn check_order(events: &[Event]) -> u32 {
 
 /// Tells whether an event is more than a new beginning or a wait.
 fn happened(event: &Event) -> bool {
-    !matches!(event.body, Body::Lease { .. } | Body::Waiting { .. } | Body::Gates { .. })
+    !matches!(
+        event.body,
+        EventBody::Lease { .. } | EventBody::Waiting { .. } | EventBody::Gates { .. }
+    )
 }
 
 #[test]
@@ -273,11 +276,11 @@ fn held_ms() -> u64 {
         let events = follow(&lab, &rollout, |_| false).await;
         assert_eq!(is_final(&events), Some(RolloutState::Succeeded));
         lab.check_upgraded();
-        let at = |find: fn(&Body) -> bool| {
+        let at = |find: fn(&EventBody) -> bool| {
             events.iter().filter(|e| find(&e.body)).map(|e| e.at_ms).collect::<Vec<_>>()
         };
-        let granted = at(|b| matches!(b, Body::TokenAllotted { .. }));
-        let released = at(|b| matches!(b, Body::Released { .. }));
+        let granted = at(|b| matches!(b, EventBody::TokenAllotted { .. }));
+        let released = at(|b| matches!(b, EventBody::Released { .. }));
         granted.iter().zip(&released).map(|(a, b)| b - a).sum()
     })
 }

@@ -9,12 +9,12 @@ use std::{
 use grayfin_coordinator::config::{self, Config};
 use grayfin_proto::{
     certificates::Identity,
-    running,
+    failpoint,
     v1::{Empty, RolloutName, WatchRequest},
 };
 use grayfin_types::{
     Generation,
-    events::{Body, Event},
+    events::{Event, EventBody},
     plan::Policy,
     rollout::{RolloutState, RolloutStatus},
 };
@@ -82,7 +82,7 @@ stage_watch_ms = 100
         let child = Command::new(env!("CARGO_BIN_EXE_grayfin"))
             .args(["serve", "--config"])
             .arg(config)
-            .env(running::VARIABLE, places)
+            .env(failpoint::VARIABLE, places)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(open)
@@ -163,13 +163,13 @@ fn it_survives_kill_9_in_a_rollout_and_ends_cleanly_on_sigterm() {
                 let event: Event = read(&document);
                 assert_eq!(event.seq.0, next, "each event once, in order");
                 next += 1;
-                if matches!(event.body, Body::Go { .. }) && !killed {
+                if matches!(event.body, EventBody::Go { .. }) && !killed {
                     killed = true;
                     process.child.kill().unwrap();
                     process.ended().await;
                     process = site.serve(&config);
                 }
-                if let Body::State { state } = event.body
+                if let EventBody::State { state } = event.body
                     && state.is_final()
                 {
                     break 'watch state;
@@ -267,7 +267,7 @@ fn the_shipped_configuration_lists_every_key_with_its_default() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config/coordinator.toml");
     let shipped = Config::read(&file).unwrap();
     assert_eq!(shipped.policy, Policy::default());
-    assert_eq!(shipped.raft, config::Raft::default());
+    assert_eq!(shipped.raft, config::RaftConfig::default());
     assert_eq!(shipped.look_interval, std::time::Duration::from_secs(5));
     let text = fs::read_to_string(&file).unwrap();
     let listed: toml::Table = text.parse().unwrap();

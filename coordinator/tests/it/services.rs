@@ -3,21 +3,21 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use grayfin_coordinator::{
+    context::CoordinatorContext,
     coordinators::service::GroupService,
-    serve::{self, Running},
-    shared::Shared,
+    serve::{self, CoordinatorHandle},
 };
 use grayfin_coordinator_core::{
     Cmd,
-    state::commands::{Action, Enrol},
+    state::commands::{ControlAction, Enrol},
 };
 use grayfin_proto::{
     certificates::Identity,
     documents,
-    looks::Told,
+    facts_delta::SentFacts,
     v1::{
-        self, ControlAction, ControlRequest, Empty, FetchPackageRequest, HostName, RolloutName,
-        WatchRequest, admission_client::AdmissionClient, from_host::Message,
+        self, ControlRequest, Empty, FetchPackageRequest, HostName, RolloutName, WatchRequest,
+        admission_client::AdmissionClient, from_host::Message,
         host_agent_link_client::HostAgentLinkClient, operator_client::OperatorClient,
     },
 };
@@ -25,7 +25,7 @@ use grayfin_types::{
     Generation, RolloutId, Token,
     events::Event,
     host::HostFacts,
-    plan::{PlanAnswer, PlanRequest},
+    plan::{PlanRequest, PlanResponse},
     rollout::{HostLine, LockStatus, RolloutState, RolloutStatus},
 };
 use tokio::task::JoinSet;
@@ -57,7 +57,7 @@ impl Setup {
         }
     }
 
-    async fn up(&self) -> Running {
+    async fn up(&self) -> CoordinatorHandle {
         start(&self.pki, self.dir.path(), self.port).await
     }
 
@@ -154,7 +154,7 @@ fn a_look_that_finds_the_same_is_told_in_short_and_kept_in_full() {
         let mut written = HostFacts { look: 3, asked_ms: Some(7), ..first.clone() };
         written.volumes[0].free_bytes -= 1;
         let other = |look| HostFacts { look, boot_id: "another".to_owned(), ..written.clone() };
-        let (mut told, mut told_older) = (Told::after(&welcome), Told::default());
+        let (mut told, mut told_older) = (SentFacts::after(&welcome), SentFacts::default());
         // The look that began second ends third.
         for (facts, is_short, kept) in [
             (first.clone(), false, first.clone()),
@@ -265,7 +265,7 @@ fn a_coordinator_that_does_not_lead_says_nothing_of_a_host_that_is_to_be_removed
         let (group, tls) = (GroupService::new(&store, &config.tls), config.tls.server().unwrap());
         let listener = tokio::net::TcpListener::bind(config.listen).await.unwrap();
         // Nobody drives it.
-        let shared = Shared::new(config, Arc::new(store));
+        let shared = CoordinatorContext::new(config, Arc::new(store));
         shared.store.propose(common::enrol("db1")).await.unwrap();
         let pages = grayfin_coordinator::web::WebService::new(&shared, None);
         tokio::spawn(serve::serve_calls(shared, group, pages, tls, listener));
@@ -285,12 +285,12 @@ fn a_host_that_was_declared_dead_is_not_awaited_by_a_new_leader() {
         let running = setup.up().await;
         let store = &running.shared().store;
         store.propose(common::enrol("db1")).await.unwrap();
-        let dead = Action::AttestPoweredOff { host: host("db1"), token: Token(0) };
+        let dead = ControlAction::AttestPoweredOff { host: host("db1"), token: Token(0) };
         let first = common::control("wish", &common::rollout_id("none"), dead);
         store.propose(first).await.unwrap();
         let again = ControlRequest {
             request_id: "wish".to_owned(),
-            action: ControlAction::AttestPoweredOff.into(),
+            action: v1::ControlAction::AttestPoweredOff.into(),
             reason: "because".to_owned(),
             host: "db1".to_owned(),
             ..ControlRequest::default()
@@ -370,7 +370,7 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
         let mut client = operator(&setup.pki, setup.port);
         // Nothing is known of the cluster: a plan is no error, but nothing is ready.
         let request = documents::wrap(&plan_request());
-        let answer: PlanAnswer = read(client.plan(request).await.unwrap().get_ref());
+        let answer: PlanResponse = read(client.plan(request).await.unwrap().get_ref());
         assert!(!answer.ready && answer.plan.is_none());
         let answer = client.start(wish("w")).await.unwrap().into_inner();
         assert_eq!(answer.rollout, "");
@@ -388,18 +388,19 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
             store.propose(common::enrol(name)).await.unwrap();
         }
         store.propose(common::start("one")).await.unwrap();
-        let control = |id: &str, action: ControlAction| ControlRequest {
+        let control = |id: &str, action: v1::ControlAction| ControlRequest {
             request_id: id.to_owned(),
             rollout: "r-o".to_owned(),
             action: i32::from(action),
             reason: "because".to_owned(),
             ..ControlRequest::default()
         };
-        let refused = client.control(control("1", ControlAction::Unspecified)).await.unwrap_err();
+        let refused =
+            client.control(control("1", v1::ControlAction::Unspecified)).await.unwrap_err();
         assert_eq!(code_of(&refused), "GF0703");
         // A rollout may be named by its beginning; the same request is answered alike.
         for _ in 0..2 {
-            let done = client.control(control("2", ControlAction::Abort)).await.unwrap();
+            let done = client.control(control("2", v1::ControlAction::Abort)).await.unwrap();
             assert!(done.get_ref().accepted, "{done:?}");
         }
         let id = RolloutName { id: "r-one".to_owned(), cluster: String::new() };
@@ -408,10 +409,11 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
             (status.state == RolloutState::Aborted).then_some(())
         })
         .await;
-        let after = client.control(control("3", ControlAction::Pause)).await.unwrap().into_inner();
+        let after =
+            client.control(control("3", v1::ControlAction::Pause)).await.unwrap().into_inner();
         assert!(!after.accepted && !after.code.is_empty(), "{after:?}");
         let rollout = RolloutId::new("r-one").unwrap();
-        let command = common::control("4", &rollout, Action::Resume);
+        let command = common::control("4", &rollout, ControlAction::Resume);
         store.propose(command).await.unwrap();
     });
 }
@@ -430,7 +432,7 @@ fn what_an_operator_did_is_recorded_with_the_certificates_serial_number() {
         let abort = ControlRequest {
             request_id: "abort".to_owned(),
             rollout: "r-one".to_owned(),
-            action: ControlAction::Abort.into(),
+            action: v1::ControlAction::Abort.into(),
             reason: "because".to_owned(),
             ..ControlRequest::default()
         };
@@ -458,7 +460,7 @@ fn a_host_agent_fetches_a_package_and_only_that() {
     common::process(async {
         let mut config = configuration(&setup.pki, setup.dir.path(), setup.port);
         config.package_dir = Some(packages.path().join("."));
-        let _running = Running::start(config).await.unwrap();
+        let _running = CoordinatorHandle::start(config).await.unwrap();
         let identity = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
         let channel = setup.pki.files(&identity).channel(&format!("127.0.0.1:{}", setup.port));
         let mut client = HostAgentLinkClient::new(channel.unwrap());
@@ -497,14 +499,14 @@ fn everything_is_checked_before_a_port_is_bound() {
     common::process(async {
         let mut config = configuration(&setup.pki, setup.dir.path(), setup.port);
         config.tls = setup.pki.files(&Identity::Coordinator(2));
-        let error = Running::start(config).await.unwrap_err().to_string();
+        let error = CoordinatorHandle::start(config).await.unwrap_err().to_string();
         assert!(error.contains("GF0103"), "{error}");
 
         let config = configuration(&setup.pki, setup.dir.path(), setup.port);
-        let running = Running::start(config.clone()).await.unwrap();
+        let running = CoordinatorHandle::start(config.clone()).await.unwrap();
         let other =
             grayfin_coordinator::config::Config { listen: ([127, 0, 0, 1], 0).into(), ..config };
-        let error = Running::start(other).await.unwrap_err();
+        let error = CoordinatorHandle::start(other).await.unwrap_err();
         let text = format!("{error:?}");
         assert!(text.contains("Busy"), "{text}");
         running.stop().await.unwrap();
@@ -522,7 +524,7 @@ fn a_package_folder_that_did_not_come_back_with_the_configuration_is_made() {
     common::process(async {
         let mut config = configuration(&setup.pki, setup.dir.path(), setup.port);
         config.package_dir = Some(packages.clone());
-        let running = Running::start(config).await.unwrap();
+        let running = CoordinatorHandle::start(config).await.unwrap();
         assert!(packages.is_dir());
         running.stop().await.unwrap();
     });
@@ -543,7 +545,10 @@ fn a_store_that_fails_ends_the_coordinator() {
         raw.busy_timeout(DEADLINE).unwrap();
         raw.execute("DROP TABLE log", []).unwrap();
         let refused = running.shared().store.propose(common::enrol("db1")).await.unwrap_err();
-        assert!(matches!(refused, grayfin_coordinator::raft::Refused::Stopped(_)), "{refused}");
+        assert!(
+            matches!(refused, grayfin_coordinator::raft::StoreRefusal::Stopped(_)),
+            "{refused}"
+        );
         let end = tokio::time::timeout(DEADLINE, running.failed()).await.unwrap();
         assert!(matches!(end, serve::Error::Fatal(_)), "{end}");
     });

@@ -10,9 +10,9 @@ use std::{
 };
 
 use grayfin_proto::{
-    calling::Caller,
-    certificate_files::Files,
+    certificate_files::TlsFiles,
     certificates::Identity,
+    client::Connector,
     command_line::TOKEN,
     v1::{Empty, admission_client::AdmissionClient},
 };
@@ -162,9 +162,9 @@ fn a_command_that_runs_keeps_its_access_and_setup_gives_back_one_that_was_lost()
         until("it to lead", || site.coordinators()).await;
         let access = site.dir().join("access");
         let cert = access.join("operator.pem");
-        let files = Files { ca: access.join("ca.pem"), key: access.join("operator.key"), cert };
+        let files = TlsFiles { ca: access.join("ca.pem"), key: access.join("operator.key"), cert };
         let caller = files.caller().unwrap();
-        let greet = async |caller: &Caller| {
+        let greet = async |caller: &Connector| {
             let channel = caller.channel_without(&site.address, Arc::default()).unwrap();
             AdmissionClient::new(channel).greet(Empty {}).await
         };

@@ -3,11 +3,11 @@
 use std::{fmt::Debug, fs, ops::RangeBounds, path::Path};
 
 use grayfin_coordinator::raft::{
-    EngineError, Entry, Error, FILE_NAME, LogId, LogStore, Machine, Replicated, Store, TypeConfig,
-    recover,
+    EngineError, Entry, Error, FILE_NAME, LogId, LogStore, ReplicatedStore, StateMachine, Store,
+    TypeConfig, recover,
 };
-use grayfin_coordinator_core::{Cmd, Response, state::commands::Action};
-use grayfin_types::{Incarnation, RolloutId, Seq, Token, events::Body};
+use grayfin_coordinator_core::{Cmd, Response, state::commands::ControlAction};
+use grayfin_types::{Incarnation, RolloutId, Seq, Token, events::EventBody};
 use openraft::{
     LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageIOError, Vote,
     storage::{LogFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
@@ -89,11 +89,11 @@ impl RaftLogStorage<TypeConfig> for WithoutHoles {
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, WithoutHoles, Machine, tempfile::TempDir> for Builder {
-    async fn build(&self) -> Result<(tempfile::TempDir, WithoutHoles, Machine), EngineError> {
+impl StoreBuilder<TypeConfig, WithoutHoles, StateMachine, tempfile::TempDir> for Builder {
+    async fn build(&self) -> Result<(tempfile::TempDir, WithoutHoles, StateMachine), EngineError> {
         let dir = tempfile::tempdir().map_err(|e| StorageIOError::write(&e))?;
         let (log, machine, _) =
-            Replicated::open_files(dir.path()).map_err(|e| StorageIOError::write(&e))?;
+            ReplicatedStore::open_files(dir.path()).map_err(|e| StorageIOError::write(&e))?;
         Ok((dir, WithoutHoles(log), machine))
     }
 }
@@ -106,7 +106,7 @@ fn the_storage_passes_the_engines_own_suite() {
 #[test]
 fn a_log_with_a_hole_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut log, _, _) = Replicated::open_files(dir.path()).unwrap();
+    let (mut log, _, _) = ReplicatedStore::open_files(dir.path()).unwrap();
     common::process(async {
         let entries = |indices: [u64; 2]| indices.map(|i| blank_ent::<TypeConfig>(1, 1, i));
         // What the leader sends to a voter whose folder was wiped: the middle of the log.
@@ -135,7 +135,7 @@ async fn fill(pki: &Pki, dir: &Path, times: u64) -> RolloutId {
         panic!("the rollout was not started");
     };
     for n in 0..times {
-        let action = if n % 2 == 0 { Action::Pause } else { Action::Resume };
+        let action = if n % 2 == 0 { ControlAction::Pause } else { ControlAction::Resume };
         store.propose(control(&format!("act-{n}"), &rollout, action)).await.unwrap();
     }
     // It ends without `close`: nothing is flushed that was not durable before.
@@ -160,7 +160,7 @@ async fn check_all_there(pki: &Pki, dir: &Path, rollout: RolloutId) {
     let events = store.events_from(&rollout, Seq(0), usize::MAX).unwrap();
     let seqs: Vec<u64> = events.iter().map(|e| e.seq.0).collect();
     assert_eq!(seqs, (1..=last.0).collect::<Vec<_>>());
-    let acts = events.iter().filter(|e| matches!(e.body, Body::Operator { .. })).count();
+    let acts = events.iter().filter(|e| matches!(e.body, EventBody::Operator { .. })).count();
     assert_eq!(acts, 21);
 
     // The same wish again starts nothing new, also after the restart.
@@ -214,7 +214,7 @@ fn a_snapshot_and_a_purged_log_keep_everything() {
 #[test]
 fn an_older_snapshot_never_takes_the_place_of_a_newer_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (_log, mut machine, _) = Replicated::open_files(dir.path()).unwrap();
+    let (_log, mut machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
     common::process(async {
         machine.apply([blank_ent::<TypeConfig>(1, 1, 0)]).await.unwrap();
         let mut slow = machine.get_snapshot_builder().await;
@@ -230,7 +230,7 @@ fn an_older_snapshot_never_takes_the_place_of_a_newer_one() {
 /// Returns a snapshot of entries 0 to 9.
 async fn a_snapshot() -> openraft::Snapshot<TypeConfig> {
     let dir = tempfile::tempdir().unwrap();
-    let (_log, mut machine, _) = Replicated::open_files(dir.path()).unwrap();
+    let (_log, mut machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
     machine.apply((0..10).map(|index| blank_ent::<TypeConfig>(1, 1, index))).await.unwrap();
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap()
 }
@@ -239,7 +239,7 @@ async fn a_snapshot() -> openraft::Snapshot<TypeConfig> {
 fn the_log_is_not_purged_before_the_snapshot_that_replaces_it_is_installed() {
     for is_intact in [true, false] {
         let dir = tempfile::tempdir().unwrap();
-        let (mut log, mut machine, _) = Replicated::open_files(dir.path()).unwrap();
+        let (mut log, mut machine, _) = ReplicatedStore::open_files(dir.path()).unwrap();
         common::process(async {
             let mut snapshot = a_snapshot().await;
             let (upto, mut reader) = (snapshot.meta.last_log_id, log.clone());
@@ -251,7 +251,7 @@ fn the_log_is_not_purged_before_the_snapshot_that_replaces_it_is_installed() {
             let installing = async {
                 reader.save_vote(&Vote::new(1, 1)).await.unwrap();
                 let crashed = copied(dir.path());
-                let (mut after, ..) = Replicated::open_files(crashed.path()).unwrap();
+                let (mut after, ..) = ReplicatedStore::open_files(crashed.path()).unwrap();
                 assert_eq!(after.try_get_log_entries(..).await.unwrap().len(), 1);
                 machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await
             };
@@ -278,7 +278,7 @@ async fn beside_a_slow_disk<T>(
 async fn no_write_holds_up_a_worker_of_the_runtime() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, snapshot) = (dir.path(), a_snapshot().await);
-    let (mut log, mut machine, _) = Replicated::open_files(dir).unwrap();
+    let (mut log, mut machine, _) = ReplicatedStore::open_files(dir).unwrap();
     let entries = [0, 1].map(|index| blank_ent::<TypeConfig>(1, 1, index));
     let [first, second] = [entries[0].log_id, entries[1].log_id];
     beside_a_slow_disk(dir, log.save_vote(&Vote::new(1, 1))).await;
@@ -300,7 +300,7 @@ fn damage(change: impl FnOnce(&Connection)) -> Error {
     let raw = Connection::open(dir.path().join(FILE_NAME)).unwrap();
     change(&raw);
     drop(raw);
-    Replicated::open_files(dir.path()).map(drop).unwrap_err()
+    ReplicatedStore::open_files(dir.path()).map(drop).unwrap_err()
 }
 
 fn execute(sql: &'static str) -> impl FnOnce(&Connection) {
@@ -339,7 +339,7 @@ fn a_torn_tail_is_healed_and_a_damaged_page_is_not() {
     let mut bytes = fs::read(&wal).unwrap_or_default();
     bytes.extend_from_slice(&[0x5a; 3_000]);
     fs::write(&wal, bytes).unwrap();
-    drop(Replicated::open_files(dir.path()).unwrap());
+    drop(ReplicatedStore::open_files(dir.path()).unwrap());
 
     // The same file with a page overwritten.
     let file = dir.path().join(FILE_NAME);
@@ -350,7 +350,7 @@ fn a_torn_tail_is_healed_and_a_damaged_page_is_not() {
     assert!(bytes.len() > 3 * 4096);
     bytes[2 * 4096..3 * 4096].fill(0xa5);
     fs::write(&file, bytes).unwrap();
-    let error = Replicated::open_files(dir.path()).map(drop).unwrap_err();
+    let error = ReplicatedStore::open_files(dir.path()).map(drop).unwrap_err();
     assert!(error.to_string().contains("GF0707"), "{error}");
 }
 
@@ -371,7 +371,7 @@ fn a_store_of_an_older_build_is_taken_over_if_that_one_ended_cleanly() {
     let rollout = filled(&pki, dir.path(), 21);
     let form = written_in_form(dir.path(), -1);
     // Only who decided something knows what came of it.
-    let error = Replicated::open_files(dir.path()).map(drop).unwrap_err();
+    let error = ReplicatedStore::open_files(dir.path()).map(drop).unwrap_err();
     assert!(matches!(error, Error::Unfinished { .. }), "{error:?}");
     assert!(error.to_string().contains("start it again, end it with SIGTERM"), "{error}");
     // A backup, or a recovery by force, begins a new log with what is there.
@@ -394,7 +394,7 @@ fn a_store_of_a_newer_build_is_left_alone() {
     filled(&pki, dir.path(), 5);
     written_in_form(dir.path(), 1);
     let bytes = fs::read(dir.path().join(FILE_NAME)).unwrap();
-    let error = Replicated::open_files(dir.path()).map(drop).unwrap_err();
+    let error = ReplicatedStore::open_files(dir.path()).map(drop).unwrap_err();
     assert!(error.to_string().contains("start the newer `grayfin` again"), "{error}");
     assert_eq!(fs::read(dir.path().join(FILE_NAME)).unwrap(), bytes);
 }
@@ -446,7 +446,7 @@ fn a_flipped_bit_in_the_write_ahead_log_never_takes_entries_away_silently() {
         copied(dir.path())
     });
     let state = |dir: &Path| {
-        let (mut log, _, _) = Replicated::open_files(dir)?;
+        let (mut log, _, _) = ReplicatedStore::open_files(dir)?;
         Ok::<_, Error>(common::process(async move { log.get_log_state().await.unwrap() }))
     };
     let whole = copied(crashed.path());

@@ -15,7 +15,7 @@ use grayfin_proto::{
 use grayfin_types::{
     Code,
     host_sequence::SequenceState,
-    plan::{PlanRequest, Turn},
+    plan::{MaintenanceTurn, PlanRequest},
     rollout::{RolloutState, RolloutStatus},
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -261,7 +261,7 @@ fn a_client_outwaits_coordinators_that_are_away_before_and_after_its_command() {
 
 /// Asks for the turn of `db1` as a client that does not renew yet.
 async fn request(lab: &Lab, renews: bool) -> RolloutName {
-    let turn = Turn { host: host("db1"), tool: "sh".to_owned(), boot_id: None, renews };
+    let turn = MaintenanceTurn { host: host("db1"), tool: "sh".to_owned(), boot_id: None, renews };
     let cluster = lab.world.cluster.clone();
     let request =
         documents::wrap(&PlanRequest { turn: Some(turn), ..PlanRequest::new(cluster, "") });

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use fake_agent::Dialect;
 use grayfin_proto::v1::{Empty, RolloutName};
 use grayfin_types::{
     Code,
-    events::{Body, Event},
+    events::{Event, EventBody},
     rollout::{HostLine, RolloutState, RolloutStatus},
 };
-use played_agent::Dialect;
 
 use crate::{
     common,
@@ -45,11 +45,11 @@ async fn status(lab: &Lab, id: &str) -> RolloutStatus {
 }
 
 fn granted(event: &Event, name: &str) -> bool {
-    matches!(&event.body, Body::Granted { host: held, .. } if *held == host(name))
+    matches!(&event.body, EventBody::Granted { host: held, .. } if *held == host(name))
 }
 
 fn released(event: &Event, name: &str) -> bool {
-    matches!(&event.body, Body::Released { host: held, .. } if *held == host(name))
+    matches!(&event.body, EventBody::Released { host: held, .. } if *held == host(name))
 }
 
 /// Watches to the end; it must be a good one.

@@ -4,8 +4,8 @@
 use std::{fs, net::SocketAddr};
 
 use grayfin_coordinator::{
-    config::{Config, Web},
-    serve::Running,
+    config::{Config, WebConfig},
+    serve::CoordinatorHandle,
 };
 use grayfin_language::Language;
 use grayfin_proto::{
@@ -33,7 +33,7 @@ fn with_page(lab: &Lab) -> Config {
     let config = configuration(&lab.pki, lab.dir.path(), lab.port);
     let [listen, metrics] =
         [free_port(), free_port()].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    let web = Web { listen, url: format!("https://{listen}"), tls: Some(config.tls.clone()) };
+    let web = WebConfig { listen, url: format!("https://{listen}"), tls: Some(config.tls.clone()) };
     Config { web: Some(web), metrics: Some(metrics), ..config }
 }
 
@@ -57,7 +57,7 @@ async fn text(answer: Response<Body>) -> String {
 }
 
 /// Returns a browser's connection, and the path of a viewer's link.
-async fn link(lab: &Lab, running: &Running) -> (Channel, String) {
+async fn link(lab: &Lab, running: &CoordinatorHandle) -> (Channel, String) {
     let web = running.shared().config.web.clone().unwrap();
     let mut calls = WebClient::new(channel(lab, &viewer(), running.address()));
     let url = calls.login(Empty {}).await.unwrap().into_inner().url;
@@ -173,8 +173,11 @@ fn cookies_end_when_the_coordinator_gets_another_key() {
         assert!(events.status().is_success(), "the key is the same");
 
         let identity = Identity::Coordinator(1);
-        let terms =
-            certificates::Terms { identity: &identity, clusters: &[], life: certificates::YEAR };
+        let terms = certificates::CertParams {
+            identity: &identity,
+            clusters: &[],
+            life: certificates::YEAR,
+        };
         let (new, own) = (lab.pki.issue(&terms, "new"), &running.shared().config.tls);
         fs::rename(new.key, &own.key).unwrap();
         fs::rename(new.cert, &own.cert).unwrap();
@@ -324,6 +327,9 @@ fn a_page_that_cannot_work_is_refused_before_the_start() {
     let lab = Lab::new();
     let mut config = with_page(&lab);
     config.web.as_mut().unwrap().tls.as_mut().unwrap().key = lab.pki.files(&viewer()).key;
-    let error = common::process(Running::start(config)).unwrap_err();
-    assert!(grayfin_proto::calling::chain(&error).contains("does not go with the key"), "{error}");
+    let error = common::process(CoordinatorHandle::start(config)).unwrap_err();
+    assert!(
+        grayfin_proto::client::error_chain(&error).contains("does not go with the key"),
+        "{error}"
+    );
 }

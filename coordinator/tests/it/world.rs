@@ -7,22 +7,22 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::{certificate_files::Files, certificates::Identity, v1};
+pub use fake_agent::alias;
+use fake_agent::{Dialect, Machine};
+pub use fakes::ledger;
+use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity, v1};
 use grayfin_types::{
     ClusterId, Generation, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},
     host::{
-        AgentStanding, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
+        AgentStatus, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
         ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
     known_problems::SettingsFacts,
+    reason::Observed,
     temporary_settings::TemporaryFacts,
-    why::Probe,
 };
-pub use played::ledger;
-pub use played_agent::alias;
-use played_agent::{Dialect, Machine};
 
 use crate::common::{CLUSTER, Pki};
 
@@ -99,7 +99,7 @@ impl World {
             version: asked.version,
             lock: asked.lock,
             controller: Some(alias("ctl", host)),
-            restart_interval_s: Probe::Known(0),
+            restart_interval_s: Observed::Known(0),
             changed: asked.lock.map(|_| asked.changes).unwrap_or_default(),
             since_ms: Some(1),
             problem: None,
@@ -107,7 +107,7 @@ impl World {
         HostFacts {
             look: machine.look,
             asked_ms: Some(machine.weighed.0),
-            standing: AgentStanding {
+            standing: AgentStatus {
                 version: "0.1.0".to_owned(),
                 generation: Generation(1),
                 ledger_id: ledger(host),
@@ -115,7 +115,7 @@ impl World {
                 floor: machine.floor,
                 open_lock: machine.open_lock,
             },
-            installed: Probe::Known(machine.version.clone()),
+            installed: Observed::Known(machine.version.clone()),
             nodes: specs(host).into_iter().map(|s| node(s, &machine, leader.as_ref())).collect(),
             configured: self.hosts().iter().flat_map(specs).collect(),
             volumes: volumes(),
@@ -125,11 +125,11 @@ impl World {
                 class: BackupClass::Must,
                 what: "the installation".to_owned(),
                 path: "/ddb/server".to_owned(),
-                bytes: Probe::Known(Some(machine.weighed.1)),
+                bytes: Observed::Known(Some(machine.weighed.1)),
             }],
-            settings: Probe::Known(SettingsFacts::of(machine.settings)),
+            settings: Observed::Known(SettingsFacts::of(machine.settings)),
             temporary: Some(temporary),
-            ..played::host(&self.cluster, host)
+            ..fakes::host(&self.cluster, host)
         }
     }
 
@@ -146,8 +146,8 @@ impl World {
             .flat_map(|host| specs(host).into_iter().map(move |spec| (host, spec)))
             .map(|(host, spec)| ClusterNode {
                 up: up(&spec, host),
-                answers: Probe::Known(up(&spec, host)),
-                version: Probe::Known(self.look(host).version),
+                answers: Observed::Known(up(&spec, host)),
+                version: Observed::Known(self.look(host).version),
                 spec,
             })
             .collect();
@@ -162,20 +162,20 @@ impl World {
             leader_votes: votes
                 .filter_map(|n| Some((n.spec.alias.clone(), leader.clone()?)))
                 .collect(),
-            leader: leader.map_or_else(|| Probe::Unknown("none".to_owned()), Probe::Known),
-            nodes: Probe::Known(nodes),
-            reliability_level: Probe::Known(0),
+            leader: leader.map_or_else(|| Observed::Unknown("none".to_owned()), Observed::Known),
+            nodes: Observed::Known(nodes),
+            reliability_level: Observed::Known(0),
             chunks: if chunks {
-                Probe::Known(chunk_facts(data))
+                Observed::Known(chunk_facts(data))
             } else {
-                Probe::Unknown("not asked for".to_owned())
+                Observed::Unknown("not asked for".to_owned())
             },
-            ..played::cluster(&self.cluster, seen_from)
+            ..fakes::cluster(&self.cluster, seen_from)
         }
     }
 }
 
-impl played_agent::World for World {
+impl fake_agent::World for World {
     const FULL_LOOK: Duration = Duration::from_millis(30);
 
     fn cluster(&self) -> ClusterId {
@@ -196,7 +196,7 @@ impl played_agent::World for World {
 }
 
 /// A played host agent of it.
-pub type Agent = played_agent::Agent<World>;
+pub type Agent = fake_agent::Agent<World>;
 
 pub fn agent(world: &Arc<World>, host: &HostId, pki: &Pki, address: &str) -> Arc<Agent> {
     agent_of_build(world, host, pki, address, Dialect::Same)
@@ -214,7 +214,7 @@ pub fn agent_of_build(
 }
 
 /// One with any certificate.
-pub fn agent_with(world: &Arc<World>, host: &HostId, files: Files, address: &str) -> Arc<Agent> {
+pub fn agent_with(world: &Arc<World>, host: &HostId, files: TlsFiles, address: &str) -> Arc<Agent> {
     Agent::new(world, host, files, address, Dialect::Same)
 }
 
@@ -272,15 +272,15 @@ fn node(spec: NodeSpec, machine: &Machine, leader: Option<&NodeAlias>) -> NodeFa
             })
         },
         version: if down {
-            Probe::Unknown(unknown())
+            Observed::Unknown(unknown())
         } else {
-            Probe::Known(machine.version.clone())
+            Observed::Known(machine.version.clone())
         },
-        ready: Probe::Known(!down),
+        ready: Observed::Known(!down),
         leader: controller
-            .then(|| leader.cloned().map_or_else(|| Probe::Unknown(unknown()), Probe::Known)),
-        start_marker: controller.then_some(Probe::Known(!down)),
-        ..played::node(spec)
+            .then(|| leader.cloned().map_or_else(|| Observed::Unknown(unknown()), Observed::Known)),
+        start_marker: controller.then_some(Observed::Known(!down)),
+        ..fakes::node(spec)
     }
 }
 
@@ -302,9 +302,9 @@ fn package() -> PackageFacts {
         file: format!("server_V{NEW}.zip"),
         version: NEW.parse().unwrap(),
         bytes: 1_000,
-        sha256: Probe::Known("ab".repeat(32)),
-        intact: Probe::Known(true),
-        unpacked_bytes: Probe::Known(3_000),
+        sha256: Observed::Known("ab".repeat(32)),
+        intact: Observed::Known(true),
+        unpacked_bytes: Observed::Known(3_000),
         plugins: Vec::new(),
     }
 }

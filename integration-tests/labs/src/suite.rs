@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use grayfin_types::{
     Code,
-    plan::{Plan, PlanAnswer},
+    plan::{Plan, PlanResponse},
     rollout::{RolloutState, RolloutStatus},
 };
 
@@ -118,7 +118,7 @@ pub struct Refusal<'a> {
 
 impl Refusal<'_> {
     /// Tells whether its code stands against a rollout, and nothing beside it that would mislead.
-    fn is_what_stands(&self, answer: &PlanAnswer) -> bool {
+    fn is_what_stands(&self, answer: &PlanResponse) -> bool {
         let reasons = answer.findings.iter().flat_map(|finding| finding.decision.reasons());
         let codes: Vec<Code> = reasons.map(|reason| reason.code).collect();
         let is_known = |code: &Code| *code == self.code || self.also.contains(code);
@@ -128,7 +128,7 @@ impl Refusal<'_> {
 
 impl Lab {
     /// Asks what stands against a rollout of the first cluster.
-    pub async fn preflight(&self, to: &str, more: &[&str]) -> anyhow::Result<PlanAnswer> {
+    pub async fn preflight(&self, to: &str, more: &[&str]) -> anyhow::Result<PlanResponse> {
         let name = self.cluster().name.clone();
         let mut arguments = vec!["preflight", &name, "--to", to, "--json"];
         arguments.extend_from_slice(more);
@@ -401,7 +401,7 @@ impl Lab {
 }
 
 /// The reasons of the gates that do not let a rollout start.
-pub fn against(answer: &PlanAnswer) -> Vec<String> {
+pub fn against(answer: &PlanResponse) -> Vec<String> {
     let findings = answer.findings.iter().filter(|finding| finding.overridden.is_none());
     let reasons = findings.flat_map(|finding| {
         let reasons = finding.decision.reasons().iter();

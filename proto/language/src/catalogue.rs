@@ -24,29 +24,28 @@ pub const FILES: [(&str, &str); 10] = [
     ("steps", include_str!("../zh/steps.toml")),
 ];
 
-/// A file of it.
+/// One file of the message catalogue.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct File {
+pub struct CatalogueFile {
     /// What stands in the source.
-    pub texts: BTreeMap<String, Twin>,
+    pub texts: BTreeMap<String, Translation>,
     /// What only comes about when texts are put together.
-    pub composed: BTreeMap<String, Twin>,
+    pub composed: BTreeMap<String, Translation>,
 }
 
-/// What a text becomes.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-pub enum Twin {
+pub enum Translation {
     /// This.
     Chinese(String),
     /// `false`: it is not for people.
     None(bool),
 }
 
-/// What a place in a template holds.
+/// How a placeholder's value is treated in translation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum PlaceholderKind {
     /// `{host}`: something that stays as it is.
     Kept,
     /// `{#count}`: the same, and it is a number.
@@ -57,33 +56,36 @@ pub enum Kind {
     Grammar,
 }
 
-/// A part of a template.
+/// Literal text, or a placeholder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Piece {
+pub enum TemplateSegment {
     /// These letters.
     Letters(String),
     /// A fact, with its name.
-    Fact(Kind, String),
+    Fact(PlaceholderKind, String),
 }
 
 /// Splits a template, or a text of `format!`, at its braces.
-pub fn pieces(template: &str) -> Vec<Piece> {
+pub fn pieces(template: &str) -> Vec<TemplateSegment> {
     let mut pieces = Vec::new();
     let mut letters = template.chars().peekable();
     while let Some(letter) = letters.next() {
         let is_doubled = matches!(letter, '{' | '}') && letters.next_if_eq(&letter).is_some();
         if letter == '{' && !is_doubled {
             let kind = match letters.next_if(|mark| matches!(mark, '#' | '+' | '_')) {
-                Some('#') => Kind::Number,
-                Some('+') => Kind::Words,
-                Some(_) => Kind::Grammar,
-                None => Kind::Kept,
+                Some('#') => PlaceholderKind::Number,
+                Some('+') => PlaceholderKind::Words,
+                Some(_) => PlaceholderKind::Grammar,
+                None => PlaceholderKind::Kept,
             };
-            pieces.push(Piece::Fact(kind, letters.by_ref().take_while(|it| *it != '}').collect()));
-        } else if let Some(Piece::Letters(last)) = pieces.last_mut() {
+            pieces.push(TemplateSegment::Fact(
+                kind,
+                letters.by_ref().take_while(|it| *it != '}').collect(),
+            ));
+        } else if let Some(TemplateSegment::Letters(last)) = pieces.last_mut() {
             last.push(letter);
         } else {
-            pieces.push(Piece::Letters(letter.to_string()));
+            pieces.push(TemplateSegment::Letters(letter.to_string()));
         }
     }
     pieces
@@ -92,8 +94,8 @@ pub fn pieces(template: &str) -> Vec<Piece> {
 /// A text in both languages.
 #[derive(Debug)]
 pub(crate) struct Template {
-    pub(crate) english: Vec<Piece>,
-    pub(crate) chinese: Vec<Piece>,
+    pub(crate) english: Vec<TemplateSegment>,
+    pub(crate) chinese: Vec<TemplateSegment>,
     /// How much of a text its own letters explain.
     pub(crate) weight: usize,
 }
@@ -101,16 +103,16 @@ pub(crate) struct Template {
 impl Template {
     fn letters(&self) -> impl Iterator<Item = &str> {
         self.english.iter().filter_map(|piece| match piece {
-            Piece::Letters(letters) => Some(letters.as_str()),
-            Piece::Fact(..) => None,
+            TemplateSegment::Letters(letters) => Some(letters.as_str()),
+            TemplateSegment::Fact(..) => None,
         })
     }
 
     /// Its longest word that no fact touches: whatever was made of it has this word.
     fn key(&self) -> String {
         let whole = self.english.iter().map(|piece| match piece {
-            Piece::Letters(letters) => letters.as_str(),
-            Piece::Fact(..) => "§",
+            TemplateSegment::Letters(letters) => letters.as_str(),
+            TemplateSegment::Fact(..) => "§",
         });
         let whole = whole.collect::<String>().to_ascii_lowercase();
         let words = whole.split(|letter: char| !letter.is_ascii_alphabetic() && letter != '§');
@@ -123,9 +125,9 @@ impl Template {
 static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
     let mut all: HashMap<String, Vec<Template>> = HashMap::new();
     // `tidy` refuses a file that cannot be read.
-    let files = FILES.iter().filter_map(|(_, text)| toml::from_str::<File>(text).ok());
+    let files = FILES.iter().filter_map(|(_, text)| toml::from_str::<CatalogueFile>(text).ok());
     for (english, twin) in files.flat_map(|file| file.texts.into_iter().chain(file.composed)) {
-        let Twin::Chinese(chinese) = twin else { continue };
+        let Translation::Chinese(chinese) = twin else { continue };
         let mut template =
             Template { english: pieces(&english), chinese: pieces(&chinese), weight: 0 };
         template.weight = template.letters().map(|it| it.replace(' ', "").len()).sum();

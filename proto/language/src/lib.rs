@@ -1,13 +1,13 @@
 //! Says Grayfin's texts in the reader's language.
 //!
-//! Whatever is decided, stored, logged or sent is in English. Only where a person reads it, [`say`] finds the templates
+//! Whatever is decided, stored, logged or sent is in English. Only where a person reads it, [`translate`] finds the templates
 //! of the catalogue (`zh/*.toml`) of which a text was made, takes the facts out of it by name, and puts them into the
 //! other language's templates. So it also serves for what was stored long ago, and for what older programs say. What it
 //! does not know it leaves as it came.
 
 pub mod catalogue;
+mod parser;
 mod quotes;
-mod reading;
 
 use std::{borrow::Cow, cell::Cell, collections::BTreeMap, str::FromStr, sync::OnceLock};
 
@@ -43,11 +43,11 @@ impl Language {
     }
 
     /// Says a text in this language. Lines, and the spaces with which they begin, stay.
-    pub fn say(self, text: &str) -> Cow<'_, str> {
+    pub fn translate(self, text: &str) -> Cow<'_, str> {
         match self {
             Self::English => Cow::Borrowed(text),
             Self::Chinese => {
-                text.split('\n').map(reading::line).collect::<Vec<_>>().join("\n").into()
+                text.split('\n').map(parser::line).collect::<Vec<_>>().join("\n").into()
             }
         }
     }
@@ -72,13 +72,14 @@ impl Language {
 
     /// Makes it the language of what is drawn here.
     pub fn speaking<T>(self, draw: impl FnOnce() -> T) -> T {
-        struct Before(Option<Language>);
-        impl Drop for Before {
+        /// Restores the thread's previous language on drop.
+        struct LanguageGuard(Option<Language>);
+        impl Drop for LanguageGuard {
             fn drop(&mut self) {
                 OF_THREAD.set(self.0);
             }
         }
-        let _before = Before(OF_THREAD.replace(Some(self)));
+        let _before = LanguageGuard(OF_THREAD.replace(Some(self)));
         draw()
     }
 
@@ -107,14 +108,14 @@ pub fn locale() -> String {
 }
 
 /// Says a text in the reader's language. Never give it a name alone: a cluster may be called `backup`.
-pub fn say(text: &str) -> Cow<'_, str> {
-    Language::spoken().say(text)
+pub fn translate(text: &str) -> Cow<'_, str> {
+    Language::spoken().translate(text)
 }
 
 /// Returns the facts of which texts are made, by name. Of two with one name the first counts.
 pub fn facts<'a>(texts: impl IntoIterator<Item = &'a str>) -> BTreeMap<&'static str, &'a str> {
     let mut all = BTreeMap::new();
-    for (name, value) in texts.into_iter().flat_map(reading::facts) {
+    for (name, value) in texts.into_iter().flat_map(parser::facts) {
         all.entry(name).or_insert(value);
     }
     all
@@ -162,7 +163,7 @@ mod tests {
             ),
             ("upgrading stop, host 2 of 3; then it pauses", " stop"),
         ] {
-            let said = Chinese.say(text);
+            let said = Chinese.translate(text);
             assert!(said.contains(kept) && !said.is_ascii(), "{text}: {said}");
         }
         for text in [
@@ -171,7 +172,7 @@ mod tests {
             "Some reason of a newer program, and it has a stop in the middle of it",
             "from hosts",
         ] {
-            assert_eq!(Chinese.say(text), text);
+            assert_eq!(Chinese.translate(text), text);
         }
     }
 
@@ -187,7 +188,7 @@ mod tests {
                 ("the upgrade script said: ", "; a node is down"),
             ] {
                 let text = format!("{before}{quote}{after}");
-                let said = Chinese.say(&text);
+                let said = Chinese.translate(&text);
                 let (ours, behind) = said.split_once(quote).unwrap_or_else(|| panic!("{said}"));
                 assert!(ours.ends_with('：') && !behind.contains(char::is_lowercase), "{said}");
                 assert!(facts([text.as_str()]).values().any(|fact| *fact == quote), "{text}");
@@ -199,7 +200,7 @@ mod tests {
     fn what_is_put_together_is_said_as_a_whole() {
         let text =
             "  0 lost of 1,509 rows read back in OLAP and TSDB, longest gap 2m 10s (GF0414)\n";
-        let said = Chinese.say(text);
+        let said = Chinese.translate(text);
         assert!(
             said.starts_with("  ") && said.ends_with("，最长中断 2 分 10 秒（GF0414）\n"),
             "{said}"
@@ -209,7 +210,7 @@ mod tests {
             ("upgrading db3, host 2 of 3", "第 2 台，共 3 台"),
             ("this step: 0.1 s, 11m 00s at most", "0.1 秒，最多 11 分 00 秒"),
         ] {
-            assert!(Chinese.say(text).contains(words), "{}", Chinese.say(text));
+            assert!(Chinese.translate(text).contains(words), "{}", Chinese.translate(text));
         }
         assert_eq!(facts(["2m 10s"]), BTreeMap::from([("minutes", "2"), ("seconds", "10")]));
     }
@@ -218,7 +219,7 @@ mod tests {
     fn a_line_of_any_length_has_an_end() {
         for unit in ["1 of ", "(", "`", "waits, ", "3 hosts ", "节 ", ". ", ".", "a (b) "] {
             for times in [99, 570, 3_900, 100_000] {
-                assert!(!Chinese.say(&unit.repeat(times)).is_empty());
+                assert!(!Chinese.translate(&unit.repeat(times)).is_empty());
             }
         }
     }

@@ -11,13 +11,13 @@ const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
 /// What the quotes of a line are hidden by: each one by a letter that no text has.
 const COVERS: Range<char> = '\u{e}'..'\u{18}';
 
-/// A line without its quotes, and as long as with them.
-pub(crate) struct Covered<'a> {
+/// A line with its foreign quotes masked, at the same length.
+pub(crate) struct MaskedLine<'a> {
     pub(crate) line: String,
     quotes: Vec<(String, &'a str)>,
 }
 
-impl<'a> Covered<'a> {
+impl<'a> MaskedLine<'a> {
     pub(crate) fn of(line: &'a str) -> Self {
         let (mut covered, mut rest) = (Self { line: String::new(), quotes: Vec::new() }, line);
         for letter in COVERS {

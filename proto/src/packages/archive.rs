@@ -45,7 +45,7 @@ const TYPE_LINK: u32 = 0o120_000;
 
 /// Why a zip cannot serve as a package.
 #[derive(Debug, thiserror::Error)]
-pub enum Invalid {
+pub enum InvalidPackage {
     /// It is damaged, unsafe or no package of DolphinDB.
     #[error("the package `{}` is not usable: {why}", path.display())]
     Unusable {
@@ -66,7 +66,7 @@ pub enum Invalid {
     },
 }
 
-impl Invalid {
+impl InvalidPackage {
     /// Says what is wrong with the package at a path.
     pub fn unusable(path: &Path, why: impl Into<String>) -> Self {
         Self::Unusable { path: path.to_path_buf(), why: why.into() }
@@ -124,8 +124,8 @@ impl fmt::Debug for Archive {
 
 impl Archive {
     /// Reads and validates the directory of a zip. `path` names it in errors.
-    pub fn open(file: File, path: &Path) -> Result<Self, Invalid> {
-        let unusable = |why: String| Invalid::unusable(path, why);
+    pub fn open(file: File, path: &Path) -> Result<Self, InvalidPackage> {
+        let unusable = |why: String| InvalidPackage::unusable(path, why);
         let packed = file.metadata().map_err(|e| unusable(e.to_string()))?.len();
         let zip = ZipArchive::new(file);
         let mut zip = zip.map_err(|e| unusable(format!("it is not a readable zip: {e}")))?;
@@ -174,14 +174,14 @@ impl Archive {
     }
 
     /// Reads an entry piece by piece, and checks its checksum and its length.
-    pub fn read<E: From<Invalid>>(
+    pub fn read<E: From<InvalidPackage>>(
         &mut self,
         entry: &ArchiveEntry,
         take: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let name = entry.path.display();
         let damaged = |e: &dyn fmt::Display| {
-            Invalid::unusable(&self.path, format!("`{name}` is damaged: {e}"))
+            InvalidPackage::unusable(&self.path, format!("`{name}` is damaged: {e}"))
         };
         let mut file = self.zip.by_index(entry.index).map_err(|e| damaged(&e))?;
         let mut length = 0_u64;
@@ -201,9 +201,9 @@ impl Archive {
     }
 
     /// Reads a small entry into memory.
-    pub fn read_whole(&mut self, entry: &ArchiveEntry) -> Result<Vec<u8>, Invalid> {
+    pub fn read_whole(&mut self, entry: &ArchiveEntry) -> Result<Vec<u8>, InvalidPackage> {
         let mut all = Vec::new();
-        self.read::<Invalid>(entry, &mut |bytes| {
+        self.read::<InvalidPackage>(entry, &mut |bytes| {
             all.extend_from_slice(bytes);
             Ok(())
         })?;
@@ -211,7 +211,11 @@ impl Archive {
     }
 
     /// Checks a record below `server/`, where its path is `inside`.
-    fn validate(&mut self, record: &Record, inside: &Path) -> Result<ArchiveEntry, Invalid> {
+    fn validate(
+        &mut self,
+        record: &ZipRecord,
+        inside: &Path,
+    ) -> Result<ArchiveEntry, InvalidPackage> {
         let name = shown(&record.name);
         let mut entry = record.entry(inside);
         let why = if record.is_encrypted {
@@ -230,7 +234,7 @@ impl Archive {
             }
             format!("the link `{name}` to `{}` could lead out of the folder", shown(&target))
         };
-        Err(Invalid::unusable(&self.path, why))
+        Err(InvalidPackage::unusable(&self.path, why))
     }
 }
 
@@ -245,7 +249,7 @@ pub fn stays_inside(link: &Path, target: &Path) -> bool {
 }
 
 /// A record of the zip's directory whose name does not lead out of the zip.
-struct Record {
+struct ZipRecord {
     index: usize,
     /// Decoded, and else as it stands in the zip.
     name: String,
@@ -258,7 +262,7 @@ struct Record {
     bytes: u64,
 }
 
-impl Record {
+impl ZipRecord {
     fn of(index: usize, raw: &ZipFile<'_, File>) -> Result<Self, String> {
         // Before it is split: the second byte of a GBK character may be that of a backslash.
         let name = decode(raw.name_raw());
@@ -310,14 +314,14 @@ impl Record {
 }
 
 /// Reads the directory, and checks the limits that hold for the whole zip.
-fn records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<Record>, String> {
+fn records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<ZipRecord>, String> {
     if zip.len() > ENTRIES_MAX {
         return Err(format!("it has more than {ENTRIES_MAX} entries"));
     }
     let limit = packed.saturating_mul(RATIO_MAX).saturating_add(RATIO_FREE_BYTES);
     let (mut all, mut total) = (Vec::new(), 0_u64);
     for index in 0..zip.len() {
-        let record = Record::of(index, &zip.by_index_raw(index).map_err(|e| e.to_string())?)?;
+        let record = ZipRecord::of(index, &zip.by_index_raw(index).map_err(|e| e.to_string())?)?;
         total = total.saturating_add(record.bytes);
         if total > limit.min(UNPACKED_BYTES_MAX) {
             return Err(format!("it would unpack to {total} bytes or more from {packed}"));
@@ -331,7 +335,7 @@ fn records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<Record>, Strin
 }
 
 /// Finds `server/` by the binary in it, or says what the zip holds instead.
-fn root_of(records: &[Record]) -> Result<PathBuf, String> {
+fn root_of(records: &[ZipRecord]) -> Result<PathBuf, String> {
     let binary = Path::new(TOP).join(BINARY);
     let files = || records.iter().filter(|it| !it.is_folder && !it.is_litter());
     let mut roots: Vec<&Path> =

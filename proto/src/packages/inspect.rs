@@ -16,7 +16,9 @@ use grayfin_types::{DdbVersion, packages::Platform};
 
 use crate::{
     documents,
-    packages::{Archive, BINARY, DESCRIPTION_BYTES, EntryKind, Invalid, Plugin, may_describe},
+    packages::{
+        Archive, BINARY, DESCRIPTION_BYTES, EntryKind, InvalidPackage, Plugin, may_describe,
+    },
 };
 
 /// A program names its processor in the last two of so many bytes.
@@ -36,7 +38,7 @@ impl Archive {
 
     /// Reads every file, and compares what it finds with the platform and the version of the package's name. `advance`
     /// gets the size of each piece, and may end it. Returns the bundled plugins.
-    pub fn inspect<E: From<Invalid>>(
+    pub fn inspect<E: From<InvalidPackage>>(
         &mut self,
         platform: Platform,
         claimed: &DdbVersion,
@@ -45,9 +47,9 @@ impl Archive {
         for entry in &self.beside().to_vec() {
             self.read(entry, &mut |bytes| advance(bytes.len() as u64))?;
         }
-        let mut hints = Hints::default();
+        let mut hints = PackageHints::default();
         for entry in self.entries().to_vec().iter().filter(|it| it.kind == EntryKind::File) {
-            let mut search = (entry.path == Path::new(BINARY)).then(Search::default);
+            let mut search = (entry.path == Path::new(BINARY)).then(VersionScanner::default);
             let (mut text, mut head) = (Vec::new(), Vec::new());
             let wants_text = entry.path.starts_with("plugins") && may_describe(&entry.path);
             self.read(entry, &mut |bytes| {
@@ -61,7 +63,7 @@ impl Archive {
                 advance(bytes.len() as u64)
             })?;
             if let Some(why) = for_another_processor(&head, platform) {
-                return Err(Invalid::unusable(self.path(), why).into());
+                return Err(InvalidPackage::unusable(self.path(), why).into());
             }
             hints.plugins.extend(Plugin::parse(&documents::decode(&text).text));
             if let Some(search) = search {
@@ -70,7 +72,7 @@ impl Archive {
         }
         if let Some(evidence) = hints.against(claimed) {
             let (path, claimed) = (self.path().to_path_buf(), claimed.clone());
-            return Err(Invalid::WrongVersion { path, claimed, evidence }.into());
+            return Err(InvalidPackage::WrongVersion { path, claimed, evidence }.into());
         }
         Ok(hints.plugins)
     }
@@ -102,15 +104,15 @@ fn for_another_processor(head: &[u8], platform: Platform) -> Option<String> {
     })
 }
 
-/// What was found in a package.
+/// The plugins and version strings found in a package.
 #[derive(Debug, Default)]
-struct Hints {
+struct PackageHints {
     plugins: Vec<Plugin>,
     /// Texts in the binary that look like a version.
     texts: BTreeSet<String>,
 }
 
-impl Hints {
+impl PackageHints {
     /// Says why a package cannot have the version that its name claims; none if nothing speaks against it.
     fn against(&self, claimed: &DdbVersion) -> Option<String> {
         let newest = self.plugins.iter().max_by_key(|plugin| plugin.release())?;
@@ -154,7 +156,7 @@ fn number(version: &DdbVersion) -> String {
 /// It jumps from point to point: binaries have hundreds of megabytes, and few of their bytes are
 /// points between digits.
 #[derive(Debug, Default)]
-struct Search {
+struct VersionScanner {
     found: BTreeSet<String>,
     /// The end of what came before, long enough for any text that is cut there.
     window: Vec<u8>,
@@ -165,7 +167,7 @@ struct Search {
 /// More than the longest text with a byte on either side.
 const CARRY: usize = 2 * TEXT_BYTES_MAX + 2;
 
-impl Search {
+impl VersionScanner {
     fn push(&mut self, bytes: &[u8]) {
         self.window.extend_from_slice(bytes);
         self.scan(false);
@@ -225,7 +227,7 @@ mod tests {
             version: Some((*version).to_owned()),
         };
         let refuted = |plugins: &[&str], texts: &[&str]| {
-            let hints = Hints {
+            let hints = PackageHints {
                 plugins: plugins.iter().map(plugin).collect(),
                 texts: texts.iter().map(|t| (*t).to_owned()).collect(),
             };
@@ -255,14 +257,18 @@ mod tests {
         let texts = ["2.00.8.10", "2.00.8.12"].map(str::to_owned).into();
         let plugins = vec![plugin(&"2.00.8.10")];
         let jit = "2.00.8.12_JIT".parse().unwrap();
-        assert_eq!(Hints { plugins, texts }.against(&jit), None, "the number has no variant");
+        assert_eq!(
+            PackageHints { plugins, texts }.against(&jit),
+            None,
+            "the number has no variant"
+        );
     }
 
     #[test]
     fn texts_are_found_across_pieces_and_only_whole() {
         let bytes = b"\x00 2.00.8.12 2023.01.10 1.2.3 12.00.8.4.5.6.7 \"3.00.0\" 1.30.23.1";
         for size in 1..bytes.len() {
-            let mut search = Search::default();
+            let mut search = VersionScanner::default();
             bytes.chunks(size).for_each(|piece| search.push(piece));
             let found: Vec<String> = search.finish().into_iter().collect();
             assert_eq!(found, ["1.30.23.1", "2.00.8.12", "3.00.0"], "pieces of {size}");

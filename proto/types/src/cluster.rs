@@ -9,9 +9,9 @@ use crate::{
     host::{NodeSpec, settings_unasked},
     ids::NodeRole,
     known_problems::SettingsFacts,
-    proofs::Uses,
-    rule::rule,
-    why::Probe,
+    proofs::FeaturesInUse,
+    reason::Observed,
+    rule::check_rule,
 };
 
 /// A node in the eyes of the DolphinDB controllers.
@@ -22,16 +22,16 @@ pub struct ClusterNode {
     /// The leading controller counts it as alive.
     pub up: bool,
     /// The observer's own direct probe got an answer.
-    pub answers: Probe<bool>,
+    pub answers: Observed<bool>,
     /// The version that it answered the direct probe with.
-    pub version: Probe<DdbVersion>,
+    pub version: Observed<DdbVersion>,
 }
 
 /// `raftElectionTick` where nothing is set: 8 s.
 pub const DEFAULT_ELECTION_TICK: u64 = 800;
 
-fn default_election_tick() -> Probe<u64> {
-    Probe::Known(DEFAULT_ELECTION_TICK)
+fn default_election_tick() -> Observed<u64> {
+    Observed::Known(DEFAULT_ELECTION_TICK)
 }
 
 /// A zone: its data nodes keep replicas of every chunk for themselves.
@@ -58,45 +58,45 @@ pub struct ClusterFacts {
     #[serde(default)]
     pub asked_ms: Option<u64>,
     /// The leading DolphinDB controller, named alike by a majority of the configured ones.
-    pub leader: Probe<NodeAlias>,
+    pub leader: Observed<NodeAlias>,
     /// What each controller that answered says about the leader.
     pub leader_votes: Vec<(NodeAlias, NodeAlias)>,
     /// Every node of the live configuration.
-    pub nodes: Probe<Vec<ClusterNode>>,
+    pub nodes: Observed<Vec<ClusterNode>>,
     /// Replicas of each new chunk: `dfsReplicationFactor`, or the sum of all zones' factors.
-    pub replication_factor: Probe<u32>,
+    pub replication_factor: Observed<u32>,
     /// The zones, where the cluster has some and the factor is known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<ZoneFacts>,
     /// `dfsReplicaReliabilityLevel`.
-    pub reliability_level: Probe<u32>,
+    pub reliability_level: Observed<u32>,
     /// `dfsRecoveryWaitTime` as in force (with the floor of 60 s), 0 for off; milliseconds.
-    pub recovery_wait_ms: Probe<u64>,
+    pub recovery_wait_ms: Observed<u64>,
     /// Seconds of `datanodeRestartInterval` as in force at the leader, 0 for off.
-    pub restart_interval_s: Probe<u64>,
+    pub restart_interval_s: Observed<u64>,
     /// `raftElectionTick` of the controllers, in their own unit of 10 ms. Host agents that are older than
     /// this field do not tell it.
     #[serde(default = "default_election_tick")]
-    pub election_tick: Probe<u64>,
+    pub election_tick: Observed<u64>,
     /// Chunks. Unknown when no scan was allowed or it failed.
-    pub chunks: Probe<ChunkFacts>,
+    pub chunks: Observed<ChunkFacts>,
     /// Recovery tasks that wait or run.
-    pub recovery_tasks: Probe<u64>,
+    pub recovery_tasks: Observed<u64>,
     /// How many of them copy to which node; host agents that are older than this field do not tell it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies_to: Vec<(NodeAlias, u64)>,
     /// Raft groups of data nodes.
-    pub raft_groups: Probe<Vec<RaftGroup>>,
+    pub raft_groups: Observed<Vec<RaftGroup>>,
     /// How far the members of those groups are. None where nobody asked: host agents that are older than this field
     /// do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_progress: Option<Vec<GroupProgress>>,
     /// What the live `cluster.cfg` says for data and compute nodes: they start with it next time.
     #[serde(default = "settings_unasked")]
-    pub settings: Probe<SettingsFacts>,
+    pub settings: Observed<SettingsFacts>,
     /// What it uses of DolphinDB.
     #[serde(default = "crate::proofs::unasked")]
-    pub uses: Probe<Uses>,
+    pub uses: Observed<FeaturesInUse>,
 }
 
 impl ClusterFacts {
@@ -161,9 +161,9 @@ pub struct Spread {
     pub example: String,
 }
 
-/// The chunks whose places are not listed, because there are too many different ones.
+/// A summary of the chunks whose placements are too many to list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Others {
+pub struct UnlistedChunks {
     /// By how widely they are spread.
     pub groups: Vec<Spread>,
     /// The nodes that were up when they were counted, with their addresses. Replicas elsewhere do not count.
@@ -186,9 +186,9 @@ pub struct UnsettledChunk {
     pub replica_count: u32,
 }
 
-/// The chunks that have too few replicas, each looked at by itself.
+/// The chunks that have too few replicas, listed one by one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShortChunks {
+pub struct UnderReplicatedChunks {
     /// How many have fewer than the factor. Those that are being recovered do not count.
     pub chunks: u64,
     /// How many of them are `COMPLETE`.
@@ -197,44 +197,44 @@ pub struct ShortChunks {
     pub example: String,
     /// What came of the list that was asked for; none where none was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub list: Option<Probe<Compared>>,
+    pub list: Option<Observed<BaselineComparison>>,
 }
 
-/// A list of the chunks that had too few replicas before a rollout (S7). It has millions of entries on some sites, so
-/// host agents keep it.
+/// Names the list of chunks that were under-replicated before a rollout (S7). It can have millions of entries, so host
+/// agents store it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptList {
+pub struct BaselineRef {
     /// SHA-256 of its file, in hex. No other list is ever taken for it.
     pub digest: String,
     /// How many chunks it has.
     pub chunks: u64,
 }
 
-/// Which list a host agent is to compare the chunks with.
+/// The baseline that a host agent should compare the chunks with.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListWanted {
+pub struct BaselineRequest {
     /// The rollout that it is for.
     pub rollout: RolloutId,
     /// Its digest; none before the first host: a host agent that has no list for the rollout makes one.
     pub digest: Option<String>,
 }
 
-/// How the chunks stand beside a list from before the rollout, one by one.
+/// The chunks that are worse off than in the baseline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Compared {
+pub struct BaselineComparison {
     /// The rollout that the list is for.
     pub rollout: RolloutId,
     /// The list.
-    pub list: KeptList,
+    pub list: BaselineRef,
     /// How many chunks have fewer replicas than they need.
     pub fewer: u64,
     /// The first of them.
-    pub examples: Vec<FewerReplicas>,
+    pub examples: Vec<UnderReplicatedChunk>,
 }
 
 /// A chunk that has fewer replicas than it needs: than it had before the rollout, or than the factor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FewerReplicas {
+pub struct UnderReplicatedChunk {
     /// Chunk id.
     pub id: String,
     /// DFS path.
@@ -254,7 +254,7 @@ pub struct ChunkFacts {
     pub placements: Vec<Placement>,
     /// Those that no placement lists; none where all are listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub others: Option<Others>,
+    pub others: Option<UnlistedChunks>,
     /// Chunks that are not `COMPLETE` or have fewer replicas than the factor; bounded.
     pub unsettled: Vec<UnsettledChunk>,
     /// There were more unsettled ones than listed.
@@ -262,7 +262,7 @@ pub struct ChunkFacts {
     /// How many have too few replicas, whether they are listed or not; none from older host agents, and where the
     /// factor is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub short: Option<ShortChunks>,
+    pub short: Option<UnderReplicatedChunks>,
     /// How long the scan took, in milliseconds.
     pub scan_ms: u64,
     /// How old the scan was when it was sent, in milliseconds: scans are rationed.
@@ -273,9 +273,9 @@ pub struct ChunkFacts {
     pub scan: u64,
 }
 
-/// What taking one host down would do to the chunks.
+/// The chunks that would lose their last current replica if a host went down.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Loss<'a> {
+pub struct ReplicaLoss<'a> {
     /// Chunks that would have no current replica on a live node: the first places.
     pub lost: Vec<&'a Placement>,
     /// How many places more there are.
@@ -284,7 +284,7 @@ pub struct Loss<'a> {
     pub unsure: Option<&'a Spread>,
 }
 
-impl<'a> Loss<'a> {
+impl<'a> ReplicaLoss<'a> {
     fn add(&mut self, placement: &'a Placement) {
         if self.lost.len() < NAMED_MAX {
             self.lost.push(placement);
@@ -294,17 +294,17 @@ impl<'a> Loss<'a> {
     }
 }
 
-/// State, number and the path of one of some chunks that lie alike.
-type Alike<'a> = (&'a str, u64, &'a str);
+/// State, count and an example path of chunks with the same placement.
+type ChunkGroup<'a> = (&'a str, u64, &'a str);
 
 impl Placement {
-    fn alike(&self) -> Alike<'_> {
+    fn alike(&self) -> ChunkGroup<'_> {
         (&self.state, self.chunks, &self.example)
     }
 }
 
 impl Spread {
-    fn alike(&self) -> Alike<'_> {
+    fn alike(&self) -> ChunkGroup<'_> {
         (&self.state, self.chunks, &self.example)
     }
 }
@@ -334,9 +334,9 @@ impl ChunkFacts {
         &self,
         alive: impl Fn(&NodeAlias) -> bool,
         hosts: &[BTreeSet<NodeAlias>],
-    ) -> Vec<Loss<'_>> {
+    ) -> Vec<ReplicaLoss<'_>> {
         let owners = owners(hosts);
-        let mut losses = vec![Loss::default(); hosts.len()];
+        let mut losses = vec![ReplicaLoss::default(); hosts.len()];
         for placement in &self.placements {
             let live = placement.current_on.iter().filter(|node| alive(node));
             let Some(first) = live.clone().next() else {
@@ -432,7 +432,7 @@ impl ChunkFacts {
     }
 }
 
-impl Others {
+impl UnlistedChunks {
     /// Returns the nodes that have gone down since.
     fn dead(&self, alive: impl Fn(&NodeAlias) -> bool) -> impl Iterator<Item = (&NodeAlias, &str)> {
         let all = self.nodes.iter().map(|(node, address)| (node, address.as_str()));
@@ -499,17 +499,17 @@ pub struct GroupProgress {
     /// As in [`RaftGroup`].
     pub id: String,
     /// The member that leads, as the members say; none while none is elected.
-    pub leader: Probe<Option<NodeAlias>>,
+    pub leader: Observed<Option<NodeAlias>>,
     /// Members that run and know no leader, or did not say.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apart: Vec<NodeAlias>,
     /// Members that lack something that the leader had when it was asked. Unknown where DolphinDB does not tell it.
-    pub behind: Probe<Vec<Behind>>,
+    pub behind: Observed<Vec<LaggingMember>>,
 }
 
-/// A member of a Raft group that lacks something.
+/// A member of a Raft group that is behind on a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Behind {
+pub struct LaggingMember {
     /// The member.
     pub node: NodeAlias,
     /// One of the tables that it has not all of.
@@ -529,7 +529,7 @@ pub struct Behind {
 /// Returns the nodes that count as up: the leading DolphinDB controller says so, and they answered whoever looked.
 pub fn up(nodes: &[ClusterNode]) -> BTreeSet<NodeAlias> {
     let answers = |node: &&ClusterNode| {
-        node.up && rule("node-answers-itself", node.answers == Probe::Known(true))
+        node.up && check_rule("node-answers-itself", node.answers == Observed::Known(true))
     };
     nodes.iter().filter(answers).map(|node| node.spec.alias.clone()).collect()
 }
@@ -543,9 +543,9 @@ pub struct Outage<'a> {
     pub gone: &'a BTreeSet<NodeAlias>,
 }
 
-/// What stays of a group that needs a majority.
+/// How many members of a group stay up, and whether that is a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Remaining {
+pub struct QuorumMargin {
     /// So many members stay up.
     pub stay: usize,
     /// Of so many that are configured.
@@ -556,7 +556,7 @@ pub struct Remaining {
 
 /// Too few data nodes for new partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Scarce {
+pub struct DataNodeShortage {
     /// So many stay up.
     pub stay: usize,
     /// What is counted, in words.
@@ -572,20 +572,20 @@ impl Outage<'_> {
         self.up.contains(node) && !self.gone.contains(node)
     }
 
-    fn majority(&self, name: &str, members: &BTreeSet<&NodeAlias>) -> Remaining {
+    fn majority(&self, name: &str, members: &BTreeSet<&NodeAlias>) -> QuorumMargin {
         let stay = members.iter().filter(|member| self.stays(member)).count();
         let of = members.len();
         let untouched = !members.iter().any(|member| self.gone.contains(*member));
-        Remaining { stay, of, enough: untouched || rule(name, stay * 2 > of) }
+        QuorumMargin { stay, of, enough: untouched || check_rule(name, stay * 2 > of) }
     }
 
     /// Counts the DolphinDB controllers that stay, of all that are configured.
-    pub fn controllers(&self, all: &BTreeSet<NodeAlias>) -> Remaining {
+    pub fn controllers(&self, all: &BTreeSet<NodeAlias>) -> QuorumMargin {
         self.majority("controller-quorum", &all.iter().collect())
     }
 
     /// Counts the members of a streaming or MVCC Raft group that stay.
-    pub fn raft_group(&self, group: &RaftGroup) -> Remaining {
+    pub fn raft_group(&self, group: &RaftGroup) -> QuorumMargin {
         self.majority("raft-groups", &group.members.iter().collect())
     }
 
@@ -598,7 +598,7 @@ impl Outage<'_> {
         nodes: &[ClusterNode],
         (factor, level): (u32, u32),
         place: impl Fn(&ClusterNode) -> String,
-    ) -> Vec<Scarce> {
+    ) -> Vec<DataNodeShortage> {
         let data: Vec<&ClusterNode> =
             nodes.iter().filter(|node| node.spec.role == NodeRole::DataNode).collect();
         let all: BTreeSet<&NodeAlias> = data.iter().map(|node| &node.spec.alias).collect();
@@ -615,11 +615,11 @@ impl Outage<'_> {
             } else {
                 (staying.count(), "live data nodes")
             };
-            if rule("partition-capacity", stay >= needed) {
+            if check_rule("partition-capacity", stay >= needed) {
                 continue;
             }
             if members.iter().any(|member| self.gone.contains(*member)) {
-                scarce.push(Scarce { stay, what, zone, needed });
+                scarce.push(DataNodeShortage { stay, what, zone, needed });
             } else {
                 others += 1;
             }

@@ -7,9 +7,9 @@ use crate::{
     cluster::UnsettledChunk,
     host_sequence::Report,
     plan::Plan,
+    reason::{Finding, HasReasons, Reason},
     rollout::{CanaryStatus, RolloutState},
-    temporary_settings::Effect,
-    why::{Finding, HasReasons, Reason},
+    temporary_settings::TemporarySetting,
 };
 
 /// One event. `hash` covers the event as it is stored, with `hash` empty, and the hash of the one before.
@@ -27,7 +27,7 @@ pub struct Event {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub signed_with: String,
     /// What happened.
-    pub body: Body,
+    pub body: EventBody,
     /// Hash of the event before, empty for the first.
     pub previous: String,
     /// SHA-256 in hex.
@@ -37,24 +37,26 @@ pub struct Event {
 impl HasReasons for Event {
     fn reasons_mut(&mut self) -> Vec<&mut Reason> {
         match &mut self.body {
-            Body::Gates { findings, .. } => findings.reasons_mut(),
-            Body::Go { reasons, .. } | Body::Waiting { reasons } => reasons.iter_mut().collect(),
-            Body::Started { .. }
-            | Body::Baseline { .. }
-            | Body::TokenAllotted { .. }
-            | Body::Promised { .. }
-            | Body::Granted { .. }
-            | Body::Reported { .. }
-            | Body::LeaderChanged { .. }
-            | Body::HostVerified { .. }
-            | Body::Released { .. }
-            | Body::Skipped { .. }
-            | Body::Operator { .. }
-            | Body::Canary { .. }
-            | Body::State { .. }
-            | Body::FinalVerification { .. }
-            | Body::Debt { .. }
-            | Body::Lease { .. } => Vec::new(),
+            EventBody::Gates { findings, .. } => findings.reasons_mut(),
+            EventBody::Go { reasons, .. } | EventBody::Waiting { reasons } => {
+                reasons.iter_mut().collect()
+            }
+            EventBody::Started { .. }
+            | EventBody::Baseline { .. }
+            | EventBody::TokenAllotted { .. }
+            | EventBody::Promised { .. }
+            | EventBody::Granted { .. }
+            | EventBody::Reported { .. }
+            | EventBody::LeaderChanged { .. }
+            | EventBody::HostVerified { .. }
+            | EventBody::Released { .. }
+            | EventBody::Skipped { .. }
+            | EventBody::Operator { .. }
+            | EventBody::Canary { .. }
+            | EventBody::State { .. }
+            | EventBody::FinalVerification { .. }
+            | EventBody::Debt { .. }
+            | EventBody::Lease { .. } => Vec::new(),
         }
     }
 }
@@ -63,10 +65,10 @@ const fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// What happened.
+/// The payload of an [`Event`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "type")]
-pub enum Body {
+pub enum EventBody {
     /// A rollout was started with this plan.
     Started {
         /// The plan.
@@ -190,7 +192,7 @@ pub enum Body {
         /// Which: 1 for suspended recovery, 2 for the restart interval.
         debt: u64,
         /// What it is, with the original value.
-        effect: Effect,
+        effect: TemporarySetting,
         /// `recorded` before it is made, `in force` when every controller has it, `paid` when every
         /// controller is as before.
         state: String,

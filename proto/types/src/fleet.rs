@@ -1,6 +1,6 @@
 //! Fleets: many clusters, upgraded in waves, each within its maintenance windows.
 //!
-//! [`Settings`] are what a site declares, in one file. The other types are the documents that coordinators
+//! [`FleetConfig`] are what a site declares, in one file. The other types are the documents that coordinators
 //! answer with. All texts in them are complete: a view adds nothing to them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,17 +10,17 @@ use serde::{Deserialize, Serialize};
 use crate::{
     CampaignId, ClusterId, Code, DdbVersion, RolloutId,
     plan::{CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, UpgradeMode},
-    why::Who,
+    reason::Responsible,
     windows::{Freeze, MaintenanceWindow, Selector, Span},
 };
 
 /// What `fleet show`, `freeze list` and `window next` print.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FleetShown {
+pub struct FleetOverview {
     /// When this was so, by the coordinator's clock, milliseconds since 1970.
     pub at_ms: u64,
     /// What was applied last.
-    pub settings: Settings,
+    pub settings: FleetConfig,
     /// Who applied it; empty if nobody ever did.
     pub applied_by: String,
     /// When it was applied, milliseconds since 1970.
@@ -44,15 +44,15 @@ pub struct ClusterLine {
     /// How many of their host agents are connected.
     pub connected: usize,
     /// When its hosts may be taken down.
-    pub window: WindowNow,
+    pub window: WindowStatus,
     /// What is known of its market's calendar, where its own DolphinDB tells that; else empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub calendar: String,
 }
 
-/// When a cluster's hosts may be taken down.
+/// Whether a cluster's maintenance window is open, and when it opens next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WindowNow {
+pub struct WindowStatus {
     /// They may now.
     pub open: bool,
     /// In words: `open until …`, `closed by freeze 3: …`.
@@ -64,9 +64,9 @@ pub struct WindowNow {
 // ----
 // What a site declares of its clusters, and in which order it upgrades them.
 
-/// Everything that a site declares. It is applied as a whole.
+/// The clusters, strategies and calendars that a site declares. It is applied as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
+pub struct FleetConfig {
     /// Clusters by name. One that is not named here has no labels and no windows.
     #[serde(default)]
     pub clusters: BTreeMap<ClusterId, ClusterSettings>,
@@ -78,17 +78,17 @@ pub struct Settings {
     pub calendars: BTreeMap<String, Calendar>,
 }
 
-/// What is wrong with settings, and where.
+/// An invalid key of the [`FleetConfig`], with the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{}`: {why}", key.join("."))]
-pub struct Wrong {
+pub struct SettingsError {
     /// The way to the key in the file, such as `cluster`, `trade`, `calendar`.
     pub key: Vec<String>,
     /// What is wrong.
     pub why: String,
 }
 
-impl Settings {
+impl FleetConfig {
     /// Makes partners of both where one names the other.
     #[must_use]
     pub fn with_mutual_partners(mut self) -> Self {
@@ -104,11 +104,11 @@ impl Settings {
     }
 
     /// Checks what one part says about another.
-    pub fn check(&self) -> Result<(), Wrong> {
+    pub fn check(&self) -> Result<(), SettingsError> {
         for (cluster, declared) in &self.clusters {
             let wrong = |key: &str, why: String| {
                 let key = ["cluster", cluster.as_str(), key].map(str::to_owned).to_vec();
-                Err(Wrong { key, why })
+                Err(SettingsError { key, why })
             };
             if let Some(calendar) = &declared.calendar
                 && !self.calendars.contains_key(calendar)
@@ -143,7 +143,7 @@ impl Settings {
         for (name, strategy) in &self.strategies {
             let wrong = |why: String| {
                 let key = ["strategy", name.as_str(), "waves"].map(str::to_owned).to_vec();
-                Err(Wrong { key, why })
+                Err(SettingsError { key, why })
             };
             if strategy.waves.is_empty() {
                 return wrong("a strategy needs a wave".to_owned());
@@ -362,7 +362,7 @@ pub struct CampaignStatus {
     pub code: Option<Code>,
     /// Who can clear that.
     #[serde(default)]
-    pub who: Option<Who>,
+    pub who: Option<Responsible>,
     /// What leads on, with the exact command where there is one.
     #[serde(default)]
     pub remedy: String,
@@ -373,7 +373,7 @@ pub struct CampaignStatus {
     pub waves: Vec<WaveStatus>,
     /// What operators did, oldest first.
     #[serde(default)]
-    pub acts: Vec<Act>,
+    pub acts: Vec<ActionRecord>,
 }
 
 /// A wave.
@@ -403,7 +403,7 @@ pub struct ClusterStatus {
     pub code: Option<Code>,
     /// Who can clear that.
     #[serde(default)]
-    pub who: Option<Who>,
+    pub who: Option<Responsible>,
     /// What clears it.
     #[serde(default)]
     pub remedy: String,
@@ -431,9 +431,9 @@ pub struct ClusterStatus {
     pub took_ms: Option<u64>,
 }
 
-/// What an operator did.
+/// The audit record of an operator's action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Act {
+pub struct ActionRecord {
     /// When, milliseconds since 1970.
     pub at_ms: u64,
     /// The operator's name.
@@ -461,12 +461,12 @@ pub struct FleetRequest {
     pub strategy: String,
     /// How each cluster is upgraded.
     #[serde(default)]
-    pub terms: Terms,
+    pub terms: RolloutOptions,
 }
 
 /// How each cluster of a campaign is upgraded: what `rollout start` takes as options.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct RolloutOptions {
     /// `--accept-compat-risk REASON`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept_compat_risk: Option<String>,
@@ -489,7 +489,7 @@ pub struct Terms {
     pub allow_kill: bool,
 }
 
-impl Default for Terms {
+impl Default for RolloutOptions {
     /// As a rollout that is started without options.
     fn default() -> Self {
         Self {
@@ -504,7 +504,7 @@ impl Default for Terms {
     }
 }
 
-impl Terms {
+impl RolloutOptions {
     /// Makes the request for one cluster.
     pub fn request(&self, cluster: &ClusterId, target: &DdbVersion, by: &str) -> PlanRequest {
         PlanRequest {
@@ -614,7 +614,7 @@ pub struct ClusterPlan {
     pub code: Option<Code>,
     /// Who can clear that.
     #[serde(default)]
-    pub who: Option<Who>,
+    pub who: Option<Responsible>,
     /// What clears it.
     #[serde(default)]
     pub remedy: String,

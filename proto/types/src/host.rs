@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token, ids::NodeRole,
-    known_problems::SettingsFacts, temporary_settings::TemporaryFacts, why::Probe,
+    known_problems::SettingsFacts, reason::Observed, temporary_settings::TemporaryFacts,
 };
 
 /// A node as the configuration names it.
@@ -60,14 +60,14 @@ pub struct NodeFacts {
     /// Its process.
     pub process: ProcessState,
     /// The version it answers with.
-    pub version: Probe<DdbVersion>,
+    pub version: Observed<DdbVersion>,
     /// Whether it says that it is initialised and ready.
-    pub ready: Probe<bool>,
+    pub ready: Observed<bool>,
     /// For a DolphinDB controller: which controller it says is the leader.
-    pub leader: Option<Probe<NodeAlias>>,
+    pub leader: Option<Observed<NodeAlias>>,
     /// For a DolphinDB controller: its start marker is in its log, after the process's start. None also
     /// where its `logLevel` leaves the marker out.
-    pub start_marker: Option<Probe<bool>>,
+    pub start_marker: Option<Observed<bool>>,
     /// How it was started: the systemd unit's name, or empty for scripts and commands.
     #[serde(default)]
     pub unit: String,
@@ -117,11 +117,11 @@ pub struct PackageFacts {
     /// Size in bytes.
     pub bytes: u64,
     /// SHA-256 in hex; unknown until it has been computed.
-    pub sha256: Probe<String>,
+    pub sha256: Observed<String>,
     /// The zip was read through and every entry's CRC held; unknown until checked.
-    pub intact: Probe<bool>,
+    pub intact: Observed<bool>,
     /// Bytes of all entries unpacked.
-    pub unpacked_bytes: Probe<u64>,
+    pub unpacked_bytes: Observed<u64>,
     /// Plugins that it brings, as `name version`; empty until it was read through.
     #[serde(default)]
     pub plugins: Vec<(String, String)>,
@@ -131,11 +131,11 @@ pub struct PackageFacts {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LicenceFacts {
     /// Expiry date `YYYY.MM.DD`; an expired licence lets a node run on but not start again.
-    pub expires: Probe<String>,
+    pub expires: Observed<String>,
     /// Days until expiry by the host's own calendar, negative when past.
-    pub days_left: Probe<i64>,
+    pub days_left: Observed<i64>,
     /// The highest server version allowed, none for any.
-    pub version_cap: Probe<Option<String>>,
+    pub version_cap: Observed<Option<String>>,
     /// What kind of server the node is, such as `DOLPHIN` or `SHARK`; empty if it does not say so.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub product: String,
@@ -153,7 +153,7 @@ pub struct BackupPart {
     /// The source path.
     pub path: String,
     /// Bytes it has now; unknown where it can't be read. None where it does not exist.
-    pub bytes: Probe<Option<u64>>,
+    pub bytes: Observed<Option<u64>>,
 }
 
 /// How much a part of the backup matters.
@@ -223,13 +223,13 @@ pub struct Problem {
 }
 
 /// What host agents say that did not look for settings yet.
-pub(crate) fn settings_unasked() -> Probe<SettingsFacts> {
-    Probe::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
+pub(crate) fn settings_unasked() -> Observed<SettingsFacts> {
+    Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
 }
 
-/// The host agent's own standing: what S2 and S8 need to know.
+/// A host agent's version, generation and ledger position (S2, S8).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AgentStanding {
+pub struct AgentStatus {
     /// Version of the host agent.
     pub version: String,
     /// Enrolment generation of its certificate.
@@ -263,11 +263,11 @@ pub struct HostFacts {
     #[serde(default)]
     pub asked_ms: Option<u64>,
     /// The host agent itself.
-    pub standing: AgentStanding,
+    pub standing: AgentStatus,
     /// The folder that holds the executable.
     pub server_dir: String,
     /// The version that the executable on disk claims (its package's name or its own answer).
-    pub installed: Probe<DdbVersion>,
+    pub installed: Observed<DdbVersion>,
     /// `native` or `script`.
     pub upgrade_mode: String,
     /// Every node that is configured for this host.
@@ -275,7 +275,7 @@ pub struct HostFacts {
     /// All nodes of the cluster, as this host's configuration files name them.
     pub configured: Vec<NodeSpec>,
     /// Digest of the normalised `cluster.nodes`: equal on all hosts.
-    pub nodes_digest: Probe<String>,
+    pub nodes_digest: Observed<String>,
     /// Room on the volumes that matter.
     pub volumes: Vec<VolumeFacts>,
     /// Packages in the package folder.
@@ -283,15 +283,15 @@ pub struct HostFacts {
     /// What would be backed up.
     pub backup: Vec<BackupPart>,
     /// The licence.
-    pub licence: Probe<LicenceFacts>,
+    pub licence: Observed<LicenceFacts>,
     /// Installed plugins as `name version`; one outside the installation's own `plugins` folder, which
     /// a package replaces, has its place behind the name.
-    pub plugins: Probe<Vec<(String, String)>>,
+    pub plugins: Observed<Vec<(String, String)>>,
     /// What lives only in memory on this host's nodes.
-    pub memory: Probe<Vec<MemoryObject>>,
+    pub memory: Observed<Vec<MemoryObject>>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
     #[serde(default = "settings_unasked")]
-    pub settings: Probe<SettingsFacts>,
+    pub settings: Observed<SettingsFacts>,
     /// What is wrong.
     pub problems: Vec<Problem>,
     /// What is worth knowing before nodes are started again. It stands against nothing.

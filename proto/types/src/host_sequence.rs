@@ -120,10 +120,9 @@ impl SequenceState {
     }
 }
 
-/// What happened, in a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
-pub enum Happened {
+pub enum ReportKind {
     /// A step (or, with `undo`, its undoing) began.
     Started,
     /// It goes on.
@@ -141,7 +140,7 @@ pub enum Happened {
         took_ms: u64,
         /// The backup that was taken, where that was the step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        backup: Option<TakenBackup>,
+        backup: Option<VerifiedBackup>,
         /// Units that systemd had stopped together with a node, and that do not run again.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
@@ -167,7 +166,7 @@ pub enum Happened {
     },
 }
 
-/// What [`Happened::Node`] says that programs go by.
+/// What [`ReportKind::Node`] says that programs go by.
 pub mod node_state {
     /// It is told to end.
     pub const STOPPING: &str = "stopping";
@@ -181,7 +180,7 @@ pub mod node_state {
     pub const READY: &str = "ready";
 }
 
-impl Happened {
+impl ReportKind {
     /// Tells whether a look at the cluster would find something new. A node on its way up or down changes nothing yet.
     pub fn changes_the_cluster(&self) -> bool {
         use node_state::{READY, STARTED, STOPPED};
@@ -213,7 +212,7 @@ pub struct Report {
     #[serde(default)]
     pub undo: bool,
     /// What happened.
-    pub happened: Happened,
+    pub happened: ReportKind,
     /// What was seen, for people: `4 of 4 processes gone after 1.2 s`.
     #[serde(default)]
     pub seen: String,
@@ -232,22 +231,21 @@ impl Report {
     pub fn texts_mut(&mut self) -> Vec<&mut String> {
         let mut texts = vec![&mut self.seen, &mut self.chain];
         match &mut self.happened {
-            Happened::Progress { unit: text, .. }
-            | Happened::Failed { message: text, .. }
-            | Happened::Node { state: text, .. } => texts.push(text),
-            Happened::Finished { backup, units_down, .. } => {
+            ReportKind::Progress { unit: text, .. }
+            | ReportKind::Failed { message: text, .. }
+            | ReportKind::Node { state: text, .. } => texts.push(text),
+            ReportKind::Finished { backup, units_down, .. } => {
                 texts.extend(backup.iter_mut().map(|taken| &mut taken.name).chain(units_down));
             }
-            Happened::State { state } => texts.extend(state.message_mut()),
-            Happened::Started => {}
+            ReportKind::State { state } => texts.extend(state.message_mut()),
+            ReportKind::Started => {}
         }
         texts
     }
 }
 
-/// A backup that is complete and verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakenBackup {
+pub struct VerifiedBackup {
     /// Its folder's name.
     pub name: String,
     /// How much it holds.

@@ -75,10 +75,10 @@ pub struct Setting {
     pub aliases: Vec<String>,
 }
 
-/// One thing that the vendor says about some versions.
+/// A known problem or change of some DolphinDB versions.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Entry {
+pub struct ReleaseNote {
     /// A name that stays the same.
     pub id: String,
     /// How much it matters.
@@ -89,11 +89,11 @@ pub struct Entry {
     #[serde(default)]
     pub change: Vec<DdbVersion>,
     /// The running versions that it concerns.
-    pub running: Option<Range>,
+    pub running: Option<VersionRange>,
     /// The target versions that it concerns.
-    pub target: Option<Range>,
+    pub target: Option<VersionRange>,
     /// The versions that it concerns whether they run or are the target.
-    pub either: Option<Range>,
+    pub either: Option<VersionRange>,
     /// The build variant that must run, e.g. `JIT`.
     pub variant: Option<String>,
     /// What must be so in the configuration; all of it.
@@ -109,24 +109,24 @@ pub struct Entry {
     pub source: String,
 }
 
-/// The whole file.
+/// The contents of `releases.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Knowledge {
+pub struct ReleaseNotes {
     /// The newest release of each line whose notes were read, with all before it.
     pub covers: Vec<DdbVersion>,
     /// The settings that entries may name.
     pub setting: BTreeMap<String, Setting>,
     /// The entries.
-    pub entry: Vec<Entry>,
+    pub entry: Vec<ReleaseNote>,
 }
 
 // The text is part of the program, and a test reads it as this does.
-static KNOWLEDGE: LazyLock<Knowledge> =
+static KNOWLEDGE: LazyLock<ReleaseNotes> =
     LazyLock::new(|| toml::from_str(include_str!("releases.toml")).unwrap_or_default());
 
 /// Returns what is known.
-pub fn knowledge() -> &'static Knowledge {
+pub fn knowledge() -> &'static ReleaseNotes {
     &KNOWLEDGE
 }
 
@@ -139,7 +139,9 @@ pub fn setting_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns what is known about a running version that a rollout meets, and whether it is certain.
-pub fn faults_of(version: &DdbVersion) -> impl Iterator<Item = (&'static Entry, VersionVerdict)> {
+pub fn faults_of(
+    version: &DdbVersion,
+) -> impl Iterator<Item = (&'static ReleaseNote, VersionVerdict)> {
     let entries = knowledge().entry.iter();
     entries.filter(|entry| entry.target.is_none() && entry.change.is_empty()).filter_map(|entry| {
         let standing = entry.running.as_ref().or(entry.either.as_ref())?.standing(version);
@@ -152,11 +154,11 @@ pub fn faults_of(version: &DdbVersion) -> impl Iterator<Item = (&'static Entry, 
 pub fn controller_outlives_sigterm(
     version: &DdbVersion,
     get: &dyn Fn(&str) -> Option<String>,
-) -> Option<&'static Entry> {
+) -> Option<&'static ReleaseNote> {
     let certain = faults_of(version).filter(|(_, standing)| *standing == VersionVerdict::Affected);
     certain.map(|(entry, _)| entry).find(|entry| {
         entry.topic == Some(Topic::ControllerStop)
-            && entry.when.iter().all(|condition| condition.outcome(get) != Outcome::No)
+            && entry.when.iter().all(|condition| condition.outcome(get) != ConditionResult::No)
     })
 }
 
@@ -173,13 +175,13 @@ pub struct Condition {
     /// The setting.
     pub key: String,
     /// What it must be.
-    pub is: Test,
+    pub is: SettingPredicate,
 }
 
-/// What a setting must be.
+/// The test that a [`Condition`] applies to a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Test {
+pub enum SettingPredicate {
     /// Somebody set it.
     Set,
     /// Nobody set it, on one node at least.
@@ -196,9 +198,8 @@ pub enum Test {
     WithoutMemoryLimit,
 }
 
-/// Whether a condition holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ConditionResult {
     /// It holds.
     Yes,
     /// It does not.
@@ -220,46 +221,53 @@ impl Condition {
     }
 
     /// Tells whether it holds on one node, whose settings `get` returns.
-    pub fn outcome(&self, get: &dyn Fn(&str) -> Option<String>) -> Outcome {
+    pub fn outcome(&self, get: &dyn Fn(&str) -> Option<String>) -> ConditionResult {
         let value = self.value(get);
         let default = || knowledge().setting.get(&self.key).and_then(|s| s.default.clone());
         match self.is {
-            Test::Set => yes_if(value.is_some()),
-            Test::Unset | Test::UnsetEverywhere => yes_if(value.is_none()),
-            Test::On | Test::Off => {
+            SettingPredicate::Set => yes_if(value.is_some()),
+            SettingPredicate::Unset | SettingPredicate::UnsetEverywhere => yes_if(value.is_none()),
+            SettingPredicate::On | SettingPredicate::Off => {
                 let text = value.or_else(default).unwrap_or_else(|| "false".to_owned());
                 match switch(&text) {
-                    Some(on) => yes_if(on == (self.is == Test::On)),
-                    None => {
-                        Outcome::Unknown(format!("`{}={text}` is neither on nor off", self.key))
-                    }
+                    Some(on) => yes_if(on == (self.is == SettingPredicate::On)),
+                    None => ConditionResult::Unknown(format!(
+                        "`{}={text}` is neither on nor off",
+                        self.key
+                    )),
                 }
             }
-            Test::AboveHalfOfMemory | Test::WithoutMemoryLimit => self.memory(value, get),
+            SettingPredicate::AboveHalfOfMemory | SettingPredicate::WithoutMemoryLimit => {
+                self.memory(value, get)
+            }
         }
     }
 
     /// A size that nobody set is the vendor's own, which fits wherever the memory is not tiny. The manual does not say
     /// what half of a memory without a limit is.
-    fn memory(&self, value: Option<String>, get: &dyn Fn(&str) -> Option<String>) -> Outcome {
-        let Some(text) = value else { return Outcome::No };
+    fn memory(
+        &self,
+        value: Option<String>,
+        get: &dyn Fn(&str) -> Option<String>,
+    ) -> ConditionResult {
+        let Some(text) = value else { return ConditionResult::No };
         let Some(size) = gigabytes(&text) else {
-            return Outcome::Unknown(format!("`{}={text}` is no size", self.key));
+            return ConditionResult::Unknown(format!("`{}={text}` is no size", self.key));
         };
         let memory = get(MEMORY).unwrap_or_else(|| "0".to_owned());
         match gigabytes(&memory) {
-            _ if size == 0.0 => Outcome::No,
+            _ if size == 0.0 => ConditionResult::No,
             Some(memory) if memory > 0.0 => {
-                yes_if(self.is == Test::AboveHalfOfMemory && size > memory / 2.0)
+                yes_if(self.is == SettingPredicate::AboveHalfOfMemory && size > memory / 2.0)
             }
-            Some(_) => yes_if(self.is == Test::WithoutMemoryLimit),
-            None => Outcome::Unknown(format!("`{MEMORY}={memory}` is no size")),
+            Some(_) => yes_if(self.is == SettingPredicate::WithoutMemoryLimit),
+            None => ConditionResult::Unknown(format!("`{MEMORY}={memory}` is no size")),
         }
     }
 }
 
-const fn yes_if(holds: bool) -> Outcome {
-    if holds { Outcome::Yes } else { Outcome::No }
+const fn yes_if(holds: bool) -> ConditionResult {
+    if holds { ConditionResult::Yes } else { ConditionResult::No }
 }
 
 /// Reads a switch; a number is on unless it is 0.
@@ -278,10 +286,10 @@ fn gigabytes(text: &str) -> Option<f64> {
 // ----
 // Which versions an entry speaks of.
 
-/// Versions from one on, until they were repaired.
+/// The affected versions: from one on, until the fix.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Range {
+pub struct VersionRange {
     /// The oldest version that the vendor's notes connect with it.
     pub since: DdbVersion,
     /// The first version that it does not speak of, where it ends without a repair.
@@ -305,7 +313,7 @@ pub enum VersionVerdict {
     Unclear,
 }
 
-impl Range {
+impl VersionRange {
     /// Says what is known about a version. The build variant makes no difference.
     pub fn standing(&self, version: &DdbVersion) -> VersionVerdict {
         if self.unclear.iter().any(|release| release.release() == version.release()) {

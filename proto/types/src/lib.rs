@@ -18,22 +18,22 @@ pub mod notices;
 pub mod packages;
 pub mod plan;
 pub mod proofs;
+pub mod reason;
 pub mod rollout;
 pub mod rule;
-pub mod situation;
+pub mod status_view;
 pub mod temporary_settings;
 pub mod text;
 pub mod version;
 pub mod vouch;
-pub mod why;
 pub mod windows;
 
 pub use ids::{
     CampaignId, ClusterId, Generation, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber,
     RolloutId, Seq, Term, Token,
 };
+pub use reason::Code;
 pub use version::DdbVersion;
-pub use why::Code;
 
 /// The form of the JSON documents; a reader refuses a larger one.
 pub const SCHEMA: u32 = 1;

@@ -7,10 +7,10 @@ use crate::{ClusterId, Code, DdbVersion, HostId, RolloutId, rollout::RolloutStat
 /// The form of a [`Notice`]. It grows by new fields only; a change of an old one would raise this.
 pub const NOTICE_FORM: u32 = 1;
 
-/// What happened.
+/// The occasion of a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Occasion {
+pub enum NoticeKind {
     /// A rollout has halted: a person decides how it goes on.
     Halted,
     /// A rollout has waited for a person for a while.
@@ -29,7 +29,7 @@ pub struct Notice {
     /// Names the event: one that is told twice has the same id both times.
     pub id: String,
     /// What happened.
-    pub event: Occasion,
+    pub event: NoticeKind,
     /// It in a plain sentence.
     pub text: String,
     /// What to do, with the exact command where there is one; empty where nothing is to be done.
@@ -56,7 +56,7 @@ impl Notice {
         Self {
             form: NOTICE_FORM,
             id,
-            event: Occasion::Test,
+            event: NoticeKind::Test,
             text,
             remedy: String::new(),
             cluster: None,

@@ -53,10 +53,10 @@ pub fn parse_download_name(name: &str) -> Option<(Platform, DdbVersion)> {
     parse_name(&format!("{stem}.zip"))
 }
 
-/// How far a package is on its way to a host.
+/// The state of a package's download to a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "arrival")]
-pub enum Arrival {
+pub enum TransferState {
     /// A file of this name and size is there.
     There,
     /// So much of it is there.
@@ -78,16 +78,16 @@ pub enum Arrival {
     Unknown,
 }
 
-/// What a host agent says of one package in one package folder.
+/// A host agent's download status for one package and cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PackageArrival {
+pub struct PackageTransfer {
     /// The installation's cluster.
     pub cluster: ClusterId,
     /// The package.
     pub file: String,
     /// How far it is.
     #[serde(flatten)]
-    pub arrival: Arrival,
+    pub arrival: TransferState,
 }
 
 /// A package that was added, as `grayfin package list` shows it.
@@ -133,5 +133,5 @@ pub struct HostCopy {
     pub connected: bool,
     /// How far it is.
     #[serde(flatten)]
-    pub arrival: Arrival,
+    pub arrival: TransferState,
 }

@@ -7,7 +7,7 @@ use crate::{
     host::{BackupPart, MemoryObject, NodeSpec},
     host_sequence::Step,
     proofs::Compatibility,
-    why::{Finding, HasReasons, Reason},
+    reason::{Finding, HasReasons, Reason},
 };
 
 /// How the software is replaced.
@@ -190,9 +190,9 @@ pub struct Package {
     pub bytes: u64,
 }
 
-/// What stays alive while one host is down.
+/// The controllers, data nodes and replicas that stay up while one host is down.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StaysAlive {
+pub struct RemainingCapacity {
     /// DolphinDB controllers that stay, of all configured.
     pub controllers: u32,
     /// All configured.
@@ -223,7 +223,7 @@ pub struct HostPlan {
     /// It keeps the leading DolphinDB controller at planning time.
     pub has_leader: bool,
     /// What stays alive meanwhile.
-    pub stays: StaysAlive,
+    pub stays: RemainingCapacity,
     /// What is backed up.
     pub backup: Vec<BackupPart>,
     /// Where the backup goes.
@@ -250,7 +250,7 @@ impl HostPlan {
             already_done: false,
             nodes: Vec::new(),
             has_leader: false,
-            stays: StaysAlive::default(),
+            stays: RemainingCapacity::default(),
             backup: Vec::new(),
             backup_dir: String::new(),
             memory: Vec::new(),
@@ -260,9 +260,9 @@ impl HostPlan {
     }
 }
 
-/// The turn of one host, which another tool takes: the same lock and checks, and nothing is upgraded.
+/// A host's lock for an external tool (`grayfin turn`): the same checks, but no upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Turn {
+pub struct MaintenanceTurn {
     /// The host that the tool may take down.
     pub host: HostId,
     /// The name of its program. Its arguments may be secrets.
@@ -276,7 +276,7 @@ pub struct Turn {
     pub renews: bool,
 }
 
-impl std::fmt::Display for Turn {
+impl std::fmt::Display for MaintenanceTurn {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "turn of {} for `{}`", self.host, self.tool)
     }
@@ -320,7 +320,7 @@ pub struct Plan {
     pub point_of_no_return: String,
     /// It is no upgrade, but this; `target` is what the host runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub turn: Option<Turn>,
+    pub turn: Option<MaintenanceTurn>,
 }
 
 impl Plan {
@@ -414,7 +414,7 @@ pub struct PlanRequest {
     pub by: String,
     /// `grayfin turn`. It has no `target`, so older coordinators refuse it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub turn: Option<Turn>,
+    pub turn: Option<MaintenanceTurn>,
 }
 
 impl PlanRequest {
@@ -472,7 +472,7 @@ impl CanaryOrder {
 
 /// Answer to a plan or preflight request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanAnswer {
+pub struct PlanResponse {
     /// The plan, where one could be made.
     pub plan: Option<Plan>,
     /// Every gate that was looked at.
@@ -484,10 +484,10 @@ pub struct PlanAnswer {
     pub assessment: Option<crate::known_problems::Assessment>,
     /// What all of it comes to, in words; none from coordinators that do not make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preflight: Option<crate::situation::Preflight>,
+    pub preflight: Option<crate::status_view::Preflight>,
 }
 
-impl HasReasons for PlanAnswer {
+impl HasReasons for PlanResponse {
     fn reasons_mut(&mut self) -> Vec<&mut Reason> {
         self.findings.reasons_mut()
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::why::Probe;
+use crate::reason::Observed;
 
 // ----
 // What is known about two versions of DolphinDB in one cluster, and whose word it is.
@@ -68,9 +68,9 @@ pub enum EvidenceKind {
 // ----
 // What a cluster uses of DolphinDB: whether an upgrade is proven depends on it.
 
-/// What a cluster keeps its data in, and what it runs of all that two versions side by side must understand.
+/// The storage engines and features of a cluster, which both versions must support side by side.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Uses {
+pub struct FeaturesInUse {
     /// The storage engines of its databases, as DolphinDB names them: `OLAP`, `TSDB`, `PKEY`. Databases of the
     /// canary do not count. Empty where it has no other.
     pub engines: BTreeSet<String>,
@@ -80,7 +80,7 @@ pub struct Uses {
     pub stand_in: bool,
 }
 
-/// What [`Uses::features`] can name.
+/// What [`FeaturesInUse::features`] can name.
 pub mod features {
     /// Stream tables with subscriptions.
     pub const STREAMS: &str = "streams";
@@ -93,8 +93,8 @@ pub mod features {
 }
 
 /// What host agents say that did not look for it yet.
-pub(crate) fn unasked() -> Probe<Uses> {
-    Probe::Unknown(
+pub(crate) fn unasked() -> Observed<FeaturesInUse> {
+    Observed::Unknown(
         "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
     )
 }

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, DdbVersion, HostId, RolloutId, Seq, Token,
     host_sequence::{SequenceState, Step},
-    plan::Turn,
-    situation::Situation,
+    plan::MaintenanceTurn,
+    reason::{Finding, HasReasons, Reason},
+    status_view::StatusView,
     vouch::Vouch,
-    why::{Finding, HasReasons, Reason},
 };
 
 /// Where a rollout stands.
@@ -241,10 +241,10 @@ pub struct RolloutStatus {
     pub stale: bool,
     /// It is no upgrade, but this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub turn: Option<Turn>,
+    pub turn: Option<MaintenanceTurn>,
     /// What is going on, in words; none from coordinators that do not make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub situation: Option<Situation>,
+    pub situation: Option<StatusView>,
 }
 
 impl RolloutStatus {
@@ -344,7 +344,7 @@ pub struct Explanation {
     pub gates: Vec<Finding>,
     /// What is going on, in words; none from coordinators that do not make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub situation: Option<Situation>,
+    pub situation: Option<StatusView>,
 }
 
 impl HasReasons for Explanation {

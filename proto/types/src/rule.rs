@@ -1,12 +1,12 @@
-//! The safety rules, where code keeps them. [`rule`] names one beside its condition. Tests break it by this name, to show
+//! The safety rules, where code keeps them. [`check_rule`] names one beside its condition. Tests break it by this name, to show
 //! that somebody notices.
 //!
-//! All test switches are read here ([`Switch`]). This file uses nothing but `std`: `tidy` compiles it alone, as a release
+//! All test switches are read here ([`TestSwitch`]). This file uses nothing but `std`: `tidy` compiles it alone, as a release
 //! build does, to show that they do nothing there.
 
 /// An environment variable by which tests make a debug build misbehave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Switch {
+pub enum TestSwitch {
     /// Rules that are broken in the whole process: their names, with commas between them.
     Breaks,
     /// Places at which the process ends.
@@ -17,7 +17,7 @@ pub enum Switch {
     ClockOffset,
 }
 
-impl Switch {
+impl TestSwitch {
     /// All of them.
     pub const ALL: [Self; 4] = [Self::Breaks, Self::FailPoint, Self::StopPoints, Self::ClockOffset];
 
@@ -51,8 +51,8 @@ impl Switch {
     }
 }
 
-/// The variable of [`Switch::Breaks`].
-pub const VARIABLE: &str = Switch::Breaks.variable();
+/// The variable of [`TestSwitch::Breaks`].
+pub const VARIABLE: &str = TestSwitch::Breaks.variable();
 
 /// Rules can be broken in this build. Tests ask this, and not for the debug assertions of their own crate: crates that
 /// are optimised for tests do without them.
@@ -60,13 +60,13 @@ pub const BREAKABLE: bool = cfg!(debug_assertions);
 
 /// Tells whether a rule is kept: its condition is met, or a test breaks this rule on purpose.
 #[inline]
-pub fn rule(name: &str, kept: bool) -> bool {
-    kept || broken(name)
+pub fn check_rule(name: &str, kept: bool) -> bool {
+    kept || mutant_active(name)
 }
 
 /// Tells whether a test breaks a rule on purpose, where that takes more than a condition. Never in a release build.
 #[inline]
-pub fn broken(name: &str) -> bool {
+pub fn mutant_active(name: &str) -> bool {
     #[cfg(debug_assertions)]
     return switch::breaks(name);
     #[cfg(not(debug_assertions))]
@@ -88,14 +88,14 @@ pub fn set(rules: &'static [&'static str]) {
 mod switch {
     use std::{cell::Cell, sync::LazyLock};
 
-    use super::Switch;
+    use super::TestSwitch;
 
     thread_local! {
         static OF_THE_THREAD: Cell<&'static [&'static str]> = const { Cell::new(&[]) };
     }
 
     static OF_THE_PROCESS: LazyLock<Vec<String>> = LazyLock::new(|| {
-        let names = Switch::Breaks.value();
+        let names = TestSwitch::Breaks.value();
         names.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect()
     });
 

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeAlias, Token, why::Probe};
+use crate::{NodeAlias, Token, reason::Observed};
 
 /// What the controllers of a cluster are to have set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct TemporarySettings {
     pub lock: Option<Token>,
     /// What is changed, with the values of before as far as the coordinators know them. It is empty when every
     /// controller is restored.
-    pub changes: Vec<Effect>,
+    pub changes: Vec<TemporarySetting>,
 }
 
 /// What a host agent says of the controller on its own host.
@@ -33,9 +33,9 @@ pub struct TemporaryFacts {
     /// The controller; none on a host without one.
     pub controller: Option<NodeAlias>,
     /// Its `datanodeRestartInterval` now, in seconds.
-    pub restart_interval_s: Probe<u64>,
+    pub restart_interval_s: Observed<u64>,
     /// What is changed there, or may be, with the values of before.
-    pub changed: Vec<Effect>,
+    pub changed: Vec<TemporarySetting>,
     /// Since when it is as it was asked for, milliseconds since 1970.
     pub since_ms: Option<u64>,
     /// Why it is not.
@@ -43,7 +43,7 @@ pub struct TemporaryFacts {
 }
 
 /// Adds changes that are not there yet: what was there before is noted once.
-pub fn add(changes: &mut Vec<Effect>, more: impl IntoIterator<Item = Effect>) {
+pub fn add(changes: &mut Vec<TemporarySetting>, more: impl IntoIterator<Item = TemporarySetting>) {
     for one in more {
         if !changes.iter().any(|known| known.is_alike(one)) {
             changes.push(one);
@@ -51,10 +51,10 @@ pub fn add(changes: &mut Vec<Effect>, more: impl IntoIterator<Item = Effect>) {
     }
 }
 
-/// A temporary setting of DolphinDB's controllers (S10): see the head of this file.
+/// A setting of DolphinDB's controllers that is changed while a host is down (S10).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "effect")]
-pub enum Effect {
+pub enum TemporarySetting {
     /// Recovery is suspended; before, it ran.
     SuspendedRecovery,
     /// `datanodeRestartInterval` is 0, so that no controller starts what was stopped.
@@ -64,7 +64,7 @@ pub enum Effect {
     },
 }
 
-impl Effect {
+impl TemporarySetting {
     /// Tells whether both change the same thing, whatever it was before.
     pub const fn is_alike(self, other: Self) -> bool {
         matches!(
@@ -85,7 +85,7 @@ impl Effect {
     }
 }
 
-impl std::fmt::Display for Effect {
+impl std::fmt::Display for TemporarySetting {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::SuspendedRecovery => f.write_str("recovery is suspended (it ran before)"),
@@ -99,9 +99,9 @@ impl std::fmt::Display for Effect {
 /// An order that older coordinators gave: one host agent changed a setting on every controller, or restored it.
 /// Ledgers of that time have it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DebtOrder {
+pub struct LegacySettingOrder {
     /// What was changed.
-    pub effect: Effect,
+    pub effect: TemporarySetting,
     /// It was restored.
     pub pay: bool,
 }

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, why::Probe};
+use crate::{ClusterId, reason::Observed};
 
 /// Labels that a cluster must have, all of them: `env=prod,region=sh`. An empty one selects every cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,5 +220,5 @@ pub struct CalendarFacts {
     /// The market, as DolphinDB names it: `XSHG`.
     pub market: String,
     /// `YYYY-MM-DD`, from the last December to the end of the next year, as far as DolphinDB knows them.
-    pub trading_days: Probe<BTreeSet<String>>,
+    pub trading_days: Observed<BTreeSet<String>>,
 }

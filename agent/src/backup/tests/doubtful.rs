@@ -15,15 +15,15 @@ fn nothing_is_restored_through_a_link_of_the_same_backup() {
     let at = good.lines.iter().position(|it| it.part == part && it.entry.path == "raftWAL");
     let wal = good.lines[at.unwrap()].clone();
     fs::create_dir(host.path("evil")).unwrap();
-    let link = Kind::Link { target: host.path("evil").display().to_string() };
-    let entry = |path: &str, kind: &Kind| Line {
+    let link = FileKind::Link { target: host.path("evil").display().to_string() };
+    let entry = |path: &str, kind: &FileKind| ManifestLine {
         part,
-        entry: Entry { path: path.to_owned(), kind: kind.clone(), ..wal.entry.clone() },
+        entry: TreeEntry { path: path.to_owned(), kind: kind.clone(), ..wal.entry.clone() },
     };
     let tree = good.path.join("tree/HActl43-raft");
     fs::create_dir(tree.join("x")).unwrap();
     fs::copy(tree.join("raftWAL"), tree.join("x/raftWAL")).unwrap();
-    for folders in [vec![], vec![entry("x", &Kind::Folder)]] {
+    for folders in [vec![], vec![entry("x", &FileKind::Folder)]] {
         let mut evil = good.clone();
         evil.lines.push(entry("x", &link));
         evil.lines.push(entry("x/raftWAL", &wal.entry.kind));
@@ -44,7 +44,7 @@ fn what_a_doubtful_backup_says_of_rights_does_not_count() {
     let host = Host::new();
     host.take("one", 1);
     let folder = host.path("backups");
-    let store = Store { disk: &RealDisk, folder: &folder };
+    let store = BackupStore { disk: &RealDisk, folder: &folder };
     let mut one = store.open("one").unwrap();
     assert_eq!(one.doubt(), None, "{:?}", one.doubt());
     for line in &mut one.lines {
@@ -54,8 +54,8 @@ fn what_a_doubtful_backup_says_of_rights_does_not_count() {
         }
     }
     for backup in [one.clone().disarmed(), one.clone().given_to((7, 8))] {
-        for Entry { kind, attributes, .. } in backup.lines.iter().map(|line| &line.entry) {
-            assert!(*kind == Kind::Folder || attributes.mode & 0o6000 == 0, "{attributes:?}");
+        for TreeEntry { kind, attributes, .. } in backup.lines.iter().map(|line| &line.entry) {
+            assert!(*kind == FileKind::Folder || attributes.mode & 0o6000 == 0, "{attributes:?}");
             assert_eq!(attributes.xattrs.keys().collect::<Vec<_>>(), ["user.x"]);
         }
     }
@@ -73,7 +73,7 @@ fn a_doubtful_backup_goes_only_where_the_nodes_own_folders_are() {
     let host = Host::new();
     host.take("one", 1);
     let folder = host.path("backups");
-    let store = Store { disk: &RealDisk, folder: &folder };
+    let store = BackupStore { disk: &RealDisk, folder: &folder };
     let one = store.open("one").unwrap();
     let (own, server) = (rustix::process::geteuid().as_raw(), host.path("server"));
     let parts = ["HActl43-raft".to_owned()];
@@ -81,7 +81,7 @@ fn a_doubtful_backup_goes_only_where_the_nodes_own_folders_are() {
     assert!(writes.len() == 1 && writes[0].files > 0 && writes[0].bytes > 0, "{writes:?}");
     one.stays_at_home(&writes, own, &server).unwrap();
     one.stays_at_home(&writes, own + 1, &server).unwrap_err();
-    let at = |place: PathBuf| [Writes { place, ..writes[0].clone() }];
+    let at = |place: PathBuf| [RestoreWrites { place, ..writes[0].clone() }];
     // Gone, and to be there again.
     one.stays_at_home(&at(server.join("gone")), own, &server).unwrap();
     one.stays_at_home(&at(server.join("gone/deeper")), own, &server).unwrap_err();

@@ -23,11 +23,11 @@ impl Host {
         ("host43".parse().unwrap(), "trade".parse().unwrap())
     }
 
-    fn copy_early_with(&self, disk: &dyn Disk, floor_bytes: u64) -> Result<CopiedEarly, Error> {
+    fn copy_early_with(&self, disk: &dyn Disk, floor_bytes: u64) -> Result<PrecopySummary, Error> {
         let (host, cluster) = self.owner();
-        let copied = copy_before_stop(&BeforeStop {
+        let copied = copy_before_stop(&PrecopyRequest {
             disk,
-            control: &Control::default(),
+            control: &IoControl::default(),
             backup_dir: &self.path("backups"),
             host: &host,
             cluster: &cluster,
@@ -40,7 +40,7 @@ impl Host {
         Ok(copied?)
     }
 
-    fn copy_early(&self) -> CopiedEarly {
+    fn copy_early(&self) -> PrecopySummary {
         self.copy_early_with(&RealDisk, 0).unwrap()
     }
 
@@ -49,7 +49,7 @@ impl Host {
     fn take_after_early(&self) -> (u64, u64) {
         let read = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&read);
-        let control = Control::default().watched(move |done| {
+        let control = IoControl::default().watched(move |done| {
             seen.fetch_max(done, Relaxed);
         });
         let taken = self.take_with(&RealDisk, &control, "one", 1).unwrap();
@@ -204,13 +204,13 @@ fn other_bytes_are_found_whatever_size_and_times_say() {
     let early = host.path("backups/.early-host43@trade-hold7");
     let copy = early.join("tree/HActl43-raft/raftWAL");
     fs::write(&copy, "old").unwrap();
-    let (digest, _) = hash_file(&RealDisk, &copy, &Control::default()).unwrap();
+    let (digest, _) = hash_file(&RealDisk, &copy, &IoControl::default()).unwrap();
     let mut quick = files::Digests::default();
     quick.update(b"old");
     let list = early.join("EARLY.jsonl");
     let (header, mut lines, _): (serde_json::Value, Vec<serde_json::Value>, String) =
         read_manifest(&RealDisk, &list).unwrap();
-    let stamp = files::Stamp::of(&fs::metadata(&copy).unwrap());
+    let stamp = files::FileStamp::of(&fs::metadata(&copy).unwrap());
     let line = lines.iter_mut().find(|line| line[1] == "raftWAL").unwrap();
     (line[2], line[3]) = (serde_json::to_value(stamp).unwrap(), digest.into());
     line[4] = quick.finish().1.into();
@@ -283,7 +283,7 @@ fn an_early_copy_is_no_backup_and_goes_with_its_lock() {
 #[test]
 fn what_would_take_the_last_room_is_left_to_the_backup() {
     let host = Host::new();
-    assert_eq!(host.copy_early_with(&RealDisk, u64::MAX).unwrap(), CopiedEarly::default());
+    assert_eq!(host.copy_early_with(&RealDisk, u64::MAX).unwrap(), PrecopySummary::default());
     host.take_after_early();
 }
 
@@ -320,7 +320,7 @@ fn a_life_that_ends_anywhere_leaves_a_whole_backup_to_the_next() {
                 end();
             }
             fs::write(host.path(WAL), "changed").unwrap();
-            let taken = host.take_with(&disk, &Control::default(), "one", 1);
+            let taken = host.take_with(&disk, &IoControl::default(), "one", 1);
             if disk.crashed() {
                 taken.unwrap_err();
                 end();
@@ -330,7 +330,7 @@ fn a_life_that_ends_anywhere_leaves_a_whole_backup_to_the_next() {
                     store.verify("one", &control).unwrap();
                     fs::remove_dir_all(host.path("backups/one")).unwrap();
                 }
-                host.take_with(&disk, &Control::default(), "one", 1).unwrap();
+                host.take_with(&disk, &IoControl::default(), "one", 1).unwrap();
             } else {
                 taken.unwrap();
                 if !ended_early {

@@ -146,7 +146,7 @@ fn software_behind_a_link_is_copied_and_a_nodes_data_in_it_are_not() {
         let part = parts.iter().find(|part| part.id == id).unwrap();
         let all = walk(&part.path(), &*part.left_out()).unwrap();
         let copied = all.iter().filter(|found| found.metadata.is_file());
-        copied.map(files::Found::encoded).collect::<Vec<_>>()
+        copied.map(files::WalkEntry::encoded).collect::<Vec<_>>()
     };
     assert_eq!(copied("software"), ["libDolphinDB.so"]);
     assert_eq!(copied("scripts"), ["startAgent.sh"]);
@@ -229,6 +229,6 @@ fn a_folder_beside_the_start_scripts_that_nobody_knows_is_named() {
     let node = node("n1", NodeRole::DataNode, work.join("data/n1"), &[]);
     let parts = find_parts(&installation(dir.path()), &[node]);
     let strays: Vec<PathBuf> =
-        parts.iter().filter(|part| part.is_stray()).map(Part::path).collect();
+        parts.iter().filter(|part| part.is_stray()).map(BackupSource::path).collect();
     assert_eq!(strays, [work.join("newMeta")]);
 }

@@ -59,7 +59,7 @@ fn the_backup_just_taken_stays_whatever_the_clock_said() {
     let (own, cluster) = ("host43".parse().unwrap(), "trade".parse().unwrap());
     let take = |name: &str, at, token, rollout: &str| {
         let rollout = rollout.parse().unwrap();
-        let header = Header { token: Token(token), rollout, ..host.header(name, at) };
+        let header = BackupHeader { token: Token(token), rollout, ..host.header(name, at) };
         host.take_as(&RealDisk, &control, header).unwrap();
     };
     let thin = |rollout: &str, token| {
@@ -94,7 +94,7 @@ fn thinning_out_with_a_power_loss_at_any_operation_leaves_whole_backups() {
     for at in 0.. {
         (1..=3).for_each(|number| drop(host.take(&format!("b{number}"), number)));
         let disk = FaultyDisk::new(&host.path("trash"), Fault::Crash(at));
-        let faulty = Store { disk: &disk, folder: &host.path("backups") };
+        let faulty = BackupStore { disk: &disk, folder: &host.path("backups") };
         let ended = faulty.thin_out((&own, &cluster), (&rollout, Token(99)), 1, &control);
         disk.lose_power().unwrap();
         let whole = store.list().unwrap().into_iter().filter(|listed| listed.state.is_ok());

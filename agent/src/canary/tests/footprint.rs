@@ -68,7 +68,7 @@ async fn an_idle_writer_rests_and_goes_on_in_the_same_epoch_without_a_gap() {
 #[tokio::test]
 async fn an_idle_writer_writes_single_rows_and_notices_an_outage() {
     let rest = Duration::from_millis(50);
-    let bench = Bench::with(Limits { idle: rest, ..PATIENT }).await;
+    let bench = Bench::with(CanaryTimeouts { idle: rest, ..PATIENT }).await;
     let began = Instant::now();
     bench.canaries.start(&cluster(), &idle(1)).await;
     let status = bench.acked(5).await;
@@ -142,11 +142,14 @@ async fn a_table_that_is_not_provably_ours_is_never_dropped() {
 async fn a_refused_drop_stops_nobody_and_one_of_unknown_outcome_holds_rows_back() {
     let bench = Bench::start().await;
     let old = bench.write(&order(1)).await;
-    bench.nodes.iter().for_each(|node| node.act("dropTable", Act::Break));
+    bench.nodes.iter().for_each(|node| node.act("dropTable", FakeBehaviour::Break));
     bench.canaries.start(&cluster(), &first_of("r2")).await;
     let status = bench.until("more attempts", |_| bench.calls("dropTable") > 2).await;
     assert_eq!(status.sent, 0);
-    bench.nodes.iter().for_each(|node| node.act("dropTable", Act::Error("no right".to_owned())));
+    bench
+        .nodes
+        .iter()
+        .for_each(|node| node.act("dropTable", FakeBehaviour::Error("no right".to_owned())));
     bench.acked(5).await;
     let new = bench.canaries.stop(&cluster(), &first_of("r2")).await.acknowledged;
     assert_eq!(bench.rows().rows() as u64, old + new);

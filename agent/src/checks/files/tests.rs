@@ -13,8 +13,8 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use super::*;
 use crate::{
-    host::{config_files::Site, state_folders::NodeSource},
-    process::rights::readable_by,
+    host::{config_files::NodeAddress, state_folders::NodeSource},
+    process::permissions::readable_by,
     testing::installation,
 };
 
@@ -26,7 +26,7 @@ struct Place {
     folder: tempfile::TempDir,
     installation: Installation,
     child: Child,
-    node: Running,
+    node: RunningNode,
 }
 
 impl Place {
@@ -66,9 +66,9 @@ impl Place {
         }
         let child = process::started(&mut command);
         let process = process::identify(child.id()).unwrap().unwrap();
-        let spec = Site::parse("127.0.0.1:1:c1").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("127.0.0.1:1:c1").unwrap().spec(NodeRole::Controller);
         let source = NodeSource { spec, home: work.join("data"), config: BTreeMap::new() };
-        Self { folder, installation, child, node: Running { source, process, unit: None } }
+        Self { folder, installation, child, node: RunningNode { source, process, unit: None } }
     }
 
     fn at(&self, name: &str) -> PathBuf {
@@ -180,7 +180,7 @@ fn what_root_opened_for_a_node_does_not_keep_it_from_starting() {
     let output = place.at("controller.nohup");
     chown(&output, Some(0), Some(0)).unwrap();
     place.ensure_blocked("controller.nohup", "it belongs to root");
-    let mut unit = process::units::Definition::default();
+    let mut unit = process::units::UnitDefinition::default();
     place.node.unit = Some(unit.clone());
     place.ensure_fine("systemd opens it");
     unit.command = ["su", "ddb", "-c", "sh", "startController.sh"].map(str::to_owned).to_vec();

@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::ddb::{
     Value,
     catalogue::{
-        Account, Answer, CHANGES, Function, On, Partial, READS, Right, Script, Shape, column, maybe,
+        Account, CHANGES, CallTarget, Function, PartialApplication, Privilege, READS, ReturnShape,
+        Script, Shape, column, maybe,
     },
 };
 
@@ -19,7 +20,7 @@ pub const OWN_TABLE: &str = "rows";
 
 /// What these functions have in common.
 const CANARY: Function = Function {
-    on: On::Workers,
+    on: CallTarget::Workers,
     account: Account::Operate,
     without: "there is no canary; a rollout without one must be asked for",
     ..READS
@@ -30,7 +31,7 @@ pub static EXISTS_TABLE: Function = Function {
     name: "existsTable",
     arguments: "database, table",
     trial: Some(|| vec![Value::text(OWN_DATABASE), Value::text(OWN_TABLE)]),
-    answer: Answer::One(Shape::Flag),
+    answer: ReturnShape::One(Shape::Flag),
     purpose: "see whether the canary's table is there",
     ..CANARY
 };
@@ -40,7 +41,7 @@ pub static DATABASE: Function = Function {
     name: "database",
     arguments: "directory, VALUE, partitions",
     trial: None,
-    right: Right::Granted("DB_OWNER"),
+    right: Privilege::Granted("DB_OWNER"),
     changes: Some("makes a database for the canary"),
     purpose: "make the canary's database",
     ..CANARY
@@ -71,7 +72,7 @@ pub static LOAD_TABLE: Function = Function {
     arguments: "database, table",
     trial: None,
     needs: "the canary's table",
-    right: Right::Granted("TABLE_READ"),
+    right: Privilege::Granted("TABLE_READ"),
     purpose: "read the canary's rows back",
     ..CANARY
 };
@@ -82,8 +83,8 @@ pub static TABLE_INSERT: Function = Function {
     arguments: "table, rows",
     trial: None,
     // Before 2.00.9 `TABLE_WRITE`.
-    right: Right::Granted("TABLE_INSERT"),
-    answer: Answer::One(Shape::Whole),
+    right: Privilege::Granted("TABLE_INSERT"),
+    answer: ReturnShape::One(Shape::Whole),
     changes: Some("adds rows to the canary's table"),
     purpose: "write the canary's rows",
     ..CANARY
@@ -136,9 +137,9 @@ pub fn newest_other_row(database: &str, table: &str, (first, last): (i64, i64)) 
 }
 
 /// Inserts rows into a table: the form of request that official clients use.
-pub fn insert_into(database: &str, table: &str) -> Partial {
+pub fn insert_into(database: &str, table: &str) -> PartialApplication {
     let text = format!("tableInsert{{loadTable('{database}', '{table}')}}");
-    Partial::new(&TABLE_INSERT, &[&LOAD_TABLE], text)
+    PartialApplication::new(&TABLE_INSERT, &[&LOAD_TABLE], text)
 }
 
 /// Counts the rows of a canary's first partition: a small question that shows whether its table can be read.
@@ -170,9 +171,9 @@ pub static GET_CLUSTER_PERF: Function = Function {
     has_fallback: true,
     arguments: "includeMaster=true",
     trial: Some(|| vec![Value::bool(true)]),
-    on: On::Leader,
-    right: Right::Guest,
-    answer: Answer::Table(&[
+    on: CallTarget::Leader,
+    right: Privilege::Guest,
+    answer: ReturnShape::Table(&[
         column("host", Shape::Text),
         column("port", Shape::Whole),
         column("mode", Shape::Whole),
@@ -193,9 +194,9 @@ pub static GET_CLUSTER_PERF: Function = Function {
 pub static GET_CLUSTER_NODES_CFG: Function = Function {
     name: "getClusterNodesCfg",
     has_fallback: true,
-    on: On::Controllers,
+    on: CallTarget::Controllers,
     may_miss: true,
-    answer: Answer::Texts,
+    answer: ReturnShape::Texts,
     purpose: "read the live list of nodes, which can differ from the file",
     without: "the nodes that the leading controller knows count as all",
     ..READS
@@ -205,9 +206,9 @@ pub static GET_CLUSTER_NODES_CFG: Function = Function {
 pub static LOAD_CLUSTER_NODES_CONFIGS: Function = Function {
     name: "loadClusterNodesConfigs",
     has_fallback: true,
-    on: On::Controllers,
-    right: Right::Guest,
-    answer: Answer::Texts,
+    on: CallTarget::Controllers,
+    right: Privilege::Guest,
+    answer: ReturnShape::Texts,
     purpose: "find the Raft groups of data nodes, of which a majority must stay up",
     without: "the Raft groups of data nodes are unknown, and no host goes down",
     ..READS
@@ -217,8 +218,8 @@ pub static LOAD_CLUSTER_NODES_CONFIGS: Function = Function {
 pub static GET_CLUSTER_CHUNKS_STATUS: Function = Function {
     name: "getClusterChunksStatus",
     trial: None,
-    on: On::Leader,
-    answer: Answer::Table(&[
+    on: CallTarget::Leader,
+    answer: ReturnShape::Table(&[
         column("chunkId", Shape::Text),
         column("file", Shape::Text),
         column("version", Shape::Whole),
@@ -235,8 +236,8 @@ pub static GET_CLUSTER_CHUNKS_STATUS: Function = Function {
 pub static GET_RECOVERY_TASK_STATUS: Function = Function {
     name: "getRecoveryTaskStatus",
     trial: None,
-    on: On::Controllers,
-    answer: Answer::Table(&[column("Dest", Shape::Text), column("Status", Shape::Text)]),
+    on: CallTarget::Controllers,
+    answer: ReturnShape::Table(&[column("Dest", Shape::Text), column("Status", Shape::Text)]),
     purpose: "wait until no chunk is being recovered",
     without: "whether chunks are being recovered is unknown, and no host goes down",
     ..READS
@@ -267,7 +268,7 @@ pub static OBJS: Function = Function {
     name: "objs",
     arguments: "shared=true",
     trial: Some(|| vec![Value::bool(true)]),
-    answer: Answer::Table(&[
+    answer: ReturnShape::Table(&[
         column("name", Shape::Text),
         maybe("type", Shape::Text),
         column("form", Shape::Text),
@@ -285,7 +286,7 @@ pub static GET_STREAM_TABLES: Function = Function {
     may_miss: true,
     arguments: "option=0",
     trial: Some(|| vec![Value::int(0)]),
-    answer: Answer::Table(&[
+    answer: ReturnShape::Table(&[
         column("name", Shape::Text),
         maybe("persisted", Shape::Flag),
         maybe("loaded", Shape::Flag),
@@ -313,7 +314,7 @@ pub static GET_PERSISTENCE_META: Function = Function {
 /// Subscriptions, in the table `subWorkers`.
 pub static GET_STREAMING_STAT: Function = Function {
     name: "getStreamingStat",
-    answer: Answer::Tables(
+    answer: ReturnShape::Tables(
         "subWorkers",
         &[maybe("topic", Shape::Text), maybe("raftGroup", Shape::Whole)],
     ),
@@ -324,7 +325,7 @@ pub static GET_STREAMING_STAT: Function = Function {
 /// Stream engines, a table for each kind.
 pub static GET_STREAM_ENGINE_STAT: Function = Function {
     name: "getStreamEngineStat",
-    answer: Answer::Tables("", &[column("name", Shape::Text)]),
+    answer: ReturnShape::Tables("", &[column("name", Shape::Text)]),
     purpose: "list stream engines",
     ..HELD
 };
@@ -352,7 +353,7 @@ pub static GET_LOADED_PLUGINS: Function = Function {
     name: "getLoadedPlugins",
     may_miss: true,
     since: Some([3, 0, 2, 0]),
-    answer: Answer::Table(&[column("plugin", Shape::Text)]),
+    answer: ReturnShape::Table(&[column("plugin", Shape::Text)]),
     purpose: "list plugins that somebody has loaded",
     ..HELD
 };
@@ -363,7 +364,7 @@ pub static GET_RECENT_JOBS: Function = Function {
     name: "getRecentJobs",
     arguments: "top",
     trial: Some(|| vec![Value::int(1)]),
-    answer: Answer::Table(&[column("jobId", Shape::Text), column("endTime", Shape::Moment)]),
+    answer: ReturnShape::Table(&[column("jobId", Shape::Text), column("endTime", Shape::Moment)]),
     purpose: "list batch jobs that a restart would break off",
     ..HELD
 };
@@ -371,7 +372,7 @@ pub static GET_RECENT_JOBS: Function = Function {
 /// Scheduled jobs. They are on disk.
 pub static GET_SCHEDULED_JOBS: Function = Function {
     name: "getScheduledJobs",
-    answer: Answer::Table(&[column("jobId", Shape::Text)]),
+    answer: ReturnShape::Table(&[column("jobId", Shape::Text)]),
     purpose: "see whether scheduled jobs are there again after the start",
     ..HELD
 };
@@ -382,7 +383,7 @@ pub static GET_ALL_CHUNKS: Function = Function {
     has_fallback: true,
     may_miss: true,
     trial: None,
-    on: On::DataNodes,
+    on: CallTarget::DataNodes,
     purpose: "see whether a data node has its chunks again after the start",
     without: "a data node that came up without its chunks is noticed later, by what the cluster lacks",
     ..READS
@@ -393,8 +394,8 @@ pub static GET_REDO_LOG_GC_STAT: Function = Function {
     name: "getRedoLogGCStat",
     has_fallback: true,
     may_miss: true,
-    on: On::DataNodes,
-    answer: Answer::Table(&[
+    on: CallTarget::DataNodes,
+    answer: ReturnShape::Table(&[
         column("numOfTxnPendingFlush", Shape::Whole),
         column("minTidPendingFlush", Shape::Whole),
     ]),
@@ -409,7 +410,7 @@ pub static GET_HA_MVCC_RAFT_GROUPS: Function = Function {
     has_fallback: true,
     since: Some([3, 0, 5, 0]),
     may_miss: true,
-    answer: Answer::Table(&[column("id", Shape::Whole)]),
+    answer: ReturnShape::Table(&[column("id", Shape::Whole)]),
     purpose: "find the groups whose log is to be written out before a stop",
     without: "a data node's stop and its next start take longer",
     ..HELD
@@ -432,7 +433,7 @@ const LED: Function = Function {
     arguments: "groupId",
     trial: None,
     has_fallback: true,
-    answer: Answer::One(Shape::Text),
+    answer: ReturnShape::One(Shape::Text),
     purpose: "wait until each member has caught up with its leader before the next host goes down",
     without: "the next host may go down while members of Raft groups still catch up",
     ..HELD
@@ -447,7 +448,7 @@ const GROUPED: Function = Function {
 };
 
 /// What those that list objects have in common.
-const HELD: Function = Function { on: On::Workers, without: UNKNOWN_MEMORY, ..READS };
+const HELD: Function = Function { on: CallTarget::Workers, without: UNKNOWN_MEMORY, ..READS };
 
 pub(super) const MEMORY: &[&Function] = &[
     &OBJS,
@@ -513,8 +514,8 @@ const UNKNOWN_FOLDERS: &str = "a node's folders are taken from its configuration
 /// The version that runs.
 pub static VERSION: Function = Function {
     name: "version",
-    right: Right::Guest,
-    answer: Answer::One(Shape::Text),
+    right: Privilege::Guest,
+    answer: ReturnShape::One(Shape::Text),
     purpose: "tell the version that runs, before and after the upgrade",
     without: UNKNOWN_NODE,
     ..READS
@@ -524,9 +525,9 @@ pub static VERSION: Function = Function {
 pub static GET_ACTIVE_MASTER: Function = Function {
     name: "getActiveMaster",
     has_fallback: true,
-    on: On::Controllers,
-    right: Right::Guest,
-    answer: Answer::One(Shape::Text),
+    on: CallTarget::Controllers,
+    right: Privilege::Guest,
+    answer: ReturnShape::One(Shape::Text),
     purpose: "find the leading controller, which a majority must name alike",
     without: UNKNOWN_NODE,
     ..READS
@@ -537,8 +538,8 @@ pub static IS_CONTROLLER_INITIALIZED: Function = Function {
     name: "isControllerInitialized",
     has_fallback: true,
     may_miss: true,
-    on: On::Leader,
-    answer: Answer::One(Shape::Flag),
+    on: CallTarget::Leader,
+    answer: ReturnShape::One(Shape::Flag),
     purpose: "tell whether the leading controller has started up",
     without: UNKNOWN_NODE,
     ..READS
@@ -549,8 +550,8 @@ pub static IS_DATA_NODE_INITIALIZED: Function = Function {
     name: "isDataNodeInitialized",
     has_fallback: true,
     may_miss: true,
-    on: On::Workers,
-    answer: Answer::One(Shape::Flag),
+    on: CallTarget::Workers,
+    answer: ReturnShape::One(Shape::Flag),
     purpose: "tell whether a data or compute node has started up",
     without: UNKNOWN_NODE,
     ..READS
@@ -562,8 +563,8 @@ pub static IS_NODE_INITIALIZED: Function = Function {
     name: "isNodeInitialized",
     has_fallback: true,
     may_miss: true,
-    on: On::Members,
-    answer: Answer::One(Shape::Flag),
+    on: CallTarget::Members,
+    answer: ReturnShape::One(Shape::Flag),
     purpose: "tell whether a following controller has started up",
     without: UNKNOWN_NODE,
     ..READS
@@ -573,7 +574,7 @@ pub static IS_NODE_INITIALIZED: Function = Function {
 /// next to nothing.
 pub static GET_CONFIG: Function = Function {
     name: "getConfig",
-    answer: Answer::Dictionary(&[]),
+    answer: ReturnShape::Dictionary(&[]),
     purpose: "find the folders in which a node keeps its state, for the backup",
     without: UNKNOWN_FOLDERS,
     ..READS
@@ -584,7 +585,7 @@ pub static GET_SETTING: Function = Function {
     name: "getConfig",
     arguments: "key",
     trial: Some(|| vec![Value::text("dfsReplicationFactor")]),
-    answer: Answer::Setting,
+    answer: ReturnShape::Setting,
     purpose: "tell the leading controller's running settings",
     ..GET_CONFIG
 };
@@ -593,8 +594,8 @@ pub static GET_SETTING: Function = Function {
 pub static GET_HOME_DIR: Function = Function {
     name: "getHomeDir",
     has_fallback: true,
-    on: On::Members,
-    answer: Answer::One(Shape::Text),
+    on: CallTarget::Members,
+    answer: ReturnShape::One(Shape::Text),
     purpose: "find the folder that relative paths of the configuration start from",
     without: UNKNOWN_FOLDERS,
     ..READS
@@ -603,8 +604,8 @@ pub static GET_HOME_DIR: Function = Function {
 /// The licence that the node has in its memory.
 pub static LICENSE: Function = Function {
     name: "license",
-    right: Right::Guest,
-    answer: Answer::Dictionary(&[
+    right: Privilege::Guest,
+    answer: ReturnShape::Dictionary(&[
         column("expiration", Shape::Moment),
         maybe("version", Shape::Text),
         maybe("productKey", Shape::Text),
@@ -621,10 +622,10 @@ pub static LICENSE_OF: Function =
 /// What the calling account may do. From 2.00.9 and 1.30.21 on data nodes know it too.
 pub static GET_USER_ACCESS: Function = Function {
     name: "getUserAccess",
-    on: On::Controllers,
+    on: CallTarget::Controllers,
     account: Account::Operate,
-    right: Right::Administrator,
-    answer: Answer::Table(&[column("userId", Shape::Text), column("isAdmin", Shape::Flag)]),
+    right: Privilege::Administrator,
+    answer: ReturnShape::Table(&[column("userId", Shape::Text), column("isAdmin", Shape::Flag)]),
     purpose: "make sure that data nodes can be started again before one is stopped",
     without: "whether data nodes can be started again is unknown, and no host goes down",
     ..READS
@@ -636,9 +637,9 @@ pub static GET_MARKET_CALENDAR: Function = Function {
     name: "getMarketCalendar",
     arguments: "market",
     trial: Some(|| vec![Value::text("XNYS")]),
-    on: On::DataNodes,
+    on: CallTarget::DataNodes,
     since: Some([2, 0, 9, 0]),
-    answer: Answer::Dates,
+    answer: ReturnShape::Dates,
     purpose: "tell on which days a market trades, where maintenance windows depend on that",
     without: "maintenance windows that depend on DolphinDB's calendar of a market stay closed",
     ..READS
@@ -673,7 +674,7 @@ const NO_QUIET: &str = "no host goes down: DolphinDB would start its nodes or co
 pub static START_DATA_NODE: Function = Function {
     name: "startDataNode",
     arguments: "aliases",
-    on: On::Leader,
+    on: CallTarget::Leader,
     changes: Some("starts data and compute nodes"),
     purpose: "start a host's data and compute nodes after its upgrade",
     without: NO_START,
@@ -693,7 +694,7 @@ pub static FLUSH_PKEY_CACHE: Function =
 /// Writes a compute node's cache from memory to its disk. Only compute nodes of a group have one.
 pub static FLUSH_COMPUTE_NODE_MEM_CACHE: Function = Function {
     name: "flushComputeNodeMemCache",
-    on: On::ComputeNodes,
+    on: CallTarget::ComputeNodes,
     since: Some([3, 0, 2, 0]),
     changes: Some("writes cached data of a compute node to its own disk"),
     purpose: "keep a compute node from fetching everything again after its start",
@@ -706,8 +707,8 @@ pub static FLUSH_COMPUTE_NODE_MEM_CACHE: Function = Function {
 pub static CHECKPOINT_HA_MVCC: Function = Function {
     name: "checkpointHaMvcc",
     arguments: "groupId",
-    on: On::Workers,
-    right: Right::Administrator,
+    on: CallTarget::Workers,
+    right: Privilege::Administrator,
     since: Some([3, 0, 5, 0]),
     changes: Some("writes the log of a group of MVCC tables out, as DolphinDB does by itself"),
     purpose: "keep the next start of a group's members short",
@@ -716,8 +717,8 @@ pub static CHECKPOINT_HA_MVCC: Function = Function {
 
 /// What the three have in common.
 const FLUSHES: Function = Function {
-    on: On::DataNodes,
-    right: Right::User,
+    on: CallTarget::DataNodes,
+    right: Privilege::User,
     changes: Some("writes cached rows to the database's files, as the engine does by itself"),
     purpose: "keep a data node's stop and its next start short",
     without: LONG_STOP,
@@ -758,13 +759,13 @@ pub static GET_DATANODE_RESTART_INTERVAL: Function = Function {
     has_fallback: true,
     may_miss: true,
     trial: Some(Vec::new),
-    answer: Answer::One(Shape::Whole),
+    answer: ReturnShape::One(Shape::Whole),
     purpose: "know what to set that back to",
     ..QUIETS
 };
 
 /// What these have in common: every controller keeps them to itself.
-const QUIETS: Function = Function { on: On::Controllers, without: NO_QUIET, ..CHANGES };
+const QUIETS: Function = Function { on: CallTarget::Controllers, without: NO_QUIET, ..CHANGES };
 
 pub(super) const ORDERS: &[&Function] = &[
     &START_DATA_NODE,
@@ -805,9 +806,9 @@ pub const STAND_IN: &str = "Grayfin's stand-in for tests";
 /// What these have in common. Whoever is no administrator is told of some databases only, without a word about the
 /// others.
 const USES: Function = Function {
-    on: On::Workers,
+    on: CallTarget::Workers,
     account: Account::Operate,
-    right: Right::Administrator,
+    right: Privilege::Administrator,
     without: "what the cluster uses is unknown: the canary writes to the engine OLAP alone, and an upgrade here proves nothing for other clusters",
     ..READS
 };
@@ -815,7 +816,7 @@ const USES: Function = Function {
 /// The paths of all databases.
 pub static GET_CLUSTER_DFS_DATABASES: Function = Function {
     name: "getClusterDFSDatabases",
-    answer: Answer::Texts,
+    answer: ReturnShape::Texts,
     purpose: "find the storage engines that the cluster's data is in",
     ..USES
 };

@@ -28,9 +28,9 @@ fn scan(source: impl Into<String>) -> Script {
     Script::new(&GET_CLUSTER_CHUNKS_STATUS, &[], source)
 }
 
-/// Groups of chunks in the session.
+/// The session variables that hold grouped chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Groups {
+pub enum ChunkGroups {
     /// All replicas are current.
     Whole,
     /// Some are not: of so many replicas of each chunk it is told apart, as `c1`, `c2`, ….
@@ -40,7 +40,7 @@ pub enum Groups {
     },
 }
 
-impl Groups {
+impl ChunkGroups {
     const fn table(self) -> &'static str {
         match self {
             Self::Whole => "grayfin_e",
@@ -111,7 +111,7 @@ pub fn split_replicas(sample: &str) -> Script {
 
 /// Counts chunks whose replicas are all current by where they lie.
 pub fn group_whole_chunks() -> Script {
-    let table = Groups::Whole.table();
+    let table = ChunkGroups::Whole.table();
     scan(format!(
         "{table} = select count(*) as n, first(file) as example from grayfin_s where whole == 1 \
          group by state, replicaCount, place"
@@ -137,14 +137,14 @@ pub fn widest_uneven_chunk() -> Script {
 
 /// Counts them by where they lie, and by which of the first so many replicas are current.
 pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
-    let groups = Groups::Uneven { replicas };
+    let groups = ChunkGroups::Uneven { replicas };
     let (table, sound) = (groups.table(), sound(sample));
     let mut lines = vec![format!(
         "{table} = select file, state, replicaCount, place, regexReplace(\"@\" + held, \"@[|]?\", \"\") as held, \
          string(version) + \":{sound}\" as one from grayfin_s where whole == 0"
     )];
     for at in 1..=replicas {
-        let before = Groups::Uneven { replicas: at - 1 }.flags();
+        let before = ChunkGroups::Uneven { replicas: at - 1 }.flags();
         lines.push(format!(
             "{table} = select file, state, replicaCount, place{before}, \
              iif(regexReplace(held, \"[|;].*\", \"\") == one, 1, 0) as c{at}, \
@@ -160,18 +160,22 @@ pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
 }
 
 /// Says how many groups there are.
-pub fn count_groups(groups: Groups) -> Script {
+pub fn count_groups(groups: ChunkGroups) -> Script {
     scan(format!("exec count(*) from {}", groups.table()))
 }
 
 /// Says how many commas the longest list of replicas has in them.
-pub fn widest_group(groups: Groups) -> Script {
+pub fn widest_group(groups: ChunkGroups) -> Script {
     scan(format!("exec max(strlen(regexReplace(place, \"[^,]\", \"\"))) from {}", groups.table()))
 }
 
 /// Notes for each group at how many addresses there is a current replica on one of these nodes, and how many
 /// such replicas there are. Only the first so many replicas are looked at.
-pub fn measure_groups(groups: Groups, replicas: usize, nodes: &[(NodeAlias, String)]) -> Script {
+pub fn measure_groups(
+    groups: ChunkGroups,
+    replicas: usize,
+    nodes: &[(NodeAlias, String)],
+) -> Script {
     let (table, flags) = (groups.table(), groups.flags());
     let mut by_address: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (alias, address) in nodes {
@@ -219,7 +223,7 @@ pub fn measure_groups(groups: Groups, replicas: usize, nodes: &[(NodeAlias, Stri
 }
 
 /// Counts measured groups, and the chunks in them, by what was measured.
-pub fn count_measured(groups: Groups) -> Script {
+pub fn count_measured(groups: ChunkGroups) -> Script {
     scan(format!(
         "select count(*) as places, sum(n) as chunks, first(example) as example from {} \
          group by state, addresses, live",
@@ -228,22 +232,22 @@ pub fn count_measured(groups: Groups) -> Script {
 }
 
 /// Lists groups: all, or those that were measured at up to so many addresses.
-pub fn list_groups(groups: Groups, addresses: Option<u32>) -> Script {
+pub fn list_groups(groups: ChunkGroups, addresses: Option<u32>) -> Script {
     let which = addresses.map(|most| format!(" where addresses <= {most}")).unwrap_or_default();
     let (table, flags) = (groups.table(), groups.flags());
     scan(format!("select state, replicaCount, place, n, example{flags} from {table}{which}"))
 }
 
-/// Which chunks may have too few replicas.
+/// Selects the chunks that may be under-replicated.
 #[derive(Debug, Clone)]
-pub struct Short {
+pub struct ReplicaFilter {
     /// How many each should have.
     pub factor: u32,
     /// The data nodes that are down: replicas there do not count.
     pub down: Vec<NodeAlias>,
 }
 
-impl Short {
+impl ReplicaFilter {
     /// Also finds some that have enough: each one's replicas tell.
     fn condition(&self) -> String {
         let mut doubtful = "whole == 0".to_owned();
@@ -258,7 +262,7 @@ impl Short {
 }
 
 /// The replicas of a chunk whose number alone does not tell how many count; empty for all others.
-fn doubtful(short: Option<&Short>) -> &'static str {
+fn doubtful(short: Option<&ReplicaFilter>) -> &'static str {
     if short.is_some_and(|short| !short.down.is_empty()) {
         "iif(state != \"COMPLETE\", \"\", replicas)"
     } else {
@@ -273,7 +277,7 @@ pub fn recovering_chunks(limit: usize) -> Script {
 
 /// Lists other chunks that are not complete, or may have too few replicas. Where the factor was lowered once, old
 /// chunks keep more than new ones get.
-pub fn incomplete_chunks(limit: usize, short: Option<&Short>) -> Script {
+pub fn incomplete_chunks(limit: usize, short: Option<&ReplicaFilter>) -> Script {
     let other = short.map_or_else(
         || "state != \"COMPLETE\"".to_owned(),
         |short| format!("(state != \"COMPLETE\" or {})", short.condition()),
@@ -282,7 +286,7 @@ pub fn incomplete_chunks(limit: usize, short: Option<&Short>) -> Script {
 }
 
 /// Lists chunks that may have too few replicas.
-pub fn short_chunks(limit: usize, short: &Short) -> Script {
+pub fn short_chunks(limit: usize, short: &ReplicaFilter) -> Script {
     unsettled(limit, Some(short), &format!("state != \"RECOVERING\" and {}", short.condition()))
 }
 
@@ -291,7 +295,7 @@ pub fn constructing_chunks(limit: usize) -> Script {
     unsettled(limit, None, "state != \"RECOVERING\" and state != \"COMPLETE\"")
 }
 
-fn unsettled(limit: usize, short: Option<&Short>, condition: &str) -> Script {
+fn unsettled(limit: usize, short: Option<&ReplicaFilter>, condition: &str) -> Script {
     scan(format!(
         "select top {limit} string(chunkId) as id, file, state, version, replicaCount, {} as told \
          from grayfin_s where {condition}",
@@ -300,7 +304,7 @@ fn unsettled(limit: usize, short: Option<&Short>, condition: &str) -> Script {
 }
 
 /// Counts chunks that may have too few replicas, and those of them that are complete.
-pub fn count_short_chunks(short: &Short) -> Script {
+pub fn count_short_chunks(short: &ReplicaFilter) -> Script {
     scan(format!(
         "select count(*) as chunks, sum(iif(state == \"COMPLETE\", 1, 0)) as complete from grayfin_s \
          where state != \"RECOVERING\" and {}",
@@ -309,7 +313,7 @@ pub fn count_short_chunks(short: &Short) -> Script {
 }
 
 /// Puts all of them into a table of the session, sorted by their ids.
-pub fn sort_short_chunks(short: &Short) -> Script {
+pub fn sort_short_chunks(short: &ReplicaFilter) -> Script {
     scan(format!(
         "grayfin_l = select string(chunkId) as id, file, version, replicaCount, \
          iif(state == \"COMPLETE\", 1, 0) as complete, {} as told \
@@ -386,9 +390,11 @@ mod tests {
         let node =
             |alias: &str, address: &str| (NodeAlias::new(alias).unwrap(), address.to_owned());
         let nodes = [node("n1", "b"), node("n2", "a"), node("n3", "b")];
-        let script = measure_groups(Groups::Whole, 1, &nodes);
+        let script = measure_groups(ChunkGroups::Whole, 1, &nodes);
         assert!(script.source().starts_with("grayfin_n = [\"n2\", \"?\", \"n1\", \"n3\"]\n"));
         assert!(script.source().contains("+ 2) / 2 as a1"), "{}", script.source());
-        assert!(measure_groups(Groups::Whole, 1, &[]).source().starts_with("grayfin_n = [\"?\"]"));
+        assert!(
+            measure_groups(ChunkGroups::Whole, 1, &[]).source().starts_with("grayfin_n = [\"?\"]")
+        );
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A [`Function`] says what a call is named, where and by whom it may be called, since which version,
 //! what it answers, and what a rollout needs it for. A [`Script`] is a text that runs on a node, a
-//! [`Partial`] a function whose first arguments are in its text; both name the functions in them.
+//! [`PartialApplication`] a function whose first arguments are in its text; both name the functions in them.
 //! Connections take nothing else, and only this folder can make them: a call that is not listed does
 //! not compile. The table of account rights in `docs/operate/security.md` is checked against the list,
 //! and so are the answers of the stand-in.
@@ -18,7 +18,7 @@ use std::fmt;
 use grayfin_types::{DdbVersion, ids::NodeRole};
 use serde::{Deserialize, Serialize};
 
-use crate::ddb::{Kind, Value, Vector};
+use crate::ddb::{DataType, Value, Vector};
 
 pub use calls::*;
 pub use chunk_scan::*;
@@ -44,9 +44,9 @@ impl fmt::Display for Account {
     }
 }
 
-/// Where a function can be called.
+/// The node roles on which a function can be called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum On {
+pub enum CallTarget {
     /// On every node, DolphinDB's agents included.
     Every,
     /// On every node but DolphinDB's agents.
@@ -63,7 +63,7 @@ pub enum On {
     ComputeNodes,
 }
 
-impl On {
+impl CallTarget {
     /// Tells whether a node of this role has the function. Who leads is for the caller to know.
     pub const fn has(self, role: NodeRole) -> bool {
         match self {
@@ -77,9 +77,9 @@ impl On {
     }
 }
 
-/// Who may call a function.
+/// The privilege that a function requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Right {
+pub enum Privilege {
     /// Anybody, without a login too, even where `enableClientAuth` is on.
     Guest,
     /// Whoever has logged in; where `enableClientAuth` is off, guests as well.
@@ -103,15 +103,15 @@ pub struct Function {
     /// What must exist before it can be asked at all; empty if nothing must.
     pub needs: &'static str,
     /// Where it can be called.
-    pub on: On,
+    pub on: CallTarget,
     /// The account that Grayfin calls it with.
     pub account: Account,
     /// The right that this account needs.
-    pub right: Right,
+    pub right: Privilege,
     /// The first version that has it; none if all versions that we upgrade have it.
     pub since: Option<[u16; 4]>,
     /// What it answers.
-    pub answer: Answer,
+    pub answer: ReturnShape,
     /// What it changes; none where it only reads.
     pub changes: Option<&'static str>,
     /// Some versions do not have it, whatever `since` says. Grayfin does something else there.
@@ -156,11 +156,11 @@ const READS: Function = Function {
     arguments: "",
     trial: Some(Vec::new),
     needs: "",
-    on: On::Every,
+    on: CallTarget::Every,
     account: Account::Probe,
-    right: Right::User,
+    right: Privilege::User,
     since: None,
-    answer: Answer::Nothing,
+    answer: ReturnShape::Nothing,
     changes: None,
     may_miss: false,
     has_fallback: false,
@@ -171,7 +171,7 @@ const READS: Function = Function {
 
 /// The same for one that changes something.
 const CHANGES: Function =
-    Function { trial: None, account: Account::Operate, right: Right::Administrator, ..READS };
+    Function { trial: None, account: Account::Operate, right: Privilege::Administrator, ..READS };
 
 /// Finds a function by its name and arguments.
 pub fn find(name: &str, arguments: &str) -> Option<&'static Function> {
@@ -186,9 +186,9 @@ pub fn functions() -> impl Iterator<Item = &'static Function> {
 // ----
 // The forms of answers, as far as Grayfin reads them.
 
-/// What a function answers.
+/// The return type that is expected of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum ReturnShape {
     /// Nothing that is read.
     Nothing,
     /// One value.
@@ -251,16 +251,20 @@ impl Shape {
         if found.count == 0 {
             return true;
         }
-        let whole =
-            matches!(found.kind, Kind::Bool | Kind::Char | Kind::Short | Kind::Int | Kind::Long);
+        let whole = matches!(
+            found.kind,
+            DataType::Bool | DataType::Char | DataType::Short | DataType::Int | DataType::Long
+        );
         match (self, found.kind) {
-            (_, Kind::Void | Kind::Any) => true,
-            (Self::Text, kind) => matches!(kind, Kind::Text | Kind::Symbol | Kind::Uuid),
+            (_, DataType::Void | DataType::Any) => true,
+            (Self::Text, kind) => {
+                matches!(kind, DataType::Text | DataType::Symbol | DataType::Uuid)
+            }
             (Self::Whole | Self::Flag, _) => whole,
-            (Self::Number, kind) => whole || matches!(kind, Kind::Float | Kind::Double),
-            (Self::Moment, Kind::Text | Kind::Symbol) => true,
+            (Self::Number, kind) => whole || matches!(kind, DataType::Float | DataType::Double),
+            (Self::Moment, DataType::Text | DataType::Symbol) => true,
             (Self::Moment, kind) => {
-                (Kind::Date.code()..=Kind::Nanotimestamp.code()).contains(&kind.code())
+                (DataType::Date.code()..=DataType::Nanotimestamp.code()).contains(&kind.code())
             }
         }
     }
@@ -278,7 +282,7 @@ impl fmt::Display for Shape {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for ReturnShape {
     /// In a person's words: `a table with jobId, endTime`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |columns: &[Column]| {
@@ -300,59 +304,70 @@ impl fmt::Display for Answer {
     }
 }
 
-impl Answer {
+impl ReturnShape {
     /// Says what a value lacks to be this answer.
     pub fn check(&self, value: &Value) -> Result<(), String> {
-        self.check_form(&Form::of(value))
+        self.check_form(&ResponseSchema::of(value))
     }
 
     /// The same for the form of a value alone.
-    pub fn check_form(&self, form: &Form) -> Result<(), String> {
+    pub fn check_form(&self, form: &ResponseSchema) -> Result<(), String> {
         match self {
             Self::Nothing => Ok(()),
             Self::One(shape) => {
-                let fits = matches!(form, Form::Scalar(found) if shape.fits(found));
+                let fits = matches!(form, ResponseSchema::Scalar(found) if shape.fits(found));
                 let missing = || Err(format!("no {shape:?}").to_lowercase());
                 if fits || form.is_null() { Ok(()) } else { missing() }
             }
             Self::Texts => {
                 let found = match form {
-                    Form::Scalar(found) | Form::Vector(found) => Some(found),
-                    Form::Nothing | Form::Matrix | Form::Dictionary(_) | Form::Table(_) => None,
+                    ResponseSchema::Scalar(found) | ResponseSchema::Vector(found) => Some(found),
+                    ResponseSchema::Nothing
+                    | ResponseSchema::Matrix
+                    | ResponseSchema::Dictionary(_)
+                    | ResponseSchema::Table(_) => None,
                 };
                 let fits = found.is_some_and(|found| Shape::Text.fits(found));
                 if fits { Ok(()) } else { Err("no texts".to_owned()) }
             }
             Self::Dates => {
-                let Form::Vector(found) = form else { return Err("no dates".to_owned()) };
-                let fits = found.count == 0 || found.kind == Kind::Date;
+                let ResponseSchema::Vector(found) = form else { return Err("no dates".to_owned()) };
+                let fits = found.count == 0 || found.kind == DataType::Date;
                 if fits { Ok(()) } else { Err("no dates".to_owned()) }
             }
             Self::Setting => match form {
-                Form::Nothing | Form::Scalar(_) | Form::Vector(_) => Ok(()),
-                Form::Matrix | Form::Dictionary(_) | Form::Table(_) => Err("no setting".to_owned()),
+                ResponseSchema::Nothing | ResponseSchema::Scalar(_) | ResponseSchema::Vector(_) => {
+                    Ok(())
+                }
+                ResponseSchema::Matrix
+                | ResponseSchema::Dictionary(_)
+                | ResponseSchema::Table(_) => Err("no setting".to_owned()),
             },
             Self::Table(columns) => {
-                let Form::Table(found) = form else { return Err("no table".to_owned()) };
+                let ResponseSchema::Table(found) = form else { return Err("no table".to_owned()) };
                 check_table(found, columns)
             }
             Self::Dictionary(keys) => {
-                let Form::Dictionary(found) = form else { return Err("no dictionary".to_owned()) };
+                let ResponseSchema::Dictionary(found) = form else {
+                    return Err("no dictionary".to_owned());
+                };
                 let has = |key: &Column| found.iter().any(|entry| entry.column == key.name);
                 let missing = keys.iter().find(|key| !key.may_miss && !has(key));
                 missing.map_or(Ok(()), |key| Err(format!("no key `{}`", key.name)))
             }
             Self::Tables(name, columns) => {
-                let Form::Dictionary(found) = form else { return Err("no dictionary".to_owned()) };
+                let ResponseSchema::Dictionary(found) = form else {
+                    return Err("no dictionary".to_owned());
+                };
                 if !name.is_empty() {
                     let named = found.iter().find(|entry| entry.column == *name);
-                    let Some(Form::Table(table)) = named.map(|entry| &entry.holds) else {
+                    let Some(ResponseSchema::Table(table)) = named.map(|entry| &entry.holds) else {
                         return Err(format!("no table `{name}`"));
                     };
                     return check_table(table, columns);
                 }
                 for entry in found {
-                    let Form::Table(table) = &entry.holds else {
+                    let ResponseSchema::Table(table) = &entry.holds else {
                         return Err("something that is no table".to_owned());
                     };
                     check_table(table, columns)?;
@@ -363,13 +378,13 @@ impl Answer {
     }
 }
 
-fn check_table(found: &[Entry], columns: &[Column]) -> Result<(), String> {
+fn check_table(found: &[SchemaField], columns: &[Column]) -> Result<(), String> {
     for column in columns {
-        match Form::find(found, column.name) {
+        match ResponseSchema::find(found, column.name) {
             None if column.may_miss => {}
             None => return Err(format!("no column `{}`", column.name)),
-            Some(Form::Vector(values)) if column.shape.fits(values) => {}
-            Some(Form::Vector(values)) => {
+            Some(ResponseSchema::Vector(values)) if column.shape.fits(values) => {}
+            Some(ResponseSchema::Vector(values)) => {
                 let (name, kind, shape) = (column.name, values.kind, column.shape);
                 return Err(format!("a column `{name}` of {kind:?} instead of {shape:?}"));
             }
@@ -385,10 +400,10 @@ fn check_table(found: &[Entry], columns: &[Column]) -> Result<(), String> {
 /// Names that are told of a table or a dictionary.
 const NAMES_MAX: usize = 12;
 
-/// The form of an answer.
+/// The structure of a response, without its values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Form {
+pub enum ResponseSchema {
     /// No object.
     Nothing,
     /// One value.
@@ -398,16 +413,16 @@ pub enum Form {
     /// A matrix.
     Matrix,
     /// A dictionary by its keys.
-    Dictionary(Vec<Entry>),
+    Dictionary(Vec<SchemaField>),
     /// A table by its columns.
-    Table(Vec<Entry>),
+    Table(Vec<SchemaField>),
 }
 
 /// Values of one type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elements {
     /// Their type.
-    pub kind: Kind,
+    pub kind: DataType,
     /// How many.
     pub count: usize,
     /// For one value: it is null, or an empty text.
@@ -415,13 +430,13 @@ pub struct Elements {
     pub null: bool,
 }
 
-/// A column or a key.
+/// A table column or dictionary key of a [`ResponseSchema`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct SchemaField {
     /// Its name.
     pub column: String,
     /// What it holds.
-    pub holds: Form,
+    pub holds: ResponseSchema,
 }
 
 impl Elements {
@@ -430,7 +445,7 @@ impl Elements {
     }
 }
 
-impl Form {
+impl ResponseSchema {
     /// Reads the form of a value.
     pub fn of(value: &Value) -> Self {
         match value {
@@ -441,14 +456,14 @@ impl Form {
             Value::Vector(vector) => Self::Vector(Elements::of(vector)),
             Value::Matrix => Self::Matrix,
             Value::Dictionary(dictionary) => {
-                let entry = |at| Entry {
+                let entry = |at| SchemaField {
                     column: dictionary.keys.word(at).unwrap_or_default().into_owned(),
                     holds: Self::of_element(&dictionary.values, at),
                 };
                 Self::Dictionary((0..dictionary.keys.len()).map(entry).collect())
             }
             Value::Table(table) => {
-                let column = |(name, vector): &(String, Vector)| Entry {
+                let column = |(name, vector): &(String, Vector)| SchemaField {
                     column: name.clone(),
                     holds: Self::Vector(Elements::of(vector)),
                 };
@@ -468,17 +483,17 @@ impl Form {
     }
 
     /// Finds a column or a key: exactly, or else whatever the case, for versions differ in it.
-    pub fn find<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Self> {
+    pub fn find<'a>(entries: &'a [SchemaField], name: &str) -> Option<&'a Self> {
         let exact = entries.iter().find(|entry| entry.column == name);
         let alike = || entries.iter().find(|entry| entry.column.eq_ignore_ascii_case(name));
         exact.or_else(alike).map(|entry| &entry.holds)
     }
 }
 
-impl fmt::Display for Form {
+impl fmt::Display for ResponseSchema {
     /// In a person's words: `a table with jobId, endTime`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = |entries: &[Entry]| {
+        let names = |entries: &[SchemaField]| {
             let first = entries.iter().take(NAMES_MAX).map(|entry| entry.column.as_str());
             let first = first.collect::<Vec<_>>().join(", ");
             match entries.len().checked_sub(NAMES_MAX) {
@@ -514,7 +529,7 @@ pub struct Script {
 
 /// A function whose first arguments are part of its text.
 #[derive(Debug, Clone)]
-pub struct Partial {
+pub struct PartialApplication {
     /// The function that is called.
     pub function: &'static Function,
     text: String,
@@ -548,7 +563,7 @@ impl Script {
     }
 }
 
-impl Partial {
+impl PartialApplication {
     /// Only the catalogue makes them.
     fn new(function: &'static Function, more: &[&'static Function], text: String) -> Self {
         Self { function, text, calls: names(function, more) }

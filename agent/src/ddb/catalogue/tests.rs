@@ -29,7 +29,7 @@ const LANGUAGE: [&str; 14] = [
 const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/security.md");
 
 fn scripts() -> Vec<(String, Vec<&'static str>)> {
-    let short = Short { factor: 2, down: vec!["a".parse().unwrap()] };
+    let short = ReplicaFilter { factor: 2, down: vec!["a".parse().unwrap()] };
     let scripts = [
         recovery_tasks(),
         running_jobs(),
@@ -55,11 +55,11 @@ fn scripts() -> Vec<(String, Vec<&'static str>)> {
         uneven_chunks(1),
         widest_uneven_chunk(),
         group_uneven_chunks(2, "a:1:0"),
-        count_groups(Groups::Whole),
-        widest_group(Groups::Whole),
-        measure_groups(Groups::Uneven { replicas: 2 }, 2, &[]),
-        count_measured(Groups::Whole),
-        list_groups(Groups::Whole, Some(2)),
+        count_groups(ChunkGroups::Whole),
+        widest_group(ChunkGroups::Whole),
+        measure_groups(ChunkGroups::Uneven { replicas: 2 }, 2, &[]),
+        count_measured(ChunkGroups::Whole),
+        list_groups(ChunkGroups::Whole, Some(2)),
         recovering_chunks(1),
         incomplete_chunks(1, Some(&short)),
         short_chunks(1, &short),
@@ -115,7 +115,7 @@ fn every_static_is_in_the_list() {
         let reads = function.changes.is_none();
         assert!(function.trial.is_none() || reads, "{name} is tried, but changes something");
         assert!(
-            function.right < Right::Granted("") || function.account == Account::Operate,
+            function.right < Privilege::Granted("") || function.account == Account::Operate,
             "{name}"
         );
     }
@@ -158,25 +158,27 @@ fn an_answer_of_another_form_is_told_by_what_it_lacks() {
     assert!(VERSION.answer.check(&Value::int(2)).is_err());
     let days = |kind| Vector { kind, ..Vector::int(vec![20_808]) };
     let calendar = GET_MARKET_CALENDAR.answer;
-    assert_eq!(calendar.check(&Value::Vector(days(Kind::Date))), Ok(()));
-    for other in [Value::Vector(days(Kind::Int)), Value::Scalar(days(Kind::Date)), Value::Nothing] {
+    assert_eq!(calendar.check(&Value::Vector(days(DataType::Date))), Ok(()));
+    for other in
+        [Value::Vector(days(DataType::Int)), Value::Scalar(days(DataType::Date)), Value::Nothing]
+    {
         assert_eq!(calendar.check(&other).unwrap_err(), "no dates");
     }
 }
 
 /// The table of the manual: one row for all functions that need the same.
 fn rights() -> String {
-    let mut rows: BTreeMap<(Account, Right), BTreeSet<&str>> = BTreeMap::new();
+    let mut rows: BTreeMap<(Account, Privilege), BTreeSet<&str>> = BTreeMap::new();
     for function in functions() {
         rows.entry((function.account, function.right)).or_default().insert(function.name);
     }
     let mut text = "| account | right | functions |\n|---|---|---|\n".to_owned();
     for ((account, right), names) in rows {
         let right = match right {
-            Right::Guest => "none".to_owned(),
-            Right::User => "a login".to_owned(),
-            Right::Granted(name) => format!("`{name}`"),
-            Right::Administrator => "administrator".to_owned(),
+            Privilege::Guest => "none".to_owned(),
+            Privilege::User => "a login".to_owned(),
+            Privilege::Granted(name) => format!("`{name}`"),
+            Privilege::Administrator => "administrator".to_owned(),
         };
         let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
         text.push_str(&format!("| {account} | {right} | {} |\n", names.join(", ")));

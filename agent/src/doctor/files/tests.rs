@@ -3,7 +3,7 @@
 use super::*;
 
 /// Writes a folder and reads it.
-fn read_files(files: &[(&str, &[u8])]) -> Found {
+fn read_files(files: &[(&str, &[u8])]) -> FolderInspection {
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         let path = dir.path().join(name);
@@ -20,9 +20,10 @@ fn read_files(files: &[(&str, &[u8])]) -> Found {
 }
 
 /// `alias role address:port`, with a star for own ones.
-fn shown(found: &Found) -> Vec<String> {
-    let star = |node: &Node| if node.own { "*" } else { "" };
-    let line = |n: &Node| format!("{}{} {} {}:{}", star(n), n.alias, n.role, n.address, n.port);
+fn shown(found: &FolderInspection) -> Vec<String> {
+    let star = |node: &ConfiguredNode| if node.own { "*" } else { "" };
+    let line =
+        |n: &ConfiguredNode| format!("{}{} {} {}:{}", star(n), n.alias, n.role, n.address, n.port);
     found.nodes.iter().map(line).collect()
 }
 

@@ -1,13 +1,13 @@
 //! What stays of a text, and what does not.
 
-use super::{Masks, What};
+use super::{Masks, NameKind};
 
 fn masks() -> Masks {
     let version = "1.30.21.4".parse().unwrap();
     let mut masks = Masks::new([&version].into_iter());
-    masks.name(What::Node, "data-7");
-    masks.name(What::Host, "db1.example");
-    masks.name(What::Name, "8");
+    masks.name(NameKind::Node, "data-7");
+    masks.name(NameKind::Host, "db1.example");
+    masks.name(NameKind::Name, "8");
     masks
 }
 

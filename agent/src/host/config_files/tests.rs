@@ -18,7 +18,7 @@ fn bad_lines_are_problems_that_name_file_and_line() {
         ("agent.cfg", "localSite=\"h:1:a\"\n", "agent.cfg:1"),
     ] {
         let (_dir, places) = written(&[(name, text)]);
-        let problems = Configured::load(&places).problems;
+        let problems = DdbConfig::load(&places).problems;
         assert_eq!(problems.len(), 1, "{text}");
         let problem = problems[0].problem();
         assert_eq!(problem.code, Code::ConfigUnreadable);
@@ -36,7 +36,7 @@ fn a_bad_line_leaves_open_only_what_it_could_have_said() {
         ("cluster.nodes", format!("{NODES}what is this\n"), true),
     ] {
         let (_dir, places) = written(&[(name, &text)]);
-        let configured = Configured::load(&places);
+        let configured = DdbConfig::load(&places);
         assert_eq!(configured.problems.len(), 1, "{text}");
         assert_eq!(configured.unclear.is_some(), unclear, "{text}");
     }
@@ -46,10 +46,10 @@ fn a_bad_line_leaves_open_only_what_it_could_have_said() {
 fn own_nodes_are_those_with_the_address_of_this_hosts_controller_or_agent() {
     let agent = "mode=agent\nsites=db1:8921:a1:agent,10.0.0.1:8920:c1:controller,10.0.0.2:8920:c2:controller:voter\n";
     let (_dir, places) = written(&[("cluster.nodes", NODES), ("agent.cfg", agent)]);
-    let configured = Configured::load(&places);
+    let configured = DdbConfig::load(&places);
     assert!(configured.problems.is_empty(), "{:?}", configured.problems);
     assert_eq!(configured.known_controllers.len(), 2);
-    let Probe::Known(Some(nodes)) = &configured.nodes else { panic!() };
+    let Observed::Known(Some(nodes)) = &configured.nodes else { panic!() };
     let own: Vec<NodeSpec> =
         nodes.nodes.iter().filter(|s| configured.is_own(&nodes.nodes, s)).cloned().collect();
     // `agent.cfg` says `db1`; the alias says which address the cluster uses.
@@ -63,31 +63,31 @@ fn own_nodes_are_those_with_the_address_of_this_hosts_controller_or_agent() {
 #[test]
 fn missing_files_are_no_problem_but_known_to_be_missing() {
     let (_dir, places) = written(&[]);
-    let configured = Configured::load(&places);
-    assert_eq!(configured.nodes, Probe::Known(None));
+    let configured = DdbConfig::load(&places);
+    assert_eq!(configured.nodes, Observed::Known(None));
     assert!(configured.problems.is_empty() && configured.controller.is_none());
 }
 
 #[test]
 fn nodes_are_read_and_their_digest_ignores_order_blanks_and_comments() {
-    let nodes = Nodes::parse("cluster.nodes", NODES).unwrap();
+    let nodes = ConfiguredNodes::parse("cluster.nodes", NODES).unwrap();
     assert_eq!(nodes.nodes.len(), 5);
     assert_eq!(nodes.nodes[4].compute_group, "cg1");
     let other = "// two hosts\nLocalSite,mode,computeGroup\n10.0.0.2:8920:c2, controller,\n\
             10.0.0.1:8920:c1,controller // the first\n# data\n10.0.0.2:8922:n2,computenode,cg1\n\
             10.0.0.1:8922:n1,datanode//new disks\r\n\r\n10.0.0.1:8921:a1,agent\n";
-    assert_eq!(Nodes::parse("x", other).unwrap().digest, nodes.digest);
+    assert_eq!(ConfiguredNodes::parse("x", other).unwrap().digest, nodes.digest);
     let moved = NODES.replace("10.0.0.2:8922", "10.0.0.3:8922");
-    assert_ne!(Nodes::parse("x", &moved).unwrap().digest, nodes.digest);
+    assert_ne!(ConfiguredNodes::parse("x", &moved).unwrap().digest, nodes.digest);
     // A controller answers without a header.
     let lines = NODES.lines().skip(1);
-    assert_eq!(Nodes::from_lines("x", lines).unwrap().digest, nodes.digest);
+    assert_eq!(ConfiguredNodes::from_lines("x", lines).unwrap().digest, nodes.digest);
 }
 
 #[test]
 fn a_line_that_is_not_understood_leaves_the_others_and_no_digest() {
-    let text = Text { text: format!("{NODES}-- old machines --\n"), guessed: false };
-    let (read, bad) = Nodes::read("cluster.nodes", &text);
+    let text = DecodedText { text: format!("{NODES}-- old machines --\n"), guessed: false };
+    let (read, bad) = ConfiguredNodes::read("cluster.nodes", &text);
     assert_eq!((read.nodes.len(), bad.len(), bad[0].line), (5, 1, Some(8)));
     assert!(read.digest.why_unknown().unwrap().contains("cluster.nodes"), "{read:?}");
 }
@@ -102,7 +102,7 @@ const EXAMPLES: [(&str, &str); 3] = [
 ];
 
 /// The examples, some of them written anew.
-fn load(own: &[(&str, &str)]) -> (Configured, Vec<String>) {
+fn load(own: &[(&str, &str)]) -> (DdbConfig, Vec<String>) {
     let files: Vec<(&str, &str)> = EXAMPLES
         .iter()
         .map(|(name, text)| {
@@ -110,7 +110,7 @@ fn load(own: &[(&str, &str)]) -> (Configured, Vec<String>) {
         })
         .collect();
     let (_dir, places) = written(&files);
-    let configured = Configured::load(&places);
+    let configured = DdbConfig::load(&places);
     assert!(configured.problems.is_empty(), "{:?}", configured.problems);
     let names = configured
         .unused
@@ -129,7 +129,7 @@ fn a_host_without_a_controller_has_none() {
     // With a single controller only its own host needs `cluster.nodes`.
     let (configured, unused) = load(&[("agent.cfg", agent)]);
     assert_eq!(unused, ["cluster.nodes", "controller.cfg"]);
-    assert_eq!(configured.nodes, Probe::Known(None));
+    assert_eq!(configured.nodes, Observed::Known(None));
     assert_eq!(configured.known_controllers[0].alias.as_str(), "c1");
 }
 
@@ -141,7 +141,7 @@ fn a_host_with_a_controller_alone_has_no_agent() {
     let (configured, unused) = load(&[("controller.cfg", controller), ("cluster.nodes", nodes)]);
     assert_eq!(unused, ["agent.cfg"]);
     assert!(configured.ddb_agent.is_none() && configured.known_controllers.is_empty());
-    let Probe::Known(Some(nodes)) = &configured.nodes else { panic!() };
+    let Observed::Known(Some(nodes)) = &configured.nodes else { panic!() };
     assert!(!nodes.nodes.iter().any(|spec| configured.is_own(&nodes.nodes, spec)));
 }
 
@@ -158,7 +158,7 @@ fn on_one_machine_the_examples_are_the_cluster() {
 
 #[test]
 fn the_role_behind_an_alias_is_no_part_of_it() {
-    let site = |text: &str| Site::parse(text).map(|site| site.alias.to_string());
+    let site = |text: &str| NodeAddress::parse(text).map(|site| site.alias.to_string());
     assert_eq!(site("10.0.0.1:8901:P1-agent,agent").unwrap(), "P1-agent");
     assert_eq!(site(" 10.0.0.1:8901:P1-agent , Agent ").unwrap(), "P1-agent");
     assert!(site("10.0.0.1:8901:P1-agent,boss").unwrap_err().contains("`P1-agent,boss`"));
@@ -210,7 +210,7 @@ fn keys_keep_their_order_and_their_fronts() {
 fn a_bad_line_is_named_and_the_others_count() {
     let text = "mode=controller\nwhat is this\ndfsReplicationFactor=3 // copies\n";
     let (cfg, bad) =
-        Properties::read("controller.cfg", &Text { text: text.to_owned(), guessed: false });
+        Properties::read("controller.cfg", &DecodedText { text: text.to_owned(), guessed: false });
     assert_eq!(cfg.get("dfsReplicationFactor"), Some("3"));
     let told: Vec<String> = bad.iter().map(ToString::to_string).collect();
     assert_eq!(told, ["`controller.cfg` line 2: `what is this` is not `key=value`"]);
@@ -291,7 +291,7 @@ fn own(
     let files =
         [("cluster.nodes", TWO_HOSTS), ("controller.cfg", &*controller), ("agent.cfg", &*agent)];
     let (_dir, places) = written(&files);
-    let mut configured = Configured::load(&places);
+    let mut configured = DdbConfig::load(&places);
     let seen = seen.iter().map(|role| (*role, None)).collect();
     configured.believe(&places, &seen, is_here);
     let all = configured.named();
@@ -338,8 +338,8 @@ fn what_may_be_this_hosts_is_still_claimed() {
 fn a_process_that_was_given_another_site_than_its_file_is_believed() {
     let agent = "mode=agent\nlocalSite=10.0.0.1:8901:a1\n";
     let (_dir, places) = written(&[("cluster.nodes", TWO_HOSTS), ("agent.cfg", agent)]);
-    let mut configured = Configured::load(&places);
-    let site = Site::parse("10.0.0.4:8901:a4").unwrap();
+    let mut configured = DdbConfig::load(&places);
+    let site = NodeAddress::parse("10.0.0.4:8901:a4").unwrap();
     let seen = [(NodeRole::DdbAgent, Some(site))].into();
     configured.believe(&places, &seen, &known);
     let all = configured.named();

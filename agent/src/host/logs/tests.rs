@@ -109,14 +109,14 @@ fn a_startup_script_runs_until_the_log_says_that_it_is_over() {
         std::fs::write(&log, &text).unwrap();
         assert_eq!(runs_script(&log, None).unwrap(), runs, "{line}");
     }
-    let end = Position::of(&log).unwrap();
+    let end = LogPosition::of(&log).unwrap();
     assert!(!runs_script(&log, end).unwrap(), "that was its last life");
 }
 
 struct Log {
     _dir: tempfile::TempDir,
     path: PathBuf,
-    markers: Markers,
+    markers: LogFollower,
 }
 
 impl Log {
@@ -124,7 +124,7 @@ impl Log {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("controller.log");
         std::fs::write(&path, "").unwrap();
-        Self { _dir: dir, path, markers: Markers::default() }
+        Self { _dir: dir, path, markers: LogFollower::default() }
     }
 
     fn add(&self, text: &str) {
@@ -132,11 +132,11 @@ impl Log {
         file.write_all(text.as_bytes()).unwrap();
     }
 
-    fn look(&self, pid: u32, started_ms: i64) -> Probe<bool> {
+    fn look(&self, pid: u32, started_ms: i64) -> Observed<bool> {
         self.look_at(T + 60_000, pid, started_ms)
     }
 
-    fn look_at(&self, now_ms: i64, pid: u32, started_ms: i64) -> Probe<bool> {
+    fn look_at(&self, now_ms: i64, pid: u32, started_ms: i64) -> Observed<bool> {
         let alias = NodeAlias::new("c1").unwrap();
         self.markers.look_at(now_ms, &alias, &process(pid), started_ms, &self.path)
     }
@@ -152,16 +152,16 @@ const T: i64 = 1_770_000_000_000;
 fn a_marker_counts_only_for_the_process_that_wrote_it() {
     let log = Log::new();
     log.add(&format!("{} 1 {OLD}\n{} 1 <INFO> :Received signal 15\n", stamp(T), stamp(T + 5000)));
-    assert_eq!(log.look(1, T - 500), Probe::Known(true));
+    assert_eq!(log.look(1, T - 500), Observed::Known(true));
     // The same log, a process that started later.
     let other = Log::new();
     std::fs::copy(&log.path, &other.path).unwrap();
-    assert_eq!(other.look(2, T + 8000), Probe::Known(false));
+    assert_eq!(other.look(2, T + 8000), Observed::Known(false));
     other.add(&format!("{} 1 {NEW}", stamp(T + 9000)));
-    assert_eq!(other.look(2, T + 8000), Probe::Known(false), "the line is not finished");
+    assert_eq!(other.look(2, T + 8000), Observed::Known(false), "the line is not finished");
     other.add("\n");
-    assert_eq!(other.look(2, T + 8000), Probe::Known(true));
-    assert_eq!(other.look(3, T + 20_000), Probe::Known(false), "another process");
+    assert_eq!(other.look(2, T + 8000), Observed::Known(true));
+    assert_eq!(other.look(3, T + 20_000), Observed::Known(false), "another process");
 }
 
 #[test]
@@ -175,12 +175,12 @@ fn a_host_agent_that_begins_later_finds_the_marker_in_every_servers_form() {
         let log = Log::new();
         log.add(&line(T - 90_000, marker));
         log.add(&line(T, "Controller c1 is starting."));
-        assert_eq!(log.look(1, T), Probe::Known(false), "{form}: another process wrote it");
+        assert_eq!(log.look(1, T), Observed::Known(false), "{form}: another process wrote it");
         let log = Log::new();
         log.add(&line(T, "Controller c1 is starting."));
         log.add(&line(T + 2000, marker));
         log.add(&line(T + 3000, "<Raft> Group DFSMaster c1 became follower"));
-        assert_eq!(log.look(1, T), Probe::Known(true), "{form}");
+        assert_eq!(log.look(1, T), Observed::Known(true), "{form}");
     }
 }
 
@@ -193,12 +193,12 @@ fn the_marker_is_found_far_back_and_in_archives() {
     log.add(&line(T + 2000, NEW));
     let block: String = (0..5000).map(|n| line(T + 3000 + n, &"x".repeat(100))).collect();
     (0..3).for_each(|_| log.add(&block));
-    assert_eq!(log.look(1, T), Probe::Known(true));
+    assert_eq!(log.look(1, T), Observed::Known(true));
     log.rename("20260202000controller.log");
     log.add(&line(T + 50_000, "later"));
-    let other = Log { markers: Markers::default(), ..log };
-    assert_eq!(other.look(1, T), Probe::Known(true));
-    assert_eq!(other.look(2, T + 10_000), Probe::Known(false), "started behind that marker");
+    let other = Log { markers: LogFollower::default(), ..log };
+    assert_eq!(other.look(1, T), Observed::Known(true));
+    assert_eq!(other.look(2, T + 10_000), Observed::Known(false), "started behind that marker");
 }
 
 #[test]
@@ -206,10 +206,10 @@ fn without_the_log_of_its_start_only_who_has_run_for_long_has_surely_started() {
     let log = Log::new();
     log.add(&format!("{} <INFO> :later\n", stamp(T + 60_000)));
     assert!(log.look(1, T).why_unknown().is_some());
-    assert_eq!(log.look_at(T + LONG_UP_MS, 1, T), Probe::Known(true));
+    assert_eq!(log.look_at(T + LONG_UP_MS, 1, T), Observed::Known(true));
     std::fs::remove_file(&log.path).unwrap();
     assert!(log.look(1, T).why_unknown().is_some_and(|why| why.contains("controller.log")));
-    assert_eq!(log.look_at(T + LONG_UP_MS, 1, T), Probe::Known(true), "gone for good");
+    assert_eq!(log.look_at(T + LONG_UP_MS, 1, T), Observed::Known(true), "gone for good");
 }
 
 #[test]
@@ -217,25 +217,25 @@ fn a_clock_that_was_put_forward_since_the_start_hides_no_marker() {
     const STEP: i64 = 8 * 60 * 60 * 1000;
     let log = Log::new();
     log.add(&format!("{} <INFO> :begin\n", stamp(T)));
-    assert_eq!(log.look(1, T), Probe::Known(false));
+    assert_eq!(log.look(1, T), Observed::Known(false));
     log.add(&format!("{} {NEW}\n", stamp(T + 2000)));
-    assert_eq!(log.look_at(T + STEP + 5000, 1, T + STEP), Probe::Known(true));
+    assert_eq!(log.look_at(T + STEP + 5000, 1, T + STEP), Observed::Known(true));
     // A host agent that begins later cannot tell whose it is, until nobody starts any more.
-    let log = Log { markers: Markers::default(), ..log };
-    assert_eq!(log.look_at(T + STEP + 5000, 1, T + STEP), Probe::Known(false));
-    assert_eq!(log.look_at(T + STEP + LONG_UP_MS, 1, T + STEP), Probe::Known(true));
+    let log = Log { markers: LogFollower::default(), ..log };
+    assert_eq!(log.look_at(T + STEP + 5000, 1, T + STEP), Observed::Known(false));
+    assert_eq!(log.look_at(T + STEP + LONG_UP_MS, 1, T + STEP), Observed::Known(true));
 }
 
 #[test]
 fn a_node_with_a_time_zone_of_its_own_has_started() {
     let (log, own) = (Log::new(), process::identify(std::process::id()).unwrap());
     let (own, alias) = (own.unwrap(), NodeAlias::new("c1").unwrap());
-    let now_ms = i64::try_from(grayfin_proto::running::system_ms()).unwrap();
+    let now_ms = i64::try_from(grayfin_proto::clock::system_ms()).unwrap();
     for hours in [8, -8] {
         let at_ms = now_ms - hours * 60 * 60 * 1000;
         std::fs::write(&log.path, format!("{} {NEW}\n", stamp(at_ms))).unwrap();
-        let found = Markers::default().look(&alias, &own, &log.path);
-        assert_eq!(found, Probe::Known(true), "{hours}");
+        let found = LogFollower::default().look(&alias, &own, &log.path);
+        assert_eq!(found, Observed::Known(true), "{hours}");
     }
 }
 
@@ -243,16 +243,16 @@ fn a_node_with_a_time_zone_of_its_own_has_started() {
 fn a_rotation_while_following_loses_nothing() {
     let log = Log::new();
     log.add(&format!("{} <INFO> :begin\n", stamp(T)));
-    assert_eq!(log.look(1, T), Probe::Known(false));
+    assert_eq!(log.look(1, T), Observed::Known(false));
     log.rename("20260202000controller.log");
     log.add(&format!("{} {NEW}\n", stamp(T + 100)));
-    assert_eq!(log.look(1, T), Probe::Known(true));
+    assert_eq!(log.look(1, T), Observed::Known(true));
     // The marker is the last line of the archive.
-    assert_eq!(log.look(2, T + 5000), Probe::Known(false));
+    assert_eq!(log.look(2, T + 5000), Observed::Known(false));
     log.add(&format!("{} {NEW}\n", stamp(T + 6000)));
     log.rename("20260202001controller.log");
     log.add(&format!("{} <INFO> :later\n", stamp(T + 7000)));
-    assert_eq!(log.look(2, T + 5000), Probe::Known(true));
+    assert_eq!(log.look(2, T + 5000), Observed::Known(true));
 }
 
 /// A log that is just being rotated says nothing; the process has started all the same.
@@ -260,10 +260,10 @@ fn a_rotation_while_following_loses_nothing() {
 fn a_marker_that_was_found_stays_found_for_its_process() {
     let log = Log::new();
     log.add(&format!("{} {NEW}\n", stamp(T)));
-    assert_eq!(log.look(1, T), Probe::Known(true));
+    assert_eq!(log.look(1, T), Observed::Known(true));
     log.rename("away");
     let alias = NodeAlias::new("c1").unwrap();
-    assert_eq!(log.markers.look(&alias, &process(1), &log.path), Probe::Known(true));
+    assert_eq!(log.markers.look(&alias, &process(1), &log.path), Observed::Known(true));
     assert!(log.markers.look(&alias, &process(2), &log.path).why_unknown().is_some());
 }
 
@@ -271,7 +271,7 @@ fn a_marker_that_was_found_stays_found_for_its_process() {
 fn a_marker_after_a_position_is_found() {
     let log = Log::new();
     log.add(&format!("{NEW}\n"));
-    let before = Position::of(&log.path).unwrap();
+    let before = LogPosition::of(&log.path).unwrap();
     assert!(!marker_since(&log.path, before).unwrap());
     log.add("something\n");
     assert!(!marker_since(&log.path, before).unwrap());

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use grayfin_agent_core::entries::{Answer, Order};
+use grayfin_agent_core::entries::{Order, OrderResponse};
 use grayfin_types::{
     lost_state::Readmit,
     plan::{CanaryOrder, CanarySpec, HostPlan, Plan},
-    temporary_settings::{Effect, TemporarySettings},
+    temporary_settings::{TemporarySetting, TemporarySettings},
 };
 
 use super::*;
@@ -33,15 +33,15 @@ fn order(ledger: &Ledger, token: Token, task: Task) {
     let number = ledger.state(|state| state.last_order(&cluster).next());
     let rollout = "r1".parse().unwrap();
     let order = Box::new(Order { authority: authority(), cluster, number, token, rollout, task });
-    let (answer, boot_id) = (Answer::yes(None), "b".to_owned());
-    ledger.append(Body::Ordered { order, answer, boot_id }).unwrap();
+    let (answer, boot_id) = (OrderResponse::yes(None), "b".to_owned());
+    ledger.append(EntryBody::Ordered { order, answer, boot_id }).unwrap();
 }
 
 /// Opens a lock, notes a backup in it, and leaves it open.
 fn back_up(ledger: &Ledger, digest: &str) -> Token {
     let token = Token(floor(ledger) + 1);
     order(ledger, token, Task::Run { plan: Box::new(plan()) });
-    let write = |event| ledger.append(Body::Sequence { token, event }).unwrap();
+    let write = |event| ledger.append(EntryBody::Sequence { token, event }).unwrap();
     for step in [Step::Stage, Step::Guard, Step::Quiesce, Step::Stop] {
         write(Event::Started { step, attempt: 1 });
         let (seen, units_down) = (String::new(), Vec::new());
@@ -56,12 +56,12 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
 fn readmit(ledger: &Ledger, closes: Option<Token>) {
     let (act, floor) = (format!("act{}", ledger.position()), Token(floor(ledger)));
     let readmit = Readmit { act, floor, closes, orders: [].into(), forget: false };
-    ledger.append(Body::Readmitted { readmit, authority: authority() }).unwrap();
+    ledger.append(EntryBody::Readmitted { readmit, authority: authority() }).unwrap();
 }
 
 /// Gives every part of the state a value.
 fn fill(ledger: &Ledger) {
-    ledger.append(Body::Welcomed { authority: authority(), membership: 7 }).unwrap();
+    ledger.append(EntryBody::Welcomed { authority: authority(), membership: 7 }).unwrap();
     take_turn(ledger, &plan()).unwrap();
     readmit(ledger, None);
     let canary = CanaryOrder::new("r1".parse().unwrap(), 1, CanarySpec::New { rows_per_second: 5 });
@@ -69,9 +69,9 @@ fn fill(ledger: &Ledger) {
     order(ledger, Token(0), Task::CanaryStop { canary: canary.clone() });
     order(ledger, Token(0), Task::CanaryCheck { canary: canary.clone() });
     order(ledger, Token(0), Task::CanaryStart { canary });
-    let changed = vec![Effect::RestartInterval { original_s: 30 }];
+    let changed = vec![TemporarySetting::RestartInterval { original_s: 30 }];
     let asked = TemporarySettings { version: 1, lock: Some(Token(9)), changes: changed.clone() };
-    ledger.append(Body::Temporary { cluster: plan().cluster, asked, changed }).unwrap();
+    ledger.append(EntryBody::Temporary { cluster: plan().cluster, asked, changed }).unwrap();
 }
 
 fn compact(ledger: &Ledger) -> Result<(), Error> {
@@ -94,7 +94,7 @@ fn used(bytes: &[u8]) -> usize {
 
 #[test]
 fn a_thousand_turns_leave_only_their_running_hashes() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     (0..10).for_each(|_| take_turn(&ledger, &plan()).unwrap());
     let (ten, early) = (used(&file.bytes()) as u64, ledger.mark(None));
@@ -123,7 +123,7 @@ fn nothing_is_forgotten_in_any_sequence_of_entries_compactions_and_power_losses(
                 .wrapping_add(1_442_695_040_888_963_407);
             (dice >> 33) % sides
         };
-        let file = ForgetfulFile::default();
+        let file = LossyFile::default();
         let mut ledger = open(&file).unwrap();
         fill(&ledger);
         for _ in 0..12 {
@@ -136,7 +136,7 @@ fn nothing_is_forgotten_in_any_sequence_of_entries_compactions_and_power_losses(
             assert_eq!(compact(&ledger).is_err(), is_cut_short);
             if is_cut_short {
                 // The old file may come back, without it.
-                let refused = ledger.append(Body::Raised { authority: authority() });
+                let refused = ledger.append(EntryBody::Raised { authority: authority() });
                 assert!(matches!(refused, Err(Error::Poisoned { .. })), "{refused:?}");
             }
             match roll(4) {
@@ -196,7 +196,7 @@ fn a_real_file_keeps_its_backups_its_marks_and_its_room() {
 
 #[test]
 fn a_disk_without_room_for_a_second_file_refuses_no_entry() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     file.set_room(Some(6 << 20));
     let grow = || (0..200).for_each(|_| take_turn(&ledger, &plan()).unwrap());
@@ -211,7 +211,7 @@ fn a_disk_without_room_for_a_second_file_refuses_no_entry() {
 
 #[test]
 fn a_damaged_checkpoint_is_never_taken_for_an_incomplete_entry() {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     fill(&ledger);
     compact(&ledger).unwrap();
@@ -222,7 +222,7 @@ fn a_damaged_checkpoint_is_never_taken_for_an_incomplete_entry() {
         flipped[at] ^= 4;
         holed[at..].fill(0);
         for bytes in [flipped, holed, good[..at].to_vec()] {
-            let error = open(&ForgetfulFile::of(bytes)).unwrap_err();
+            let error = open(&LossyFile::of(bytes)).unwrap_err();
             assert!(matches!(error, Error::Damaged { .. }), "{at}: {error}");
         }
     }
@@ -230,8 +230,8 @@ fn a_damaged_checkpoint_is_never_taken_for_an_incomplete_entry() {
 
 #[test]
 fn a_ledger_of_an_earlier_build_is_compacted_whole() {
-    let bytes = include_bytes!("../../../../integration-tests/hostile/corpus/ledger/good");
-    let file = ForgetfulFile::of(bytes.to_vec());
+    let bytes = include_bytes!("../../../../integration-tests/fuzzing/corpus/ledger/good");
+    let file = LossyFile::of(bytes.to_vec());
     let open = || Ledger::open_on(Box::new(file.clone()), Path::new("l"), &"db1".parse().unwrap());
     let ledger = open().unwrap();
     let before = known(&ledger);

@@ -13,7 +13,7 @@
 //! Each such scan is compared with a sample that is parsed here. If they differ, or the server refuses a script, the
 //! [`plain`] scan fetches all rows instead.
 
-mod kept;
+mod baseline;
 mod plain;
 
 use std::{
@@ -24,21 +24,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias,
-    cluster::{ChunkFacts, ListWanted, Others, Placement, ShortChunks, Spread, UnsettledChunk},
+    cluster::{
+        BaselineRequest, ChunkFacts, Placement, Spread, UnderReplicatedChunks, UnlistedChunks,
+        UnsettledChunk,
+    },
     host::NodeSpec,
     ids::NodeRole,
+    reason::Observed,
     text::millis,
-    why::Probe,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::ddb::{
-    Call, Error, Table, Value,
-    catalogue::{self, Account, Groups, Script, Short},
-    pool::{Lease, Pool},
+    CallOptions, Error, Table, Value,
+    catalogue::{self, Account, ChunkGroups, ReplicaFilter, Script},
+    pool::{Pool, PooledConnection},
 };
 
 /// After a scan that took a second the next one waits twenty.
@@ -49,7 +52,7 @@ const REST_MAX: Duration = Duration::from_secs(600);
 /// Scans of one cluster, seen from this host agent.
 #[derive(Debug)]
 pub(crate) struct Scanner {
-    last: Mutex<Last>,
+    last: Mutex<LastScan>,
     /// Taken while a scan runs.
     turn: Arc<Semaphore>,
     /// How many scans have ended.
@@ -64,22 +67,22 @@ impl Default for Scanner {
 }
 
 #[derive(Debug, Default)]
-struct Last {
+struct LastScan {
     facts: Option<Result<ChunkFacts, String>>,
     ended: Option<Instant>,
     took: Duration,
 }
 
-impl Last {
+impl LastScan {
     /// The last result with its age as of now.
-    fn answer(&self) -> Probe<ChunkFacts> {
+    fn answer(&self) -> Observed<ChunkFacts> {
         match (&self.facts, self.ended) {
             (Some(Ok(facts)), Some(ended)) => {
                 let age_ms = millis(ended.elapsed());
-                Probe::Known(ChunkFacts { age_ms, ..facts.clone() })
+                Observed::Known(ChunkFacts { age_ms, ..facts.clone() })
             }
-            (Some(Err(why)), _) => Probe::Unknown(why.clone()),
-            (None, _) | (_, None) => Probe::Unknown("no scan has ended yet".to_owned()),
+            (Some(Err(why)), _) => Observed::Unknown(why.clone()),
+            (None, _) | (_, None) => Observed::Unknown("no scan has ended yet".to_owned()),
         }
     }
 }
@@ -96,7 +99,7 @@ pub(super) struct ScanInput {
     /// The data nodes that are up, with their addresses.
     pub(super) up: Vec<(NodeAlias, String)>,
     /// The list that the chunks are to be compared with, if any.
-    pub(super) list: Option<ListWanted>,
+    pub(super) list: Option<BaselineRequest>,
     /// Where such lists are.
     pub(super) lists: PathBuf,
     /// Why the leader must be spared, if so.
@@ -106,12 +109,12 @@ pub(super) struct ScanInput {
 }
 
 impl Scanner {
-    fn last_scan(&self) -> MutexGuard<'_, Last> {
+    fn last_scan(&self) -> MutexGuard<'_, LastScan> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the last scan with its age, without a new one.
-    pub(super) fn last(&self) -> Probe<ChunkFacts> {
+    pub(super) fn last(&self) -> Observed<ChunkFacts> {
         self.last_scan().answer()
     }
 
@@ -180,13 +183,13 @@ fn text(table: &Table, column: &str, at: usize) -> Result<String, String> {
         .ok_or_else(|| format!("row {at} of the chunk scan has no `{column}`"))
 }
 
-type Key = (Vec<NodeAlias>, Vec<NodeAlias>, String, u32);
+type PlacementKey = (Vec<NodeAlias>, Vec<NodeAlias>, String, u32);
 
 /// Adds placements up.
 struct Placements<'a> {
     nodes: &'a [NodeSpec],
     total: u64,
-    groups: BTreeMap<Key, (u64, String)>,
+    groups: BTreeMap<PlacementKey, (u64, String)>,
 }
 
 impl<'a> Placements<'a> {
@@ -315,20 +318,20 @@ impl Default for Bounds {
     }
 }
 
-/// The session in which the scripts of a scan run one after the other.
-struct Session<'a> {
-    lease: Lease<'a>,
-    call: Call,
+/// The database session of one scan: its scripts share variables.
+struct ScanSession<'a> {
+    lease: PooledConnection<'a>,
+    call: CallOptions,
     /// A call failed for a reason that other scripts would meet too.
     is_hopeless: bool,
 }
 
-impl<'a> Session<'a> {
+impl<'a> ScanSession<'a> {
     async fn open(pool: &'a Pool, wanted: &ScanInput) -> Result<Self, String> {
-        let mut call = Call::plain(wanted.deadline);
+        let mut call = CallOptions::plain(wanted.deadline);
         call.limits.reply_bytes = REPLY_BYTES;
         let opened = pool.open(&wanted.leader, Account::Probe, wanted.deadline).await;
-        Ok(Self { lease: opened.map_err(|error| error.words())?, call, is_hopeless: false })
+        Ok(Self { lease: opened.map_err(|error| error.describe())?, call, is_hopeless: false })
     }
 
     async fn ask(&mut self, script: Script) -> Result<Value, String> {
@@ -340,7 +343,7 @@ impl<'a> Session<'a> {
         let lacks_memory =
             error.server_text().is_some_and(|it| it.to_lowercase().contains("memory"));
         self.is_hopeless |= !error.is_unreadable() || error.is_missing_right() || lacks_memory;
-        format!("the chunk scan failed: {}", chain(error))
+        format!("the chunk scan failed: {}", error_chain(error))
     }
 }
 
@@ -354,7 +357,7 @@ async fn scan(
     bounds: &Bounds,
     before: &[UnsettledChunk],
 ) -> Result<ChunkFacts, String> {
-    let mut session = Session::open(pool, wanted).await?;
+    let mut session = ScanSession::open(pool, wanted).await?;
     let fast = fast_scan(&mut session, wanted, bounds, before).await;
     // What the session holds is freed only with its connection.
     session.lease.close();
@@ -365,7 +368,7 @@ async fn scan(
     FALLBACK_LOGGED.call_once(|| {
         tracing::warn!(%reason, "the fast chunk scan does not work here: all rows are fetched");
     });
-    let mut session = Session::open(pool, wanted).await?;
+    let mut session = ScanSession::open(pool, wanted).await?;
     let plain = plain::scan(&mut session, wanted, bounds, before).await;
     session.lease.close();
     plain
@@ -373,7 +376,7 @@ async fn scan(
 
 /// Counts on the server.
 async fn fast_scan(
-    session: &mut Session<'_>,
+    session: &mut ScanSession<'_>,
     wanted: &ScanInput,
     bounds: &Bounds,
     before: &[UnsettledChunk],
@@ -385,13 +388,13 @@ async fn fast_scan(
     session.ask(catalogue::group_whole_chunks()).await?;
 
     let mut found = Placements::new(&wanted.nodes);
-    let mut groups = vec![Groups::Whole];
+    let mut groups = vec![ChunkGroups::Whole];
     if count(&session.ask(catalogue::count_uneven_chunks()).await?) <= bounds.uneven {
         found.add_rows(table(&session.ask(catalogue::uneven_chunks(bounds.uneven)).await?)?)?;
     } else {
         let replicas = replicas(&session.ask(catalogue::widest_uneven_chunk()).await?);
         session.ask(catalogue::group_uneven_chunks(replicas, &sample)).await?;
-        groups.push(Groups::Uneven { replicas });
+        groups.push(ChunkGroups::Uneven { replicas });
     }
     let mut places = 0_usize;
     for groups in &groups {
@@ -401,7 +404,7 @@ async fn fast_scan(
     let mut others = None;
     let mut listed = Some(None);
     if places > bounds.places {
-        let mut measured = Measured::default();
+        let mut measured = SpreadGroups::default();
         for groups in &groups {
             let replicas = replicas(&session.ask(catalogue::widest_group(*groups)).await?);
             session.ask(catalogue::measure_groups(*groups, replicas, &wanted.up)).await?;
@@ -418,7 +421,8 @@ async fn fast_scan(
         }
     }
 
-    let spread = others.iter().flat_map(|others: &Others| &others.groups).map(|group| group.chunks);
+    let spread =
+        others.iter().flat_map(|others: &UnlistedChunks| &others.groups).map(|group| group.chunks);
     let total = spread.fold(found.total, u64::saturating_add);
     check_sample(session, &found, others.as_ref(), total, wanted).await?;
 
@@ -436,9 +440,9 @@ async fn fast_scan(
 
 /// Checks that the server's counts account for all chunks, and for each one of a sample as it is parsed here.
 async fn check_sample(
-    session: &mut Session<'_>,
+    session: &mut ScanSession<'_>,
     found: &Placements<'_>,
-    others: Option<&Others>,
+    others: Option<&UnlistedChunks>,
     total: u64,
     wanted: &ScanInput,
 ) -> Result<(), String> {
@@ -446,7 +450,7 @@ async fn check_sample(
     for whole in [true, false] {
         sample.add_rows(table(&session.ask(catalogue::sample_chunks(SAMPLE, whole)).await?)?)?;
     }
-    let is_counted = |(key, (chunks, _)): (&Key, &(u64, String))| {
+    let is_counted = |(key, (chunks, _)): (&PlacementKey, &(u64, String))| {
         let (current, _, state, _) = key;
         let width = plain::width(current, &wanted.up);
         let is_like = |it: &&Spread| it.state == *state && (it.addresses, it.replicas) == width;
@@ -480,12 +484,11 @@ fn replicas(commas: &Value) -> usize {
     count(commas).saturating_add(1).min(REPLICAS_MAX)
 }
 
-/// Groups by how widely they are spread: state, addresses and replicas; with their places, chunks, and the path
-/// of one of them.
+/// Chunk groups by state, address count and replica count; each with its placements, its chunks, and an example path.
 #[derive(Debug, Default)]
-struct Measured(BTreeMap<(String, u32, u32), (usize, u64, String)>);
+struct SpreadGroups(BTreeMap<(String, u32, u32), (usize, u64, String)>);
 
-impl Measured {
+impl SpreadGroups {
     fn add(&mut self, table: &Table) -> Result<(), String> {
         for at in 0..table.rows {
             let key = (
@@ -522,7 +525,7 @@ impl Measured {
     }
 
     /// Returns what is not listed.
-    fn beyond(self, widest: Option<u32>, up: &[(NodeAlias, String)]) -> Option<Others> {
+    fn beyond(self, widest: Option<u32>, up: &[(NodeAlias, String)]) -> Option<UnlistedChunks> {
         let left = self.0.into_iter().filter(|((_, addresses, _), _)| Some(*addresses) > widest);
         let spread = |((state, addresses, replicas), (_, chunks, example))| Spread {
             state,
@@ -532,7 +535,7 @@ impl Measured {
             example,
         };
         let groups: Vec<Spread> = left.map(spread).collect();
-        (!groups.is_empty()).then(|| Others { groups, nodes: up.to_vec() })
+        (!groups.is_empty()).then(|| UnlistedChunks { groups, nodes: up.to_vec() })
     }
 }
 
@@ -542,11 +545,11 @@ impl Measured {
 /// Of chunks in construction so many times more are looked through than are listed.
 const LOOKED_THROUGH: usize = 10;
 
-/// What a scan tells of them, as in [`ChunkFacts`].
-struct Ends {
+/// The individual chunks that a scan lists, as in [`ChunkFacts`].
+struct ChunkDetails {
     unsettled: Vec<UnsettledChunk>,
     truncated: bool,
-    short: Option<ShortChunks>,
+    short: Option<UnderReplicatedChunks>,
 }
 
 /// Counts the replicas of single chunks.
@@ -584,14 +587,14 @@ impl Replicas<'_> {
 
 /// Looks for them. At most `max` of each kind are listed. `before` is the list of the last scan.
 async fn ends(
-    session: &mut Session<'_>,
+    session: &mut ScanSession<'_>,
     places: &Placements<'_>,
     wanted: &ScanInput,
     max: usize,
     before: &[UnsettledChunk],
-) -> Result<Ends, String> {
+) -> Result<ChunkDetails, String> {
     let replicas = Replicas { places, up: wanted.up.iter().map(|(node, _)| node).collect() };
-    let short = wanted.factor.map(|factor| Short { factor, down: down(wanted) });
+    let short = wanted.factor.map(|factor| ReplicaFilter { factor, down: down(wanted) });
     let limit = max.saturating_add(1);
     // Those that recover must not be cut off for others.
     let mut unsettled = replicas.rows(&session.ask(catalogue::recovering_chunks(limit)).await?)?;
@@ -625,7 +628,7 @@ async fn ends(
     if let Some(short) = &short {
         let few: Vec<&UnsettledChunk> = others.iter().filter(|chunk| lacks(chunk)).collect();
         let complete = few.iter().filter(|chunk| chunk.state == "COMPLETE").count();
-        let mut found = ShortChunks {
+        let mut found = UnderReplicatedChunks {
             chunks: few.len() as u64,
             complete: complete as u64,
             example: few.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
@@ -633,10 +636,10 @@ async fn ends(
         };
         if let Some(list) = &wanted.list {
             let compared =
-                kept::compare(session, &replicas, short, list, &wanted.lists, &mut found).await;
+                baseline::compare(session, &replicas, short, list, &wanted.lists, &mut found).await;
             found.list = Some(match compared {
-                Ok(compared) => Probe::Known(compared),
-                Err(why) => Probe::Unknown(why),
+                Ok(compared) => Observed::Known(compared),
+                Err(why) => Observed::Unknown(why),
             });
         } else if !all_short {
             let answer = session.ask(catalogue::count_short_chunks(short)).await?;
@@ -647,7 +650,7 @@ async fn ends(
         told = Some(found);
     }
     unsettled.extend(others);
-    Ok(Ends { unsettled, truncated, short: told })
+    Ok(ChunkDetails { unsettled, truncated, short: told })
 }
 
 /// Returns the data nodes that are down.

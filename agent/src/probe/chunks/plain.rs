@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     NodeAlias,
-    cluster::{ChunkFacts, ShortChunks, UnsettledChunk},
+    cluster::{ChunkFacts, UnderReplicatedChunks, UnsettledChunk},
 };
 
 use crate::{
@@ -17,8 +17,8 @@ use crate::{
     },
     probe::{
         chunks::{
-            Bounds, LOOKED_THROUGH, Measured, Placements, ScanInput, Session,
-            kept::{self, Entry},
+            Bounds, LOOKED_THROUGH, Placements, ScanInput, ScanSession, SpreadGroups,
+            baseline::{self, BaselineEntry},
             longest, number, table, text,
         },
         fact,
@@ -29,7 +29,7 @@ use crate::{
 const PAGE: usize = if cfg!(test) { 50 } else { 20_000 };
 
 pub(super) async fn scan(
-    session: &mut Session<'_>,
+    session: &mut ScanSession<'_>,
     wanted: &ScanInput,
     bounds: &Bounds,
     before: &[UnsettledChunk],
@@ -46,7 +46,7 @@ pub(super) async fn scan(
     Ok(tally.finish(before).await)
 }
 
-async fn add_pages(session: &mut Session<'_>, tally: &mut Tally<'_>) -> Result<(), String> {
+async fn add_pages(session: &mut ScanSession<'_>, tally: &mut Tally<'_>) -> Result<(), String> {
     let rows = session.ask(catalogue::fetch_plain_chunks()).await?.integer();
     let rows = rows.and_then(|rows| usize::try_from(rows).ok());
     for from in (0..rows.unwrap_or(0)).step_by(PAGE) {
@@ -78,9 +78,9 @@ struct Tally<'a> {
     lacking: Vec<UnsettledChunk>,
     /// The first other ones that are not complete.
     constructing: Vec<UnsettledChunk>,
-    short: ShortChunks,
+    short: UnderReplicatedChunks,
     /// All with too few replicas, if a list is wanted.
-    entries: Result<Vec<Entry>, String>,
+    entries: Result<Vec<BaselineEntry>, String>,
 }
 
 impl<'a> Tally<'a> {
@@ -93,7 +93,12 @@ impl<'a> Tally<'a> {
             recovering: Vec::new(),
             lacking: Vec::new(),
             constructing: Vec::new(),
-            short: ShortChunks { chunks: 0, complete: 0, example: String::new(), list: None },
+            short: UnderReplicatedChunks {
+                chunks: 0,
+                complete: 0,
+                example: String::new(),
+                list: None,
+            },
             entries: Ok(Vec::new()),
         }
     }
@@ -127,7 +132,7 @@ impl<'a> Tally<'a> {
             self.short.chunks += 1;
             self.short.complete += u64::from(is_complete);
             if let (Some(_), Ok(entries)) = (&self.wanted.list, &mut self.entries) {
-                match Entry::new(&chunk.id, chunk.replica_count) {
+                match BaselineEntry::new(&chunk.id, chunk.replica_count) {
                     Ok(entry) => entries.push(entry),
                     Err(why) => self.entries = Err(why),
                 }
@@ -150,7 +155,9 @@ impl<'a> Tally<'a> {
             let paths = self.lacking.iter().map(|chunk| (chunk.id.clone(), chunk.path.clone()));
             let paths: Vec<(String, String)> = paths.collect();
             self.short.list = Some(fact(match self.entries {
-                Ok(all) => kept::compare_entries(all, &paths, factor, list, &wanted.lists).await,
+                Ok(all) => {
+                    baseline::compare_entries(all, &paths, factor, list, &wanted.lists).await
+                }
                 Err(why) => Err(why),
             }));
         }
@@ -162,7 +169,7 @@ impl<'a> Tally<'a> {
 
         let mut others = None;
         if self.places.groups.len() > self.bounds.places {
-            let mut measured = Measured::default();
+            let mut measured = SpreadGroups::default();
             for (key, (chunks, example)) in &self.places.groups {
                 let (addresses, live) = width(&key.0, &wanted.up);
                 measured.add_group((key.2.clone(), addresses, live), 1, *chunks, example.clone());

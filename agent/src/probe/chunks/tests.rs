@@ -9,13 +9,14 @@ use standin_lang::{
 use super::*;
 use crate::{
     ddb::Vector,
-    host::config_files::Site,
+    host::config_files::NodeAddress,
     probe::{fake::PASSWORD, tests::Cluster},
 };
 
 fn nodes(aliases: &[&str]) -> Vec<NodeSpec> {
-    let spec =
-        |alias: &&str| Site::parse(&format!("h:1:{alias}")).unwrap().spec(NodeRole::DataNode);
+    let spec = |alias: &&str| {
+        NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(NodeRole::DataNode)
+    };
     aliases.iter().map(spec).collect()
 }
 
@@ -148,8 +149,8 @@ fn id(at: usize) -> String {
         .to_string()
 }
 
-fn list(rollout: u64, digest: Option<String>) -> ListWanted {
-    ListWanted { rollout: RolloutId::new(format!("r{rollout}")).unwrap(), digest }
+fn list(rollout: u64, digest: Option<String>) -> BaselineRequest {
+    BaselineRequest { rollout: RolloutId::new(format!("r{rollout}")).unwrap(), digest }
 }
 
 fn chunk_table(form: Form, chunks: &[Chunk]) -> Cell {

@@ -7,11 +7,11 @@ use standin_lang::value::{Type, Value as Answer, Vector as Answers};
 
 use super::*;
 use crate::{
-    ddb::{Data, Kind},
-    host::config_files::Site,
+    ddb::{Data, DataType},
+    host::config_files::NodeAddress,
     probe::{
         calendar::near,
-        fake::{Act, PASSWORD},
+        fake::{FakeBehaviour, PASSWORD},
         tests::Cluster,
     },
 };
@@ -19,7 +19,7 @@ use crate::{
 #[test]
 fn a_leader_that_is_short_of_memory_is_spared() {
     let row = |used, max| PerfRow {
-        spec: Site::parse("h:1:a").unwrap().spec(NodeRole::Controller),
+        spec: NodeAddress::parse("h:1:a").unwrap().spec(NodeRole::Controller),
         up: true,
         memory_used: Some(used),
         memory_max: Some(max),
@@ -44,7 +44,7 @@ fn table(state: Vector) -> Table {
 
 #[test]
 fn the_state_is_read_as_number_and_as_yes_or_no() {
-    let yes = Vector { kind: Kind::Bool, data: Data::Whole(vec![1, i64::MIN]) };
+    let yes = Vector { kind: DataType::Bool, data: Data::Whole(vec![1, i64::MIN]) };
     for state in [Vector::int(vec![1, 0]), yes] {
         let table = table(state);
         let rows: Vec<PerfRow> = (0..2).map(|at| perf_row(&table, at, &[]).unwrap()).collect();
@@ -79,12 +79,13 @@ fn a_line_that_is_no_setting_hides_no_raft_group() {
 }
 
 fn controller(alias: &str) -> NodeSpec {
-    Site::parse(&format!("h:1:{alias}")).unwrap().spec(NodeRole::Controller)
+    NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(NodeRole::Controller)
 }
 
 #[test]
 fn a_listed_node_that_the_leader_does_not_know_is_not_up() {
-    let data = |alias: &str| Site::parse(&format!("h:2:{alias}")).unwrap().spec(NodeRole::DataNode);
+    let data =
+        |alias: &str| NodeAddress::parse(&format!("h:2:{alias}")).unwrap().spec(NodeRole::DataNode);
     let row = |spec: NodeSpec, up| PerfRow {
         spec,
         up,
@@ -94,9 +95,9 @@ fn a_listed_node_that_the_leader_does_not_know_is_not_up() {
     };
     let mut from = FromLeader::unknown("x");
     assert!(merged(&from).known().is_none());
-    from.nodes = Probe::Known(vec![row(controller("a"), true), row(data("n1"), true)]);
+    from.nodes = Observed::Known(vec![row(controller("a"), true), row(data("n1"), true)]);
     assert_eq!(merged(&from).known().unwrap().len(), 2);
-    from.listed = Probe::Known(vec![controller("a"), controller("b"), data("n2")]);
+    from.listed = Observed::Known(vec![controller("a"), controller("b"), data("n2")]);
     let nodes = merged(&from);
     let shown: Vec<(&str, Option<bool>)> =
         nodes.known().unwrap().iter().map(|(s, up)| (s.alias.as_str(), *up)).collect();
@@ -114,7 +115,7 @@ fn votes(said: &[(&str, Option<&str>)]) -> Votes {
 #[test]
 fn a_leader_needs_a_majority_of_the_configured_controllers() {
     let two = votes(&[("a", Some("b")), ("b", Some("b")), ("c", None)]);
-    assert_eq!(two.leader(3), Probe::Known(NodeAlias::new("b").unwrap()));
+    assert_eq!(two.leader(3), Observed::Known(NodeAlias::new("b").unwrap()));
     assert!(two.leader(4).why_unknown().is_some(), "half is no majority");
     let split = votes(&[("a", Some("a")), ("b", Some("b")), ("c", None)]);
     let why = split.leader(3);
@@ -127,7 +128,7 @@ fn a_leader_needs_a_majority_of_the_configured_controllers() {
 fn days_are_taken_from_the_last_december_to_the_end_of_the_next_year() {
     // 2025-11-28, 2025-12-01, 2026-12-31, 2027-12-31, 2028-01-03, and what is no day.
     let days = vec![20_420, 20_423, 20_818, 21_183, 21_186, i32::MIN, i32::MAX];
-    let days = Vector { kind: Kind::Date, ..Vector::int(days) };
+    let days = Vector { kind: DataType::Date, ..Vector::int(days) };
     let near: Vec<String> = near(&days, date(2026, 1, 1)).into_iter().collect();
     assert_eq!(near, ["2025-12-01", "2026-12-31", "2027-12-31"]);
 }
@@ -137,19 +138,19 @@ async fn a_data_node_tells_the_calendar_and_nothing_that_it_refuses_is_a_problem
     let cluster = Cluster::start(PASSWORD).await;
     let today = jiff::Zoned::now().date();
     let since_1970 = i64::from((today - date(1970, 1, 1)).get_days());
-    let act = |act: Act| {
+    let act = |act: FakeBehaviour| {
         cluster.data.iter().for_each(|node| node.act("getMarketCalendar", act.clone()));
     };
     let days = Answers::integers(Type::Date, [Some(since_1970)]);
-    act(Act::Value(Answer::from(days)));
+    act(FakeBehaviour::Value(Answer::from(days)));
     let told = cluster.prober.trading_days("XSHG").await;
-    assert_eq!(told, Probe::Known(BTreeSet::from([today.to_string()])));
+    assert_eq!(told, Observed::Known(BTreeSet::from([today.to_string()])));
     for (text, expected) in [
         ("Can't recognize function name getMarketCalendar", "has no trading calendars"),
         ("No permission to execute getMarketCalendar", "the account `probe` may not call"),
         ("The market XSHG does not exist", "The market XSHG does not exist"),
     ] {
-        act(Act::Error(text.to_owned()));
+        act(FakeBehaviour::Error(text.to_owned()));
         let told = cluster.prober.trading_days("XSHG").await;
         assert!(told.why_unknown().is_some_and(|why| why.contains(expected)), "{told:?}");
         assert_eq!(cluster.prober.pool().credentials().problems(), []);

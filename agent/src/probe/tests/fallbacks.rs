@@ -7,15 +7,15 @@ fn odd() -> Value {
     Value::table([("verdict", Vector::strings(["fine"]))]).unwrap()
 }
 
-fn missing(function: &str) -> Act {
-    Act::Error(format!("Can't recognize function name {function}"))
+fn missing(function: &str) -> FakeBehaviour {
+    FakeBehaviour::Error(format!("Can't recognize function name {function}"))
 }
 
 async fn all_answer(cluster: &Cluster) -> ClusterFacts {
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert_eq!(known(&facts.leader).as_str(), "c2");
     let nodes = known(&facts.nodes);
-    let well = nodes.iter().filter(|node| node.up && node.answers == Probe::Known(true));
+    let well = nodes.iter().filter(|node| node.up && node.answers == Observed::Known(true));
     assert_eq!((well.count(), nodes.len()), (5, 5), "{nodes:?}");
     facts
 }
@@ -51,7 +51,7 @@ async fn the_leader_is_found_without_get_active_master() {
     // Each says that it is initialised, and these versions must not all be asked for their table.
     assert!(leader().await.is_err());
     assert_eq!(cluster.controllers[0].count("getClusterPerf"), 0);
-    let redirect = Act::Error("<NotLeader>10.0.0.2:8900:c2".to_owned());
+    let redirect = FakeBehaviour::Error("<NotLeader>10.0.0.2:8900:c2".to_owned());
     cluster.controllers[0].act("isControllerInitialized", redirect);
     assert_eq!(leader().await.as_deref(), Ok("c2"));
 
@@ -101,7 +101,7 @@ async fn raft_groups_are_told_by_their_members_if_the_leader_does_not() {
 async fn an_election_tick_that_is_no_number_is_the_default() {
     let cluster = Cluster::start(PASSWORD).await;
     cluster.leader().answer("getConfig", Value::string("auto"));
-    assert_eq!(all_answer(&cluster).await.election_tick, Probe::Known(800));
+    assert_eq!(all_answer(&cluster).await.election_tick, Observed::Known(800));
 }
 
 #[tokio::test]
@@ -126,7 +126,7 @@ async fn the_version_is_found_among_other_words() {
     for text in ["winter release", "API 1.30.22, server 3.00.7", "2026.10.10"] {
         node.answer("version", Value::string(text));
         let answer = cluster.prober.ask(&node.spec).await;
-        assert_eq!(answer.version, Probe::Unknown(format!("`version()` answered `{text}`")));
+        assert_eq!(answer.version, Observed::Unknown(format!("`version()` answered `{text}`")));
         // It keeps its replicas all the same.
         all_answer(&cluster).await;
     }
@@ -138,12 +138,12 @@ async fn readiness_has_fallbacks_but_a_no_stays_a_no() {
     let node = &cluster.data[0];
     let ready = async || cluster.prober.ask(&node.spec).await.ready;
     node.answer("isDataNodeInitialized", odd());
-    assert_eq!(ready().await, Probe::Known(true));
+    assert_eq!(ready().await, Observed::Known(true));
     node.answer("isNodeInitialized", Value::bool(false));
-    assert_eq!(ready().await, Probe::Known(false));
+    assert_eq!(ready().await, Observed::Known(false));
     node.answer("isNodeInitialized", odd());
     let raw = "`isDataNodeInitialized()` answered `verdict=[fine]`";
-    assert_eq!(ready().await, Probe::Unknown(raw.to_owned()));
+    assert_eq!(ready().await, Observed::Unknown(raw.to_owned()));
     cluster.controllers[0].answer("isNodeInitialized", Value::bool(false));
     // The leader counts both as alive.
     all_answer(&cluster).await;
@@ -202,7 +202,7 @@ async fn the_memory_list_has_fallbacks_and_else_quotes_the_answer() {
     let node = &cluster.data[0];
     empty(node);
     node.answer("getStreamTables", odd());
-    node.act("getStreamingStat", Act::Error("No stream service.".to_owned()));
+    node.act("getStreamingStat", FakeBehaviour::Error("No stream service.".to_owned()));
     node.answer("getConfig", Value::null());
     *node.refused_word.lock().unwrap() = Some("isNull");
     let ends = Vector::integers(Type::Timestamp, [Some(5), None]);

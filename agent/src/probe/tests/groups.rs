@@ -1,11 +1,11 @@
 //! How far members of Raft groups are.
 
-use grayfin_types::cluster::{Behind, GroupProgress};
+use grayfin_types::cluster::{GroupProgress, LaggingMember};
 
 use super::*;
 
 /// Lets a data node have a stream table of group 2, up to an entry of the group's log.
-fn has(node: &Fake, number: i64) {
+fn has(node: &FakeNode, number: i64) {
     let yes = || Vector::bools([true]);
     let names = Vector::strings(["orders"]);
     let tables = Value::table([("name", names), ("persisted", yes()), ("loaded", yes())]);
@@ -22,9 +22,9 @@ async fn seen(cluster: &Cluster) -> GroupProgress {
     group
 }
 
-fn lacks(has: i64, needs: i64) -> Probe<Vec<Behind>> {
+fn lacks(has: i64, needs: i64) -> Observed<Vec<LaggingMember>> {
     let (node, table) = (NodeAlias::new("n2").unwrap(), "orders".to_owned());
-    Probe::Known(vec![Behind { node, table, has: Some(has), needs }])
+    Observed::Known(vec![LaggingMember { node, table, has: Some(has), needs }])
 }
 
 #[tokio::test]
@@ -34,20 +34,20 @@ async fn a_member_has_to_reach_what_the_leader_had_when_it_was_asked() {
     has(leader, 10);
     has(member, 7);
     let group = seen(&cluster).await;
-    assert_eq!(group.leader, Probe::Known(Some(leader.spec.alias.clone())));
+    assert_eq!(group.leader, Observed::Known(Some(leader.spec.alias.clone())));
     assert_eq!((group.behind, group.apart), (lacks(7, 10), vec![]));
     // The leader goes on, and that moves nothing.
     has(leader, 20);
     has(member, 9);
     assert_eq!(seen(&cluster).await.behind, lacks(9, 10));
     has(member, 10);
-    assert_eq!(seen(&cluster).await.behind, Probe::Known(vec![]));
+    assert_eq!(seen(&cluster).await.behind, Observed::Known(vec![]));
     // It had caught up, so a write that is on its way is no reason to wait.
-    assert_eq!(seen(&cluster).await.behind, Probe::Known(vec![]));
+    assert_eq!(seen(&cluster).await.behind, Observed::Known(vec![]));
 
     // After it was away it has to prove that anew.
     member.set_down(true);
-    assert_eq!(seen(&cluster).await.behind, Probe::Known(vec![]));
+    assert_eq!(seen(&cluster).await.behind, Observed::Known(vec![]));
     member.set_down(false);
     assert_eq!(seen(&cluster).await.behind, lacks(10, 20));
     // What only the last leader had may never come.
@@ -55,7 +55,7 @@ async fn a_member_has_to_reach_what_the_leader_had_when_it_was_asked() {
     for node in [leader, member] {
         node.answer("getStreamingLeader", Value::string("n2"));
     }
-    assert_eq!(seen(&cluster).await.behind, Probe::Known(vec![]));
+    assert_eq!(seen(&cluster).await.behind, Observed::Known(vec![]));
 }
 
 #[tokio::test]
@@ -65,13 +65,13 @@ async fn a_group_without_a_leader_and_one_that_tells_nothing_are_told_apart() {
     has(leader, 10);
     has(member, 10);
     let none = "The leader has not been elected. Try again later. RefId: S03020";
-    member.act("getStreamingLeader", Act::Error(none.to_owned()));
+    member.act("getStreamingLeader", FakeBehaviour::Error(none.to_owned()));
     assert_eq!(seen(&cluster).await.apart, std::slice::from_ref(&member.spec.alias));
-    leader.act("getStreamingLeader", Act::Error(none.to_owned()));
-    assert_eq!(seen(&cluster).await.leader, Probe::Known(None));
+    leader.act("getStreamingLeader", FakeBehaviour::Error(none.to_owned()));
+    assert_eq!(seen(&cluster).await.leader, Observed::Known(None));
 
     // An account without the right will never be told: that is no fault of the cluster.
-    let refused = Act::Error("No permission to call getStreamingLeader".to_owned());
+    let refused = FakeBehaviour::Error("No permission to call getStreamingLeader".to_owned());
     for node in [leader, member] {
         node.act("getStreamingLeader", refused.clone());
     }
@@ -87,6 +87,6 @@ async fn a_group_without_a_leader_and_one_that_tells_nothing_are_told_apart() {
     }
     let facts = prober.cluster_facts(false, None).await;
     let group = &facts.group_progress.unwrap()[0];
-    assert_eq!(group.leader, Probe::Known(Some(leader.spec.alias.clone())));
+    assert_eq!(group.leader, Observed::Known(Some(leader.spec.alias.clone())));
     assert!(group.behind.why_unknown().unwrap().contains("MVCC"), "{group:?}");
 }

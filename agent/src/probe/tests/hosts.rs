@@ -21,7 +21,7 @@ async fn a_host_without_processes_is_told_so_and_what_it_has() {
     // All fake nodes have the same address as this host's controller: all are own.
     assert_eq!(facts.nodes.len(), 5);
     assert!(facts.nodes.iter().all(|node| node.process == ProcessState::Absent));
-    assert!(facts.nodes.iter().all(|node| node.ready == Probe::Known(false)));
+    assert!(facts.nodes.iter().all(|node| node.ready == Observed::Known(false)));
     assert!(facts.nodes.iter().all(|node| node.version.known().is_none()));
     assert_eq!(facts.configured.len(), 5);
     assert_eq!(known(&facts.nodes_digest).len(), 64);
@@ -31,10 +31,10 @@ async fn a_host_without_processes_is_told_so_and_what_it_has() {
     let purposes: Vec<&str> = facts.volumes.iter().map(|v| v.purpose.as_str()).collect();
     assert_eq!(purposes, ["backup", "package", "installation", "ledger", "data"]);
     let part = |end: &str| facts.backup.iter().find(|p| p.path.ends_with(end)).unwrap();
-    assert_eq!(part("c1/raft").bytes, Probe::Known(Some(100)));
+    assert_eq!(part("c1/raft").bytes, Observed::Known(Some(100)));
     assert!(part("c1/raft").what.contains("from the configuration files"));
-    assert_eq!(part("n1/storage/CHUNK_METADATA").bytes, Probe::Known(Some(0)));
-    assert_eq!(part("n2/storage/CHUNK_METADATA").bytes, Probe::Known(None));
+    assert_eq!(part("n1/storage/CHUNK_METADATA").bytes, Observed::Known(Some(0)));
+    assert_eq!(part("n2/storage/CHUNK_METADATA").bytes, Observed::Known(None));
     assert_eq!(part("clusterDemo/config").class, grayfin_types::host::BackupClass::Must);
     // Nor can that be: several controllers of one cluster on one host.
     let codes: Vec<Code> = facts.problems.iter().map(|problem| problem.code).collect();

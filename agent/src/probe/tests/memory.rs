@@ -7,7 +7,7 @@ fn texts(texts: &[&str]) -> Vector {
 }
 
 /// A node that holds nothing.
-pub(crate) fn empty(node: &Fake) {
+pub(crate) fn empty(node: &FakeNode) {
     node.answer(
         "objs",
         Value::table([
@@ -79,9 +79,9 @@ async fn a_node_that_publishes_nothing_says_nothing_about_streaming() {
     let node = &cluster.data[0];
     empty(node);
     let off = "The feature of publish is not enabled. RefId: S00001";
-    node.act("getStreamingStat", Act::Error(off.to_owned()));
+    node.act("getStreamingStat", FakeBehaviour::Error(off.to_owned()));
     assert_eq!(seen(&cluster).await.unwrap(), Vec::<String>::new());
-    node.act("getStreamingStat", Act::Error("Out of memory".to_owned()));
+    node.act("getStreamingStat", FakeBehaviour::Error("Out of memory".to_owned()));
     assert!(seen(&cluster).await.unwrap_err().contains("`getStreamingStat` on `n1`"));
 }
 
@@ -109,7 +109,7 @@ async fn one_engine_that_refuses_does_not_keep_the_others_from_flushing() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     let needs = "Please set OLAPCacheEngineSize and dataSync=1 first.";
-    node.act("flushOLAPCache", Act::Error(needs.to_owned()));
+    node.act("flushOLAPCache", FakeBehaviour::Error(needs.to_owned()));
     node.answer("flushTSDBCache", Value::Nothing);
     let refused = cluster.prober.flush_caches(&node.spec).await.unwrap();
     assert!(refused.len() == 1 && refused[0].contains("dataSync"), "{refused:?}");
@@ -133,7 +133,7 @@ async fn logs_of_mvcc_groups_are_written_out_where_there_are_some() {
     cluster.prober.flush_caches(&node.spec).await.unwrap();
     assert_eq!(node.count("checkpointHaMvcc"), 2);
     // One that cannot be written out is told, and keeps nothing else from it.
-    node.act("checkpointHaMvcc", Act::Error("this member does not lead".to_owned()));
+    node.act("checkpointHaMvcc", FakeBehaviour::Error("this member does not lead".to_owned()));
     assert_eq!(cluster.prober.flush_caches(&node.spec).await.unwrap().len(), 2);
 }
 
@@ -143,7 +143,7 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
     let (own, publisher) = (&cluster.data[0], &cluster.data[1]);
     empty(own);
     let off = "The feature of publish is not enabled. RefId: S00001";
-    own.act("getStreamingStat", Act::Error(off.to_owned()));
+    own.act("getStreamingStat", FakeBehaviour::Error(off.to_owned()));
     let subscriber = format!("{}:{}", own.spec.address, own.spec.port);
     let tables = Value::table([
         ("tableName", texts(&["trades"])),
@@ -159,7 +159,7 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
     let running =
         [(own.spec.clone(), crate::process::identify(std::process::id()).unwrap().unwrap())];
     let look = async |full| {
-        let call = Call::urgent(Duration::from_secs(5));
+        let call = CallOptions::urgent(Duration::from_secs(5));
         let held = crate::probe::memory::objects(prober.pool(), &own.spec, &call, &|_, _| false);
         let held = vec![held.await.unwrap()];
         let found = prober.with_subscriptions(&topology, held, &running, &startup, full).await?;
@@ -169,7 +169,7 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
     let expected = Ok(vec![format!("n1/subscription/{site}/trades/agg")]);
     assert_eq!(look(true).await, expected);
     // What a publisher does not tell is unknown. Between full looks nobody asks it.
-    publisher.act("getStreamingStat", Act::Error("Out of memory".to_owned()));
+    publisher.act("getStreamingStat", FakeBehaviour::Error("Out of memory".to_owned()));
     assert_eq!(look(false).await, expected);
     assert!(look(true).await.unwrap_err().contains("on `n2`"));
 }

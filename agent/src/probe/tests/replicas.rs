@@ -19,14 +19,14 @@ async fn with_zones_the_factor_is_the_sum_of_theirs() {
     text.push_str("z-n1.dfsReplicationFactor=2\nz-n2.dfsReplicationFactor=1\n");
     fs::write(&file, text).unwrap();
     let facts = cluster.prober.cluster_facts(false, None).await;
-    assert_eq!(facts.replication_factor, Probe::Known(3));
+    assert_eq!(facts.replication_factor, Observed::Known(3));
     let zones: Vec<(&str, u32, usize)> =
         facts.zones.iter().map(|z| (z.name.as_str(), z.replicas, z.data_nodes.len())).collect();
     assert_eq!(zones, [("z-n1", 2, 1), ("z-n2", 1, 1)]);
 
     cluster.leader().answer("getConfig", Value::string("2"));
     let facts = cluster.prober.cluster_facts(false, None).await;
-    assert_eq!(facts.replication_factor, Probe::Known(4));
+    assert_eq!(facts.replication_factor, Observed::Known(4));
 }
 
 /// Chunks from before the factor was lowered have more replicas than it says, and miss none.

@@ -4,8 +4,8 @@ use grayfin_types::host_sequence::Step;
 
 use super::*;
 use crate::{
-    probe::{for_steps::Nodes as _, node::NodeSettings},
-    testing::{PlayedSurroundings, work},
+    probe::{node::NodeSettings, node_control::NodeControl as _},
+    testing::{FakeEnvironment, work},
 };
 
 /// This very process, as if it were a node's.
@@ -24,10 +24,10 @@ fn process(spec: &NodeSpec) -> NodeProcess {
 }
 
 /// A host with this node alone.
-async fn host_of(cluster: &Cluster, spec: &NodeSpec) -> (Local, Topology) {
+async fn host_of(cluster: &Cluster, spec: &NodeSpec) -> (LocalFacts, Topology) {
     let mut local = cluster.prober.0.local().await;
     local.processes.all = Ok(vec![process(spec)]);
-    let (all, digest) = (cluster.prober.nodes().await, Probe::Known(String::new()));
+    let (all, digest) = (cluster.prober.nodes().await, Observed::Known(String::new()));
     (local, Topology { all, own: vec![spec.clone()], digest, strangers: vec![] })
 }
 
@@ -37,7 +37,7 @@ async fn a_host_without_a_controller_learns_elsewhere_what_its_account_may_do() 
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     let text = "Only master or single mode supports function getUserAccess";
-    node.act("getUserAccess", Act::Error(text.to_owned()));
+    node.act("getUserAccess", FakeBehaviour::Error(text.to_owned()));
     for controller in &cluster.controllers {
         let access = [("userId", Vector::strings(["operate"])), ("isAdmin", Vector::bools([true]))];
         controller.answer("getUserAccess", Value::table(access).unwrap());
@@ -51,12 +51,13 @@ async fn a_host_without_a_controller_learns_elsewhere_what_its_account_may_do() 
 #[tokio::test]
 async fn a_dolphindb_agent_is_asked_only_what_guests_may_ask() {
     let cluster = Cluster::start(PASSWORD).await;
-    let agent = Fake::start("a1", NodeRole::DdbAgent, &Arc::new(Store::default())).await;
+    let agent = FakeNode::start("a1", NodeRole::DdbAgent, &Arc::new(FakeStore::default())).await;
     agent.answer("getConfig", Value::dictionary([("workerNum", Value::string("4"))]));
-    agent.act("getHomeDir", Act::Error("Login is required for this function.".to_owned()));
+    agent
+        .act("getHomeDir", FakeBehaviour::Error("Login is required for this function.".to_owned()));
     let pool = cluster.prober.pool();
     pool.credentials().refresh();
-    let (process, call) = (process(&agent.spec), Call::urgent(Duration::from_secs(5)));
+    let (process, call) = (process(&agent.spec), CallOptions::urgent(Duration::from_secs(5)));
     let asked = NodeSettings::ask(pool, &agent.spec, Some(&process), &call).await.unwrap();
     assert_eq!(asked.get("workerNum").as_deref(), Some("4"));
     assert_eq!((agent.count("getHomeDir"), agent.logins.load(Ordering::SeqCst)), (0, 0));
@@ -68,8 +69,8 @@ async fn a_dolphindb_agent_is_asked_only_what_guests_may_ask() {
 async fn nodes_that_hang_cost_a_look_their_deadline_once() {
     within_some_limit(async |limit| {
         let cluster = Cluster::within(PASSWORD, limit).await;
-        let nodes: Vec<&Arc<Fake>> = cluster.controllers.iter().chain(&cluster.data).collect();
-        nodes.iter().for_each(|node| node.act("getConfig", Act::Hang));
+        let nodes: Vec<&Arc<FakeNode>> = cluster.controllers.iter().chain(&cluster.data).collect();
+        nodes.iter().for_each(|node| node.act("getConfig", FakeBehaviour::Hang));
         let own: Vec<NodeSpec> = nodes.iter().map(|node| node.spec.clone()).collect();
         let (mut local, topology) = host_of(&cluster, &own[0]).await;
         local.processes.all = Ok(own.iter().map(process).collect());
@@ -89,7 +90,7 @@ async fn nodes_that_hang_cost_a_look_their_deadline_once() {
 async fn without_a_list_of_nodes_nothing_is_selected_for_a_backup() {
     let cluster = Cluster::start(PASSWORD).await;
     let nodes = ProbedNodes::new(cluster.prober.clone());
-    let ctx = Arc::new(PlayedSurroundings::default()).context(work(), Step::Quiesce);
+    let ctx = Arc::new(FakeEnvironment::default()).context(work(), Step::Quiesce);
     assert_eq!(nodes.sources(&ctx).await.unwrap().len(), 5);
     fs::remove_dir_all(cluster.dir.path().join("server/clusterDemo/config")).unwrap();
     assert_eq!(nodes.sources(&ctx).await.unwrap_err().code, Code::FactUnknown);

@@ -11,13 +11,17 @@ async fn only_the_controller_of_this_host_is_told() {
         fake.answer("resumeRecovery", Value::Nothing);
     }
     for undo in [false, true] {
-        cluster.prober.change_controller(Effect::SuspendedRecovery, undo).await.unwrap();
+        cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, undo).await.unwrap();
     }
-    let told = |fake: &Arc<Fake>| (fake.count("suspendRecovery"), fake.count("resumeRecovery"));
+    let told = |fake: &Arc<FakeNode>| (fake.count("suspendRecovery"), fake.count("resumeRecovery"));
     let told: Vec<_> = cluster.controllers.iter().map(told).collect();
     assert_eq!(told, [(1, 1), (0, 0), (0, 0)]);
-    cluster.controllers[0].act("resumeRecovery", Act::Break);
-    let why = cluster.prober.change_controller(Effect::SuspendedRecovery, true).await.unwrap_err();
+    cluster.controllers[0].act("resumeRecovery", FakeBehaviour::Break);
+    let why = cluster
+        .prober
+        .change_controller(TemporarySetting::SuspendedRecovery, true)
+        .await
+        .unwrap_err();
     assert!(why.contains("`c1`"), "{why}");
 }
 
@@ -37,7 +41,7 @@ async fn what_a_controller_has_not_answered_it_does_not_do_later() {
     let stuck = &cluster.controllers[0];
     stuck.answer("suspendRecovery", Value::Nothing);
     stuck.stuck.send_replace(Some("suspendRecovery"));
-    let change = cluster.prober.change_controller(Effect::SuspendedRecovery, false);
+    let change = cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, false);
     let why = change.await.unwrap_err();
     assert!(why.contains("`c1`"), "{why}");
     // It goes on where it stood, and has the call yet: recovery may have been resumed meanwhile.
@@ -52,12 +56,13 @@ async fn what_a_controller_has_not_answered_it_does_not_do_later() {
 #[tokio::test]
 async fn what_a_controller_does_not_know_cannot_be_set_and_need_not_be_restored() {
     let cluster = Cluster::start(PASSWORD).await;
-    let effect = Effect::RestartInterval { original_s: 60 };
+    let effect = TemporarySetting::RestartInterval { original_s: 60 };
     for text in [
         "Can't recognize function name setDatanodeRestartInterval",
         "Syntax Error: [line #1] unexpected throw",
     ] {
-        cluster.controllers[0].act("setDatanodeRestartInterval", Act::Error(text.to_owned()));
+        cluster.controllers[0]
+            .act("setDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
         let applied = cluster.prober.change_controller(effect, false).await;
         assert!(matches!(applied, Ok(Applied::Unsupported(_))), "{applied:?}");
         assert_eq!(cluster.prober.change_controller(effect, true).await, Ok(Applied::Done));
@@ -67,7 +72,7 @@ async fn what_a_controller_does_not_know_cannot_be_set_and_need_not_be_restored(
 #[tokio::test]
 async fn recovery_need_not_be_suspended_where_no_chunk_is_ever_copied() {
     let cluster = Cluster::start(PASSWORD).await;
-    let suspend = || cluster.prober.change_controller(Effect::SuspendedRecovery, false);
+    let suspend = || cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, false);
     assert!(matches!(suspend().await, Ok(Applied::Unsupported(_))));
     cluster.leader().answer("getConfig", Value::string("60000"));
     assert!(suspend().await.unwrap_err().contains("`--recovery allow`"));
@@ -77,6 +82,7 @@ async fn recovery_need_not_be_suspended_where_no_chunk_is_ever_copied() {
 async fn a_follower_that_takes_no_login_gets_its_settings_as_the_leader() {
     let cluster = Cluster::start(PASSWORD).await;
     *cluster.controllers[0].login_error.lock().unwrap() = Some("<NotLeader>h:1:c2".to_owned());
-    let applied = cluster.prober.change_controller(Effect::SuspendedRecovery, false).await;
+    let applied =
+        cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, false).await;
     assert!(matches!(applied, Ok(Applied::OnlyAsLeader(_))), "{applied:?}");
 }

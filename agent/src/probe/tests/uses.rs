@@ -1,6 +1,6 @@
 //! What the cluster uses.
 
-use grayfin_types::proofs::Uses;
+use grayfin_types::proofs::FeaturesInUse;
 
 use super::*;
 use crate::ddb::catalogue::STAND_IN;
@@ -20,17 +20,17 @@ impl Cluster {
         cluster
     }
 
-    async fn uses(&self) -> Probe<Uses> {
+    async fn uses(&self) -> Observed<FeaturesInUse> {
         self.prober.cluster_facts(false, None).await.uses
     }
 
     /// The first look may be too early.
-    async fn known_uses(&self) -> Uses {
+    async fn known_uses(&self) -> FeaturesInUse {
         let limit = Instant::now() + Duration::from_secs(20);
         loop {
             match self.uses().await {
-                Probe::Known(uses) => return uses,
-                Probe::Unknown(why) => assert!(Instant::now() < limit, "{why}"),
+                Observed::Known(uses) => return uses,
+                Observed::Unknown(why) => assert!(Instant::now() < limit, "{why}"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -50,7 +50,7 @@ async fn thousands_of_databases_are_asked_for_their_engine_once() {
     // The leader's configuration has a group.
     assert_eq!((names(&uses.features), uses.stand_in), (vec!["streams-ha".to_owned()], false));
     assert_eq!(cluster.asked("schema"), 1500);
-    assert_eq!(cluster.uses().await, Probe::Known(uses));
+    assert_eq!(cluster.uses().await, Observed::Known(uses));
     assert!(cluster.prober.engines_now().await.known().is_some());
     let calls = ["schema", "getClusterDFSDatabases"].map(|name| cluster.asked(name));
     assert_eq!(calls, [1500, 2], "only the list is asked for again");

@@ -16,20 +16,20 @@ use grayfin_types::{
     host::{NodeSpec, ProcessIdentity},
     host_sequence::node_state,
     ids::NodeRole,
+    reason::Observed,
     text::{duration, millis},
-    why::Probe,
 };
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
     checks::network::{address_of, sockets_of},
-    probe::for_steps::NodeLook,
-    process::{self, Family, HowRun, installation::describe},
+    probe::node_control::NodeSelfReport,
+    process::{self, LaunchSpec, ProcessSession, installation::describe},
     step_context::{Context, StepError},
     steps::{
         HostSteps,
-        start::{Still, has_failed, last_command},
+        start::{StartProgress, has_failed, last_command},
     },
 };
 
@@ -41,8 +41,8 @@ const APPEAR: Duration = Duration::from_secs(30);
 /// Between two looks whether a node's port is free.
 const PORT_PAUSE: Duration = Duration::from_secs(1);
 
-/// How waiting for a node ended.
-enum Waited {
+/// How the wait for a starting node ended.
+enum WaitOutcome {
     Answers,
     Died(String),
     Silent(String),
@@ -50,20 +50,21 @@ enum Waited {
 
 /// Tells whether a controller that answers has come up. Its start marker says so, but versions word it differently: it
 /// is enough that it names a leader and does not deny that it is ready.
-fn has_started(look: &NodeLook) -> bool {
-    let names_leader = matches!(look.leader, Some(Probe::Known(_)));
-    look.start_marker != Probe::Known(false) || names_leader && look.ready != Probe::Known(false)
+fn has_started(look: &NodeSelfReport) -> bool {
+    let names_leader = matches!(look.leader, Some(Observed::Known(_)));
+    look.start_marker != Observed::Known(false)
+        || names_leader && look.ready != Observed::Known(false)
 }
 
-/// How attempts to start a node are spread over the time that it has.
+/// Spreads the attempts to start a node over its timeout.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RetrySchedule {
     begun: Instant,
     limit: Duration,
     pause: Duration,
 }
 
-impl Pace {
+impl RetrySchedule {
     /// Begins now. `limit` is how long one start may take.
     pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
         Self { begun: ctx.now(), limit, pause: limit / 300 }
@@ -90,12 +91,13 @@ impl HostSteps {
     pub(super) async fn start_until_it_answers(
         &self,
         ctx: &Context,
-        how: &HowRun,
+        how: &LaunchSpec,
         marks: &Value,
     ) -> Result<(), StepError> {
         let alias = &how.spec.alias;
         let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
-        let (attempts, mut pace) = (ctx.plan().policy.start_attempts, Pace::new(ctx, limit));
+        let (attempts, mut pace) =
+            (ctx.plan().policy.start_attempts, RetrySchedule::new(ctx, limit));
         let mut command = last_command(ctx, alias);
         let mut attempt = 1_u32;
         loop {
@@ -119,14 +121,14 @@ impl HostSteps {
                 None => {
                     let limit = limit.min(ctx.remaining());
                     match self.wait_for_answer(ctx, how, command.as_ref(), marks, limit).await? {
-                        Waited::Answers => {
+                        WaitOutcome::Answers => {
                             ctx.node(alias, node_state::STARTED);
                             return Ok(());
                         }
-                        Waited::Died(why) => {
+                        WaitOutcome::Died(why) => {
                             format!("{why}{}", self.last_words(ctx, &how.spec).await)
                         }
-                        Waited::Silent(why) => {
+                        WaitOutcome::Silent(why) => {
                             let said = self.last_words(ctx, &how.spec).await;
                             let text = format!(
                                 "`{alias}` is not there after {}, the limit `start_timeout_ms`: {why}{said}",
@@ -155,14 +157,14 @@ impl HostSteps {
     async fn pause_for(
         &self,
         ctx: &Context,
-        how: &HowRun,
+        how: &LaunchSpec,
         pause: Duration,
         taken: bool,
     ) -> Result<(), StepError> {
         let until = ctx.now() + pause;
         while ctx.now() < until {
             let left = until.duration_since(ctx.now());
-            ctx.until(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
+            ctx.with_deadline(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
             if taken && who_has(ctx, &how.spec).await?.is_none() {
                 break;
             }
@@ -173,14 +175,14 @@ impl HostSteps {
     async fn wait_for_answer(
         &self,
         ctx: &Context,
-        how: &HowRun,
-        command: Option<&Family>,
+        how: &LaunchSpec,
+        command: Option<&ProcessSession>,
         marks: &Value,
         limit: Duration,
-    ) -> Result<Waited, StepError> {
+    ) -> Result<WaitOutcome, StepError> {
         let deadline = ctx.now() + limit;
         let (mut pauses, mut still) =
-            (self.pauses_until_logs_grow(ctx).await?, Still::new(ctx, limit));
+            (self.pauses_until_logs_grow(ctx).await?, StartProgress::new(ctx, limit));
         let mut seen: Option<ProcessIdentity> = None;
         let mut why = "it does not answer".to_owned();
         // When something of the start command was last seen, and whether its last words were passed on.
@@ -194,20 +196,20 @@ impl HostSteps {
             match (&node.process, &seen) {
                 (Some(now), _) => {
                     seen = Some(now.clone());
-                    let look = ctx.until(self.nodes(ctx).look(ctx, &node, marks)).await?;
+                    let look = ctx.with_deadline(self.nodes(ctx).look(ctx, &node, marks)).await?;
                     // The step `join` judges the answers, and waits for data nodes.
                     let is_up = how.spec.role != NodeRole::Controller || has_started(&look);
                     match &look.version {
-                        _ if look.answered && is_up => return Ok(Waited::Answers),
-                        Probe::Unknown(text) if !look.answered => why.clone_from(text),
-                        Probe::Known(_) | Probe::Unknown(_) => {
+                        _ if look.answered && is_up => return Ok(WaitOutcome::Answers),
+                        Observed::Unknown(text) if !look.answered => why.clone_from(text),
+                        Observed::Known(_) | Observed::Unknown(_) => {
                             "it is not ready yet".clone_into(&mut why);
                         }
                     }
                 }
                 (None, Some(before)) => {
                     let text = format!("process {} ended by itself", before.pid);
-                    return Ok(Waited::Died(text));
+                    return Ok(WaitOutcome::Died(text));
                 }
                 (None, None) => match &goes_on {
                     Some(what) => {
@@ -215,12 +217,12 @@ impl HostSteps {
                         why = format!("it has no process yet: {what}");
                     }
                     None if self.start_has_failed(ctx, how).await? => {
-                        return Ok(Waited::Died(
+                        return Ok(WaitOutcome::Died(
                             "its start command ended with an error".to_owned(),
                         ));
                     }
                     None if went_on.elapsed() > APPEAR || has_failed(ctx, &node) => {
-                        return Ok(Waited::Died("no process of it appeared".to_owned()));
+                        return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
                     }
                     None if !std::mem::replace(&mut told, true) => {
                         // Somebody else may still start it. But it may have said already why that will not be.
@@ -235,9 +237,9 @@ impl HostSteps {
             }
             if ctx.now() >= deadline {
                 return Ok(if seen.is_some() || goes_on.is_some() {
-                    Waited::Silent(why)
+                    WaitOutcome::Silent(why)
                 } else {
-                    Waited::Died("no process of it appeared".to_owned())
+                    WaitOutcome::Died("no process of it appeared".to_owned())
                 });
             }
             still.tell(ctx, [(&node, why.as_str())]);
@@ -300,14 +302,14 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::host::config_files::Site;
+    use crate::host::config_files::NodeAddress;
 
     #[test]
     fn whoever_has_a_port_is_named_also_with_an_outgoing_connection() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
         let spec = |address: &str, port: u16| {
-            let site = Site::parse(&format!("{address}:{port}:n1")).unwrap();
+            let site = NodeAddress::parse(&format!("{address}:{port}:n1")).unwrap();
             site.spec(NodeRole::DataNode)
         };
         for port in [server.local_addr().unwrap().port(), client.local_addr().unwrap().port()] {

@@ -10,9 +10,9 @@ use grayfin_types::{
     host::{NodeSpec, ProcessIdentity},
     host_sequence::node_state,
     ids::NodeRole,
-    rule::rule,
+    reason::Observed,
+    rule::check_rule,
     text::{duration, millis},
-    why::Probe,
 };
 use serde_json::Value;
 use tokio::{
@@ -20,21 +20,21 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use self::attempts::{Pace, who_has};
+use self::attempts::{RetrySchedule, who_has};
 use crate::{
     config::Installation,
-    files::{self, LookAt, shown},
+    files::{self, PathExt, shown},
     host::{
-        logs::{self, Said},
-        state_folders::Part,
+        logs::{self, LogLine},
+        state_folders::BackupSource,
     },
-    probe::for_steps::{Asked, NodeHere},
+    probe::node_control::{LocalNode, StartRequestOutcome},
     process::{
-        Family, HowRun, installation, is_alive,
+        LaunchSpec, ProcessSession, installation, is_alive,
         launch::{Program, ended_badly},
     },
-    step_context::{Context, Pauses, Seen, StepError, process_error},
-    steps::{HostSteps, Precheck, fail_point, interlock::Lock, names, works_on_data},
+    step_context::{Backoff, Context, StepError, StepSummary, process_error},
+    steps::{HostSteps, Precheck, fail_point, interlock::InterlockState, names, works_on_data},
     threads::may_block_in,
 };
 
@@ -76,13 +76,13 @@ impl HostSteps {
     pub(super) async fn check_start(&self, ctx: &Context) -> Result<Precheck, StepError> {
         let here = self.nodes_here(ctx, |_| true).await?;
         let all_run = here.iter().all(|node| self.runs_new(ctx, node));
-        if all_run && self.interlock(ctx).look() == Lock::Off {
+        if all_run && self.interlock(ctx).look() == InterlockState::Off {
             return Ok(Precheck::AlreadyDone);
         }
         Ok(Precheck::Ready)
     }
 
-    pub(super) async fn start(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn start(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         if let Some(before) = gave_up(ctx) {
             return Err(before);
         }
@@ -95,7 +95,7 @@ impl HostSteps {
         done
     }
 
-    async fn start_all(&self, ctx: &Context) -> Result<Seen, StepError> {
+    async fn start_all(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.mark_logs(ctx).await?;
         self.put_executable_back(ctx).await?;
         let this = self.clone();
@@ -121,9 +121,9 @@ impl HostSteps {
         Err(StepError::new(Code::StartFailed, text))
     }
 
-    pub(super) async fn verify_start(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_start(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let here = self.nodes_here(ctx, |_| true).await?;
-        let down: Vec<&NodeHere> = here.iter().filter(|node| !self.runs_new(ctx, node)).collect();
+        let down: Vec<&LocalNode> = here.iter().filter(|node| !self.runs_new(ctx, node)).collect();
         if !down.is_empty() {
             let names = names(down.iter().map(|node| &node.spec.alias));
             let open = shown(&self.interlock(ctx).open);
@@ -142,7 +142,7 @@ impl HostSteps {
     }
 
     /// Tells whether a node runs the executable that is in its place now.
-    pub(super) fn runs_new(&self, ctx: &Context, node: &NodeHere) -> bool {
+    pub(super) fn runs_new(&self, ctx: &Context, node: &LocalNode) -> bool {
         let open = self.interlock(ctx).open;
         let real = open.real().unwrap_or(open);
         node.process.as_ref().is_some_and(|process| {
@@ -178,9 +178,9 @@ impl HostSteps {
     /// keeps the data nodes down for a while, and no longer: they are needed more.
     async fn set_again(&self, ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
         let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
-        let mut pauses = Pauses::default();
+        let mut pauses = Backoff::default();
         loop {
-            let why = match ctx.until(timeout_at(until, ctx.set_again())).await? {
+            let why = match ctx.with_deadline(timeout_at(until, ctx.set_again())).await? {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(why)) => why,
                 Err(_) => "it does not answer".to_owned(),
@@ -195,19 +195,23 @@ impl HostSteps {
 
     /// Starts a controller or DolphinDB agent the way it ran: unit, or configured command as the
     /// owner, with the environment, limits, umask and cgroup that it had. Returns what the command began.
-    async fn start_one(&self, ctx: &Context, how: &HowRun) -> Result<Option<Family>, StepError> {
+    async fn start_one(
+        &self,
+        ctx: &Context,
+        how: &LaunchSpec,
+    ) -> Result<Option<ProcessSession>, StepError> {
         let alias = &how.spec.alias;
         self.interlock(ctx).nothing_half_restored()?;
         let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
         if !how.unit.is_empty() {
             note_start(ctx, alias, None);
-            let started = ctx.until(self.systemctl(ctx).start(&how.unit)).await?;
+            let started = ctx.with_deadline(self.systemctl(ctx).start(&how.unit)).await?;
             let Err(error) = started else { return Ok(None) };
             if matches!(error, crate::process::Error::Timeout { .. }) {
                 // Systemd goes on with it: some start commands return when the node is ready, minutes later.
                 return Ok(None);
             }
-            let (unit, why) = (&how.unit, grayfin_proto::calling::chain(&error));
+            let (unit, why) = (&how.unit, grayfin_proto::client::error_chain(&error));
             let said = self.last_words(ctx, &how.spec).await;
             let text = format!(
                 "`{unit}` of `{alias}` does not start: {why}{said}; see `journalctl -u {unit}`"
@@ -219,7 +223,7 @@ impl HostSteps {
         let environment = environment_of(ctx, how);
         let program = how.program(command, &installation.work_dir, environment, &installation.path);
         let _changing = ctx.change(&installation.work_dir)?;
-        let started = ctx.until(self.run_command(ctx, alias, &program)).await?;
+        let started = ctx.with_deadline(self.run_command(ctx, alias, &program)).await?;
         started.map(Some).map_err(failed)
     }
 
@@ -229,7 +233,7 @@ impl HostSteps {
         self.note_told_to_start(ctx).await?;
         let how = self.how_run(ctx)?;
         let working = how.iter().filter(|one| works_on_data(one.spec.role));
-        let (by_unit, by_leader): (Vec<&HowRun>, Vec<&HowRun>) =
+        let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
             working.partition(|one| !one.unit.is_empty());
         // Side by side: each may load for minutes.
         let mut starting = JoinSet::new();
@@ -254,11 +258,11 @@ impl HostSteps {
         specs: &[NodeSpec],
     ) -> Result<(), StepError> {
         let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
-        let (deadline, mut still) = (ctx.now() + limit, Still::new(ctx, limit));
+        let (deadline, mut still) = (ctx.now() + limit, StartProgress::new(ctx, limit));
         let mut asked_at: Option<Instant> = None;
         let (mut again, mut after_line, mut apart) = (ASK_AGAIN, ASK_AGAIN, ASK_AGAIN);
         let (attempts, mut taken) = (ctx.plan().policy.start_attempts.max(1), 0);
-        let mut pace = Pace::new(ctx, limit);
+        let mut pace = RetrySchedule::new(ctx, limit);
         let mut why = String::new();
         let (mut pauses, mut up_since) = (self.pauses_until_logs_grow(ctx).await?, None);
         loop {
@@ -304,18 +308,18 @@ impl HostSteps {
                 }
                 let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
                 (why, again, after_line) =
-                    match ctx.until(self.nodes(ctx).ask_start(ctx, &wanted)).await? {
-                        Asked::Taken => {
+                    match ctx.with_deadline(self.nodes(ctx).ask_start(ctx, &wanted)).await? {
+                        StartRequestOutcome::Taken => {
                             taken += 1;
                             ("; it took the order".to_owned(), apart, apart)
                         }
-                        Asked::NotTaken(text) => {
+                        StartRequestOutcome::NotTaken(text) => {
                             let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
                             let [again, after_line] =
                                 [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
                             (format!("; it did not take the order: {text}"), again, after_line)
                         }
-                        Asked::Unknown(text) => {
+                        StartRequestOutcome::Unknown(text) => {
                             (format!("; it is unknown what it did: {text}"), ASK_AGAIN, ASK_AGAIN)
                         }
                     };
@@ -329,10 +333,10 @@ impl HostSteps {
         }
     }
 
-    async fn all_answer(&self, ctx: &Context, nodes: &[NodeHere]) -> Result<bool, StepError> {
+    async fn all_answer(&self, ctx: &Context, nodes: &[LocalNode]) -> Result<bool, StepError> {
         let marks = self.marks(ctx)?;
         for node in nodes {
-            let look = ctx.until(self.nodes(ctx).look(ctx, node, &marks)).await?;
+            let look = ctx.with_deadline(self.nodes(ctx).look(ctx, node, &marks)).await?;
             if !look.answered {
                 return Ok(false);
             }
@@ -344,7 +348,7 @@ impl HostSteps {
     async fn words_of_missing(
         &self,
         ctx: &Context,
-        missing: &[NodeHere],
+        missing: &[LocalNode],
     ) -> Result<(String, bool), StepError> {
         let (mut said, mut has_port) = (String::new(), false);
         for node in missing {
@@ -357,7 +361,11 @@ impl HostSteps {
         Ok((said, has_port))
     }
 
-    pub(super) async fn node(&self, ctx: &Context, spec: &NodeSpec) -> Result<NodeHere, StepError> {
+    pub(super) async fn node(
+        &self,
+        ctx: &Context,
+        spec: &NodeSpec,
+    ) -> Result<LocalNode, StepError> {
         let here = self.nodes_here(ctx, |_| true).await?;
         here.into_iter().find(|node| node.spec.alias == spec.alias).ok_or_else(|| {
             let text = format!(
@@ -380,7 +388,7 @@ impl HostSteps {
     async fn mark_logs(&self, ctx: &Context) -> Result<(), StepError> {
         if ctx.captured::<Value>(MARKS)?.is_none() {
             let here = self.nodes_here(ctx, |_| true).await?;
-            let marks = ctx.until(self.nodes(ctx).mark_logs(ctx, &here)).await?;
+            let marks = ctx.with_deadline(self.nodes(ctx).mark_logs(ctx, &here)).await?;
             // A log that cannot be looked at keeps no node down: that it answers has to do.
             let marks = marks.unwrap_or_else(|error| {
                 tracing::warn!(%error, "the start marker is not looked for");
@@ -397,9 +405,12 @@ impl HostSteps {
     }
 
     /// After an undo: every node of the host answers with the version that it had, and is ready.
-    pub(super) async fn old_version_answers(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn old_version_answers(
+        &self,
+        ctx: &Context,
+    ) -> Result<StepSummary, StepError> {
         let mut pauses = self.pauses_until_logs_grow(ctx).await?;
-        let mut still = Still::new(ctx, ctx.remaining());
+        let mut still = StartProgress::new(ctx, ctx.remaining());
         loop {
             let mut waiting = Vec::new();
             let here = self.nodes_here(ctx, |_| true).await?;
@@ -408,10 +419,11 @@ impl HostSteps {
                 self.start_working_nodes(ctx).await?;
             }
             for node in here {
-                let look = ctx.until(self.nodes(ctx).look(ctx, &node, &Value::Null)).await?;
+                let look =
+                    ctx.with_deadline(self.nodes(ctx).look(ctx, &node, &Value::Null)).await?;
                 let alias = &node.spec.alias;
                 match (&look.version, &look.ready) {
-                    (Probe::Known(version), _)
+                    (Observed::Known(version), _)
                         if ctx
                             .host_plan()
                             .from
@@ -421,11 +433,11 @@ impl HostSteps {
                         let text = format!("`{alias}` answers with {version} after the undo");
                         return Err(StepError::new(Code::UndoFailed, text));
                     }
-                    (Probe::Known(_), Probe::Known(true)) => {}
-                    (Probe::Known(_), Probe::Known(false)) => {
+                    (Observed::Known(_), Observed::Known(true)) => {}
+                    (Observed::Known(_), Observed::Known(false)) => {
                         waiting.push((node, "it is not ready".to_owned()));
                     }
-                    (Probe::Unknown(why), _) | (_, Probe::Unknown(why)) => {
+                    (Observed::Unknown(why), _) | (_, Observed::Unknown(why)) => {
                         waiting.push((node, why.clone()));
                     }
                 }
@@ -458,7 +470,7 @@ pub(super) fn start_command(installation: &Installation, role: NodeRole) -> &[St
 }
 
 /// The process of a node if it still lives.
-fn alive(node: &NodeHere) -> Result<Option<ProcessIdentity>, StepError> {
+fn alive(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> {
     let Some(identity) = &node.process else { return Ok(None) };
     let alive = is_alive(identity).map_err(|e| process_error(&e, "look at a process"))?;
     Ok(alive.then(|| identity.clone()))
@@ -480,7 +492,7 @@ fn note_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
 }
 
 /// Notes that a node is being started.
-fn note_start(ctx: &Context, alias: &NodeAlias, command: Option<&Family>) {
+fn note_start(ctx: &Context, alias: &NodeAlias, command: Option<&ProcessSession>) {
     let bytes = serde_json::to_vec(&command).unwrap_or_default();
     if let Err(error) = std::fs::write(note_file(ctx, alias), bytes) {
         tracing::warn!(%alias, %error, "a later life of this host agent will not know of this start");
@@ -488,7 +500,7 @@ fn note_start(ctx: &Context, alias: &NodeAlias, command: Option<&Family>) {
 }
 
 /// The command by which a node was last started in this lock, also by an earlier life of the host agent.
-fn last_command(ctx: &Context, alias: &NodeAlias) -> Option<Family> {
+fn last_command(ctx: &Context, alias: &NodeAlias) -> Option<ProcessSession> {
     let bytes = std::fs::read(note_file(ctx, alias)).ok()?;
     serde_json::from_slice(&bytes).ok()?
 }
@@ -523,7 +535,7 @@ fn gave_up(ctx: &Context) -> Option<StepError> {
 }
 
 /// The variables that a node ran with; none if it did not run. It starts even if they cannot be read.
-fn environment_of(ctx: &Context, how: &HowRun) -> Vec<(String, String)> {
+fn environment_of(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
     if how.identity.is_none() {
         return Vec::new();
     }
@@ -536,7 +548,7 @@ fn environment_of(ctx: &Context, how: &HowRun) -> Vec<(String, String)> {
 }
 
 /// Tells whether a node without a process wrote an error since it was started: it has come and gone.
-fn has_failed(ctx: &Context, node: &NodeHere) -> bool {
+fn has_failed(ctx: &Context, node: &LocalNode) -> bool {
     let started = logs::written_ms(&note_file(ctx, &node.spec.alias));
     let log = node.log.as_ref();
     started.zip(log).is_some_and(|(started, log)| {
@@ -567,7 +579,7 @@ impl HostSteps {
         ctx: &Context,
         alias: &NodeAlias,
         program: &Program,
-    ) -> Result<Family, crate::process::Error> {
+    ) -> Result<ProcessSession, crate::process::Error> {
         let ready = self.launcher.make_ready()?;
         let family = ready.family()?;
         note_start(ctx, alias, Some(&family));
@@ -579,12 +591,12 @@ impl HostSteps {
     async fn start_goes_on(
         &self,
         ctx: &Context,
-        how: &HowRun,
-        command: Option<&Family>,
+        how: &LaunchSpec,
+        command: Option<&ProcessSession>,
     ) -> Result<Option<String>, StepError> {
         if !how.unit.is_empty() {
             // Started twice, a unit is started once: not to know is no danger here.
-            let state = ctx.until(self.systemctl(ctx).show(&how.unit)).await?;
+            let state = ctx.with_deadline(self.systemctl(ctx).show(&how.unit)).await?;
             let goes_on = state.is_ok_and(|state| state.active == "activating");
             return Ok(goes_on.then(|| format!("`{}` is activating", how.unit)));
         }
@@ -596,11 +608,11 @@ impl HostSteps {
     }
 
     /// Tells whether a start that does not go on any more has ended with an error.
-    async fn start_has_failed(&self, ctx: &Context, how: &HowRun) -> Result<bool, StepError> {
+    async fn start_has_failed(&self, ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
         if how.unit.is_empty() {
             return Ok(ended_badly(&self.output_file(ctx, &how.spec.alias)));
         }
-        let state = ctx.until(self.systemctl(ctx).show(&how.unit)).await?;
+        let state = ctx.with_deadline(self.systemctl(ctx).show(&how.unit)).await?;
         Ok(state.is_ok_and(|state| state.active == "failed"))
     }
 
@@ -634,7 +646,7 @@ impl HostSteps {
     pub(super) async fn what_is_missing(
         &self,
         ctx: &Context,
-        waiting: &[(NodeHere, String)],
+        waiting: &[(LocalNode, String)],
     ) -> String {
         let mut all = Vec::new();
         for (node, missing) in waiting {
@@ -645,7 +657,7 @@ impl HostSteps {
     }
 
     /// The vendor's start scripts put what a node says before it has a log into a file beside them.
-    fn output_of_script(&self, ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<Said> {
+    fn output_of_script(&self, ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
         let name = match spec.role {
             NodeRole::Controller => "controller.nohup",
             NodeRole::DdbAgent => "agent.nohup",
@@ -657,15 +669,15 @@ impl HostSteps {
     }
 }
 
-/// Says now and then what nodes that still start are doing.
+/// Periodically reports on nodes that are still starting.
 #[derive(Debug)]
-pub(crate) struct Still {
+pub(crate) struct StartProgress {
     begun: Instant,
     last: Instant,
     limit: Duration,
 }
 
-impl Still {
+impl StartProgress {
     /// Begins now; `limit` is how long it may take.
     pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
         Self { begun: ctx.now(), last: ctx.now(), limit }
@@ -675,7 +687,7 @@ impl Still {
     pub(super) fn tell<'a>(
         &mut self,
         ctx: &Context,
-        nodes: impl IntoIterator<Item = (&'a NodeHere, &'a str)>,
+        nodes: impl IntoIterator<Item = (&'a LocalNode, &'a str)>,
     ) {
         if ctx.now().duration_since(self.last) < STILL {
             return;
@@ -715,9 +727,9 @@ impl HostSteps {
 
     /// Proves that nothing came of a start, and keeps everything held. If that cannot be proven, the executable is back
     /// in its place: the only way is forward, and people may want to start a node by hand.
-    pub(super) async fn take_start_back(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn take_start_back(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let may_have_worked = !self.notes_start(ctx)? || ctx.captured::<bool>(TOLD)?.is_some();
-        if !rule("no-data-node-told", !may_have_worked) {
+        if !check_rule("no-data-node-told", !may_have_worked) {
             let text = "data or compute nodes were told to start in the new version";
             return Err(StepError::new(Code::UndoImpossible, text));
         }
@@ -729,7 +741,7 @@ impl HostSteps {
                 return Ok("the executable is held, and the metadata equal the backup".into());
             };
             let lock = this.interlock(ctx);
-            if lock.look() == Lock::On
+            if lock.look() == InterlockState::On
                 && let Err(stays) = lock.turn_off(&*this.disk)
             {
                 error.message.push_str(&format!("; {}", stays.message));
@@ -744,7 +756,7 @@ impl HostSteps {
         let marks = self.marks(ctx)?;
         let mut wrote = Vec::new();
         for node in self.nodes_here(ctx, works_on_data).await? {
-            if ctx.until(self.nodes(ctx).has_written(&node, &marks)).await? {
+            if ctx.with_deadline(self.nodes(ctx).has_written(&node, &marks)).await? {
                 wrote.push(node.spec.alias);
             }
         }
@@ -760,8 +772,8 @@ impl HostSteps {
             let text = "there is no good backup of this sequence to compare with";
             return Err(StepError::new(Code::UndoImpossible, text));
         };
-        let same = self.same_as(ctx, &backup, &Part::is_metadata, Code::UndoImpossible);
-        if rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
+        let same = self.same_as(ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible);
+        if check_rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
     }
 }
 
@@ -778,17 +790,17 @@ mod tests {
 
     use super::*;
     use crate::{
-        host::config_files::Site,
+        host::config_files::NodeAddress,
         process::Owner,
-        step_context::{Stop, Work},
-        testing::{PlayedSurroundings, installation, work},
+        step_context::{Canceller, StepInput},
+        testing::{FakeEnvironment, installation, work},
     };
 
     #[tokio::test]
     async fn a_node_that_has_written_nothing_since_has_not_come_and_gone() {
         let dir = tempfile::tempdir().unwrap();
-        let work = Work { work_dir: dir.path().to_path_buf(), ..work() };
-        let ctx = Arc::new(PlayedSurroundings::default()).context(work, Step::Start);
+        let work = StepInput { work_dir: dir.path().to_path_buf(), ..work() };
+        let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Start);
         let log = dir.path().join("node43.log");
         // As one that is hours ahead.
         let words = "2100-01-01 00:00:00.000001 <ERROR> :The connection was closed.\n";
@@ -802,7 +814,7 @@ mod tests {
             port: 8922,
             compute_group: String::new(),
         };
-        let node = NodeHere { spec, process: None, log: Some(log.clone()) };
+        let node = LocalNode { spec, process: None, log: Some(log.clone()) };
         note_start(&ctx, &node.spec.alias, None);
         assert!(!has_failed(&ctx, &node), "it may still wait for its DolphinDB agent");
         fs::write(&log, words).unwrap();
@@ -821,13 +833,14 @@ mod tests {
         let mut installation = installation(dir.path());
         installation.units.systemctl = dir.path().join("systemctl").display().to_string();
         let work_dir = dir.path().to_path_buf();
-        let work = Work { work_dir, installation: Arc::new(installation), ..work() };
-        let ctx = Arc::new(PlayedSurroundings::default()).context(work, Step::Start);
-        let ctx = ctx.for_step(Step::Start, false, Duration::from_secs(1_000), Stop::default());
-        let spec = Site::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
+        let work = StepInput { work_dir, installation: Arc::new(installation), ..work() };
+        let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Start);
+        let ctx =
+            ctx.for_step(Step::Start, false, Duration::from_secs(1_000), Canceller::default());
+        let spec = NodeAddress::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
         let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
         let unit = "ddbcontroller.service".to_owned();
-        let how = HowRun { unit, ..HowRun::assumed(&spec, owner, "boot") };
+        let how = LaunchSpec { unit, ..LaunchSpec::assumed(&spec, owner, "boot") };
         let steps = HostSteps::new(BTreeMap::new());
         assert_eq!(steps.start_one(&ctx, &how).await, Ok(None));
     }
@@ -835,15 +848,15 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_starts_without_the_variables_that_it_had_is_named() {
         let dir = tempfile::tempdir().unwrap();
-        let work = Work { work_dir: dir.path().to_path_buf(), ..work() };
-        let double = Arc::new(PlayedSurroundings::default());
+        let work = StepInput { work_dir: dir.path().to_path_buf(), ..work() };
+        let double = Arc::new(FakeEnvironment::default());
         let ctx = double.context(work, Step::Start);
-        let spec = Site::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
         let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
-        let down = HowRun::assumed(&spec, owner, "boot");
+        let down = LaunchSpec::assumed(&spec, owner, "boot");
         assert_eq!((environment_of(&ctx, &down), double.passing()), (Vec::new(), Vec::new()));
         let identity = crate::process::identify(std::process::id()).unwrap();
-        let runs = HowRun { identity, ..down };
+        let runs = LaunchSpec { identity, ..down };
         assert!(environment_of(&ctx, &runs).is_empty());
         assert_eq!(double.passing().len(), 1, "the file is gone");
         fs::write(environment_file(&ctx, &spec.alias), r#"[["TZ","UTC"]]"#).unwrap();

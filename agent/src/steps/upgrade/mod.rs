@@ -10,29 +10,29 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::calling::chain;
-use grayfin_types::{Code, host_sequence::Step, plan::UpgradeMode, rule::broken};
+use grayfin_proto::client::error_chain;
+use grayfin_types::{Code, host_sequence::Step, plan::UpgradeMode, rule::mutant_active};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::plan::Hashed;
 use self::{
-    operations::{Ground, Operation, Stuck, all_done, apply, placed, take_back},
-    plan::{Comparing, Notes, Obstacle},
+    operations::{Operation, OperationError, UpgradePaths, all_done, apply, placed, take_back},
+    plan::{DiffInput, Notes, Obstacle},
 };
 use crate::{
     backup::Backup,
     files::{
-        Comparison, Entry, LookAt, ManifestError, create_dir_durably, encode_path, fresh_name,
-        read_manifest, remove_tree, shown, volumes::mounts_below, workers_while_down,
+        CompareOptions, ManifestError, PathExt, TreeEntry, create_dir_durably, encode_path,
+        fresh_name, read_manifest, remove_tree, shown, volumes::mounts_below, workers_while_down,
         write_manifest,
     },
-    host::state_folders::Part,
-    packages::{self, Error, Staged, own_folder},
-    process::installation::Member,
-    step_context::{Context, Seen, StepError},
+    host::state_folders::BackupSource,
+    packages::{self, Error, StagedPackage, own_folder},
+    process::installation::InstallationProcess,
+    step_context::{Context, StepError, StepSummary},
     steps::{
-        HostSteps, Precheck, backup_error, control, fail_point, file_error, interlock::Lock,
-        package_error,
+        HostSteps, Precheck, backup_error, control, fail_point, file_error,
+        interlock::InterlockState, package_error,
     },
 };
 
@@ -69,11 +69,11 @@ impl HostSteps {
         .await
     }
 
-    pub(super) async fn upgrade(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn upgrade(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.nothing_runs(ctx)?;
         let backed_up = self.back_up_again(ctx).await?;
         if !self.is_locked(ctx)? {
-            if self.interlock(ctx).look() == Lock::Both {
+            if self.interlock(ctx).look() == InterlockState::Both {
                 return Err(self.interlock(ctx).both());
             }
             let text = "the interlock is not on: the backup has to be taken again";
@@ -94,7 +94,7 @@ impl HostSteps {
         Ok(if backed_up.is_empty() { done } else { format!("{backed_up}; {}", done.0).into() })
     }
 
-    pub(super) async fn verify_upgrade(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn verify_upgrade(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.clone();
         ctx.blocking(move |ctx| {
             this.nothing_runs(ctx)?;
@@ -117,7 +117,7 @@ impl HostSteps {
         .await
     }
 
-    pub(super) async fn undo_upgrade(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn undo_upgrade(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.software_is_there(ctx).await?;
         self.have_package_for_undo(ctx).await?;
         let this = self.clone();
@@ -146,24 +146,24 @@ impl HostSteps {
     /// bringing the new one.
     fn is_locked(&self, ctx: &Context) -> Result<bool, StepError> {
         Ok(match self.interlock(ctx).look() {
-            Lock::On => true,
-            Lock::Neither if ctx.mode() == UpgradeMode::Native => self.is_listed(ctx)?,
+            InterlockState::On => true,
+            InterlockState::Neither if ctx.mode() == UpgradeMode::Native => self.is_listed(ctx)?,
             // The one that is not held is what an interrupted script had copied by then.
-            Lock::Neither | Lock::Both if ctx.mode() == UpgradeMode::Script => {
+            InterlockState::Neither | InterlockState::Both if ctx.mode() == UpgradeMode::Script => {
                 self.script_began(ctx)?
             }
-            Lock::Off | Lock::Neither | Lock::Both => false,
+            InterlockState::Off | InterlockState::Neither | InterlockState::Both => false,
         })
     }
 
     /// What is to be installed of the unpacked package.
-    fn staged_for_upgrade(&self, ctx: &Context) -> Result<Staged, StepError> {
+    fn staged_for_upgrade(&self, ctx: &Context) -> Result<StagedPackage, StepError> {
         let mut staged = self.whole_stage(ctx)?;
         staged.skip_outdated_plugins(&ctx.installation().server_dir);
         Ok(staged)
     }
 
-    fn whole_stage(&self, ctx: &Context) -> Result<Staged, StepError> {
+    fn whole_stage(&self, ctx: &Context) -> Result<StagedPackage, StepError> {
         self.staged(ctx)?.ok_or_else(|| {
             let place = self.stage_place(ctx);
             let text = format!("the unpacked package {} is not there any more", shown(&place));
@@ -175,23 +175,23 @@ impl HostSteps {
     fn check_installed(
         &self,
         ctx: &Context,
-        staged: &Staged,
+        staged: &StagedPackage,
         kept: &[String],
     ) -> Result<Installed, StepError> {
         let installation = ctx.installation();
         let lock = self.interlock(ctx);
-        let executable = if lock.look() == Lock::On { lock.held } else { lock.open };
+        let executable = if lock.look() == InterlockState::On { lock.held } else { lock.open };
         let expected = plan::expected(&staged.entries, &installation.executable, kept);
         let (mut binary, mut others) = (Vec::new(), Vec::new());
         for (path, entry) in expected {
             if path.as_os_str() == installation.executable.as_str() {
-                binary.push(Entry { path: String::new(), ..entry });
+                binary.push(TreeEntry { path: String::new(), ..entry });
             } else {
-                others.push(Entry { path: encode_path(&path), ..entry });
+                others.push(TreeEntry { path: encode_path(&path), ..entry });
             }
         }
         let control = control(ctx);
-        let comparison = Comparison {
+        let comparison = CompareOptions {
             workers: workers_while_down(),
             ..staged.comparison(&*self.disk, &control)
         };
@@ -218,14 +218,14 @@ impl HostSteps {
     /// more than its metadata could, which it has changed since; undoing `quiesce` then asks every node.
     fn old_version_runs(&self, ctx: &Context) -> Result<bool, StepError> {
         let (running, lock) = (self.members(ctx)?, self.interlock(ctx));
-        if running.is_empty() || lock.look() != Lock::Off {
+        if running.is_empty() || lock.look() != InterlockState::Off {
             return Ok(false);
         }
         if self.is_listed(ctx)? || self.old_tree_holds_files(ctx)? {
             return Ok(false);
         }
         let open = lock.open.real().unwrap_or(lock.open);
-        let is_old = |it: &Member| {
+        let is_old = |it: &InstallationProcess| {
             !it.identity.executable_deleted && Path::new(&it.identity.executable) == open
         };
         if !running.iter().all(is_old) {
@@ -237,7 +237,7 @@ impl HostSteps {
 
     /// Says what leads on where somebody has put the executable back, and so may have run the old version.
     fn or_start_it(&self, ctx: &Context, mut error: StepError) -> StepError {
-        if self.interlock(ctx).look() == Lock::Off {
+        if self.interlock(ctx).look() == InterlockState::Off {
             error.message.push_str(
                 ". Its executable is in its place again: if the old version has run since, start every node of \
                  this host with it, then retry. If one cannot start any more, end all of them and retry: then the \
@@ -255,12 +255,12 @@ impl HostSteps {
         };
         // The site's own script may have changed what the old version is configured with, and Grayfin ran it.
         let by_script = self.script_began(ctx)?;
-        let wanted = |part: &Part| is_replaced(part) || (by_script && part.id == "config");
+        let wanted = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
         self.same_as(ctx, &backup, &wanted, Code::UndoFailed)?;
-        if broken("metadata-unchanged") {
+        if mutant_active("metadata-unchanged") {
             return Ok(());
         }
-        self.same_as(ctx, &backup, &Part::is_metadata, Code::UndoImpossible)
+        self.same_as(ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible)
     }
 
     /// Fails with `code` if parts on the host differ from the backup.
@@ -268,11 +268,11 @@ impl HostSteps {
         &self,
         ctx: &Context,
         backup: &Backup,
-        wanted: &dyn Fn(&Part) -> bool,
+        wanted: &dyn Fn(&BackupSource) -> bool,
         code: Code,
     ) -> Result<(), StepError> {
         let lock = self.interlock(ctx);
-        let moved = if lock.look() == Lock::On {
+        let moved = if lock.look() == InterlockState::On {
             vec![("executable".to_owned(), lock.held)]
         } else {
             Vec::new()
@@ -292,7 +292,7 @@ impl HostSteps {
 
 /// Tells whether Grayfin replaces something in this part. Configuration and scripts are the site's: it may change them,
 /// and write logs beside them, while the host is down.
-fn is_replaced(part: &Part) -> bool {
+fn is_replaced(part: &BackupSource) -> bool {
     matches!(part.id.as_str(), "software" | "executable")
 }
 
@@ -344,7 +344,7 @@ impl HostSteps {
                 }
             }
         }
-        match Staged::verify(&staged, &*self.disk, &control(ctx)) {
+        match StagedPackage::verify(&staged, &*self.disk, &control(ctx)) {
             Ok(_) => Ok(true),
             Err(Error::Invalid(_)) => Ok(false),
             Err(error) => Err(package_error(ctx, &error)),
@@ -364,31 +364,35 @@ const OPERATIONS: &str = "OPERATIONS.jsonl";
 /// The journal's key.
 const JOURNAL: &str = "operations";
 
-/// The first line of the list.
+/// The first line of the stored [`OperationList`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Header {
+struct OperationsHeader {
     token: u64,
     sha256: String,
     notes: Notes,
 }
 
-/// What the ledger says about the list: it is believed only if its digest is this. An empty digest takes the lines
-/// before it back.
+/// The ledger's digest of the stored list, which is trusted only if it matches. An empty digest revokes earlier
+/// records.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Journalled {
+struct OperationsRecord {
     digest: String,
     count: usize,
 }
 
-/// A list that was made durable.
-struct List {
+/// The file operations of an upgrade, stored before the first is carried out.
+struct OperationList {
     notes: Notes,
     operations: Vec<Operation>,
 }
 
 impl HostSteps {
     /// Plans without changing anything: what is in the way is found before anything is stopped.
-    pub(super) fn try_native(&self, ctx: &Context, staged: &Staged) -> Result<String, StepError> {
+    pub(super) fn try_native(
+        &self,
+        ctx: &Context,
+        staged: &StagedPackage,
+    ) -> Result<String, StepError> {
         // Each attempt reads all of them, whatever was wrong with the one before.
         self.hashed.forget();
         let change = self.compare(ctx, staged)?;
@@ -396,7 +400,7 @@ impl HostSteps {
     }
 
     /// Tells whether the software is replaced.
-    fn check_native(&self, ctx: &Context, staged: &Staged) -> Result<bool, StepError> {
+    fn check_native(&self, ctx: &Context, staged: &StagedPackage) -> Result<bool, StepError> {
         let Some(list) = self.load(ctx)? else { return Ok(false) };
         let ground = self.ground(ctx);
         if !all_done(&ground, &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))? {
@@ -409,7 +413,7 @@ impl HostSteps {
         Ok(matches!(installed, Installed::Whole(_)))
     }
 
-    fn run_native(&self, ctx: &Context, staged: &Staged) -> Result<Seen, StepError> {
+    fn run_native(&self, ctx: &Context, staged: &StagedPackage) -> Result<StepSummary, StepError> {
         let disk = &*self.disk;
         let list = match self.load(ctx)? {
             Some(list) => list,
@@ -483,9 +487,9 @@ impl HostSteps {
         own_folder(&ctx.installation().server_dir, OLD_PREFIX, &token)
     }
 
-    fn ground(&self, ctx: &Context) -> Ground {
+    fn ground(&self, ctx: &Context) -> UpgradePaths {
         let installation = ctx.installation();
-        Ground {
+        UpgradePaths {
             server: installation.server_dir.clone(),
             stage: self.stage_place(ctx),
             old: self.old_tree(ctx),
@@ -495,8 +499,8 @@ impl HostSteps {
     }
 
     /// Reads the list that the ledger knows; none if there is none yet, or none any more.
-    fn load(&self, ctx: &Context) -> Result<Option<List>, StepError> {
-        let lines: Vec<Journalled> = ctx.journalled(Step::Upgrade, JOURNAL)?;
+    fn load(&self, ctx: &Context) -> Result<Option<OperationList>, StepError> {
+        let lines: Vec<OperationsRecord> = ctx.journalled(Step::Upgrade, JOURNAL)?;
         let Some(line) = lines.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
         let path = self.old_tree(ctx).join(OPERATIONS);
         // Taken back and removed, by an undoing that failed later on, or by a life that ended before it could write
@@ -512,27 +516,28 @@ impl HostSteps {
             );
             StepError::new(Code::UpgradeFailed, text)
         };
-        let (header, operations, digest) = read_manifest::<Header, Operation>(&*self.disk, &path)
-            .map_err(|e: ManifestError| bad(chain(&e)))?;
+        let (header, operations, digest) =
+            read_manifest::<OperationsHeader, Operation>(&*self.disk, &path)
+                .map_err(|e: ManifestError| bad(error_chain(&e)))?;
         if digest != line.digest || operations.len() != line.count {
             return Err(bad("it is not the one that the ledger knows".to_owned()));
         }
-        Ok(Some(List { notes: header.notes, operations }))
+        Ok(Some(OperationList { notes: header.notes, operations }))
     }
 
     /// Makes the list durable, and then known to the ledger; nothing was moved before that.
-    fn make_list(&self, ctx: &Context, staged: &Staged) -> Result<List, StepError> {
+    fn make_list(&self, ctx: &Context, staged: &StagedPackage) -> Result<OperationList, StepError> {
         let disk = &*self.disk;
         let failed = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
-        if !ctx.journalled::<Journalled>(Step::Upgrade, JOURNAL)?.is_empty() {
+        if !ctx.journalled::<OperationsRecord>(Step::Upgrade, JOURNAL)?.is_empty() {
             // An earlier list was taken back. A life that ends before the next line would leave one that is not its.
-            ctx.journal(JOURNAL, &Journalled::default())?;
+            ctx.journal(JOURNAL, &OperationsRecord::default())?;
         }
         self.drop_empty_old_tree(ctx)?;
         let change = self.compare(ctx, staged)?;
         let old = self.old_tree(ctx);
         create_dir_durably(disk, &old, 0o755).map_err(|e| failed(&e))?;
-        let header = Header {
+        let header = OperationsHeader {
             token: ctx.token().0,
             sha256: staged.sha256.clone(),
             notes: change.notes.clone(),
@@ -540,17 +545,21 @@ impl HostSteps {
         let digest = write_manifest(disk, &old.join(OPERATIONS), &header, &change.operations)
             .map_err(|e| failed(&e))?;
         let count = change.operations.len();
-        ctx.journal(JOURNAL, &Journalled { digest, count })?;
-        Ok(List { notes: change.notes, operations: change.operations })
+        ctx.journal(JOURNAL, &OperationsRecord { digest, count })?;
+        Ok(OperationList { notes: change.notes, operations: change.operations })
     }
 
-    fn compare(&self, ctx: &Context, staged: &Staged) -> Result<plan::Change, StepError> {
+    fn compare(
+        &self,
+        ctx: &Context,
+        staged: &StagedPackage,
+    ) -> Result<plan::UpgradeDiff, StepError> {
         let installation = ctx.installation();
         let ground = self.ground(ctx);
         let lock = self.interlock(ctx);
-        let executable = if lock.look() == Lock::On { &lock.held } else { &lock.open };
+        let executable = if lock.look() == InterlockState::On { &lock.held } else { &lock.open };
         let old_names = self.old_names(ctx)?;
-        let comparing = Comparing {
+        let comparing = DiffInput {
             disk: &*self.disk,
             control: &control(ctx),
             hashed: &self.hashed,
@@ -583,14 +592,16 @@ impl HostSteps {
     }
 }
 
-fn stuck(ctx: &Context, error: &Stuck, code: Code) -> StepError {
+fn stuck(ctx: &Context, error: &OperationError, code: Code) -> StepError {
     match error {
-        Stuck::Files(e) => file_error(ctx, code, e),
-        Stuck::Stopped => ctx
+        OperationError::Files(e) => file_error(ctx, code, e),
+        OperationError::Stopped => ctx
             .check()
             .err()
             .unwrap_or_else(|| StepError::new(Code::Internal, "stopped though nobody asked")),
-        Stuck::Conflict(_) | Stuck::BadPath(_) => StepError::new(code, error.to_string()),
+        OperationError::Conflict(_) | OperationError::BadPath(_) => {
+            StepError::new(code, error.to_string())
+        }
     }
 }
 

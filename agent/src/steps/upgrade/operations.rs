@@ -28,8 +28,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::files::{
-    Attributes, Disk, Error as FilesError, LookAt, New, Owners, decode_path, encode_path,
-    in_parallel,
+    Attributes, Disk, Error as FilesError, NewEntry, OwnerPolicy, PathExt, decode_path,
+    encode_path, in_parallel,
 };
 
 /// Folders made durable at the same time.
@@ -48,9 +48,8 @@ pub(super) enum Operation {
     Place { path: String, from: String, attributes: Attributes },
 }
 
-/// Where things are.
 #[derive(Debug, Clone)]
-pub(super) struct Ground {
+pub(super) struct UpgradePaths {
     /// The installation's folder.
     pub(super) server: PathBuf,
     /// The staged package's folder, with `server/` in it.
@@ -63,16 +62,16 @@ pub(super) struct Ground {
     pub(super) held: PathBuf,
 }
 
-/// Folders whose names changed.
+/// Folders whose entries changed, and which need an fsync.
 #[derive(Debug, Default)]
-struct Touched {
+struct DirtyFolders {
     /// Something came into these.
     into: BTreeSet<PathBuf>,
     /// Something left these.
     from: BTreeSet<PathBuf>,
 }
 
-impl Touched {
+impl DirtyFolders {
     fn moved(&mut self, from: &Path, to: &Path) {
         self.into.extend(to.parent().map(Path::to_path_buf));
         self.from.extend(from.parent().map(Path::to_path_buf));
@@ -90,9 +89,9 @@ impl Touched {
     }
 }
 
-/// Why the list cannot be completed or taken back.
+/// Why the operations can be neither completed nor rolled back.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Stuck {
+pub(super) enum OperationError {
     /// A file could not be moved.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -107,14 +106,14 @@ pub(super) enum Stuck {
     Stopped,
 }
 
-impl Ground {
+impl UpgradePaths {
     /// Where a file of the installation lies now.
     pub(super) fn in_place(&self, path: &Path) -> PathBuf {
         if path == Path::new(&self.executable) { self.held.clone() } else { self.server.join(path) }
     }
 
-    fn parse(text: &str) -> Result<PathBuf, Stuck> {
-        let bad = || Stuck::BadPath(text.to_owned());
+    fn parse(text: &str) -> Result<PathBuf, OperationError> {
+        let bad = || OperationError::BadPath(text.to_owned());
         let path = decode_path(text).ok_or_else(bad)?;
         let plain = path.components().all(|c| matches!(c, std::path::Component::Normal(_)));
         if plain && !path.as_os_str().is_empty() { Ok(path) } else { Err(bad()) }
@@ -125,18 +124,18 @@ impl Ground {
 /// and says whether to go on. Everything is durable after `Ok`.
 pub(super) fn apply(
     disk: &dyn Disk,
-    ground: &Ground,
+    ground: &UpgradePaths,
     operations: &[Operation],
     each: &mut dyn FnMut(usize) -> bool,
-) -> Result<(), Stuck> {
+) -> Result<(), OperationError> {
     let mut number = 0;
     for placing in [false, true] {
-        let mut touched = Touched::default();
+        let mut touched = DirtyFolders::default();
         let wave = operations.iter().filter(|o| matches!(o, Operation::Place { .. }) == placing);
         for operation in wave {
             if !each(number) {
                 sync(disk, &touched)?;
-                return Err(Stuck::Stopped);
+                return Err(OperationError::Stopped);
             }
             number += 1;
             do_one(disk, ground, operation, &mut touched)?;
@@ -148,23 +147,23 @@ pub(super) fn apply(
 
 fn do_one(
     disk: &dyn Disk,
-    ground: &Ground,
+    ground: &UpgradePaths,
     operation: &Operation,
-    touched: &mut Touched,
-) -> Result<(), Stuck> {
+    touched: &mut DirtyFolders,
+) -> Result<(), OperationError> {
     match operation {
         Operation::MakeFolder { path, attributes } => {
-            let path = ground.server.join(Ground::parse(path)?);
+            let path = ground.server.join(UpgradePaths::parse(path)?);
             if !path.is_folder() {
                 // At once: whoever does it again after a crash only sees that it is there.
-                disk.make(New::Folder, &path, attributes, Owners::WhereAllowed)
+                disk.make(NewEntry::Folder, &path, attributes, OwnerPolicy::WhereAllowed)
                     .map_err(at("create", &path))?;
             }
             touched.into.extend(path.parent().map(Path::to_path_buf));
             Ok(())
         }
         Operation::Retire { path } => {
-            let path = Ground::parse(path)?;
+            let path = UpgradePaths::parse(path)?;
             let (here, there) = (ground.in_place(&path), ground.old.join(&path));
             match (exists(&here)?, exists(&there)?) {
                 (_, true) => {
@@ -180,15 +179,15 @@ fn do_one(
             }
         }
         Operation::Place { path, from, attributes } => {
-            let here = ground.stage.join(Ground::parse(from)?);
-            let there = ground.in_place(&Ground::parse(path)?);
+            let here = ground.stage.join(UpgradePaths::parse(from)?);
+            let there = ground.in_place(&UpgradePaths::parse(path)?);
             match (exists(&here)?, exists(&there)?) {
                 (false, true) => {
                     touched.moved(&here, &there);
                     Ok(())
                 }
                 (true, false) => {
-                    disk.set_attributes(&here, attributes, Owners::WhereAllowed)
+                    disk.set_attributes(&here, attributes, OwnerPolicy::WhereAllowed)
                         .map_err(at("set owner and mode of", &here))?;
                     move_file(disk, &here, &there, touched)
                 }
@@ -203,12 +202,12 @@ fn do_one(
 /// durable after `Ok`.
 pub(super) fn take_back(
     disk: &dyn Disk,
-    ground: &Ground,
+    ground: &UpgradePaths,
     operations: &[Operation],
-) -> Result<(), Stuck> {
+) -> Result<(), OperationError> {
     let never_placed = still_old(ground, operations)?;
     for placing in [true, false] {
-        let mut touched = Touched::default();
+        let mut touched = DirtyFolders::default();
         for operation in operations.iter().rev() {
             let is_wanted = match operation {
                 Operation::Place { path, .. } => placing && !never_placed.contains(path.as_str()),
@@ -225,11 +224,14 @@ pub(super) fn take_back(
 
 /// Returns the names at which the old file still is, or is again. Without the staged package, which somebody may have
 /// removed, nothing else tells it from the new one.
-fn still_old<'a>(ground: &Ground, operations: &'a [Operation]) -> Result<BTreeSet<&'a str>, Stuck> {
+fn still_old<'a>(
+    ground: &UpgradePaths,
+    operations: &'a [Operation],
+) -> Result<BTreeSet<&'a str>, OperationError> {
     let mut found = BTreeSet::new();
     for operation in operations {
         if let Operation::Retire { path } = operation
-            && !exists(&ground.old.join(Ground::parse(path)?))?
+            && !exists(&ground.old.join(UpgradePaths::parse(path)?))?
         {
             found.insert(path.as_str());
         }
@@ -239,14 +241,14 @@ fn still_old<'a>(ground: &Ground, operations: &'a [Operation]) -> Result<BTreeSe
 
 fn undo_one(
     disk: &dyn Disk,
-    ground: &Ground,
+    ground: &UpgradePaths,
     operation: &Operation,
-    touched: &mut Touched,
-) -> Result<(), Stuck> {
+    touched: &mut DirtyFolders,
+) -> Result<(), OperationError> {
     match operation {
         Operation::Place { path, from, .. } => {
-            let there = ground.stage.join(Ground::parse(from)?);
-            let here = ground.in_place(&Ground::parse(path)?);
+            let there = ground.stage.join(UpgradePaths::parse(from)?);
+            let here = ground.in_place(&UpgradePaths::parse(path)?);
             match (exists(&here)?, exists(&there)?) {
                 (_, true) | (false, false) => {
                     touched.moved(&here, &there);
@@ -265,7 +267,7 @@ fn undo_one(
             }
         }
         Operation::Retire { path } => {
-            let path = Ground::parse(path)?;
+            let path = UpgradePaths::parse(path)?;
             let (there, here) = (ground.in_place(&path), ground.old.join(&path));
             match (exists(&here)?, exists(&there)?) {
                 (false, true) => {
@@ -278,7 +280,7 @@ fn undo_one(
             }
         }
         Operation::MakeFolder { path, .. } => {
-            let path = ground.server.join(Ground::parse(path)?);
+            let path = ground.server.join(UpgradePaths::parse(path)?);
             touched.into.extend(path.parent().map(Path::to_path_buf));
             match disk.remove_dir(&path) {
                 Ok(()) => Ok(()),
@@ -291,7 +293,10 @@ fn undo_one(
 }
 
 /// Returns which files of the staged package are in their places, as the package calls them.
-pub(super) fn placed(ground: &Ground, operations: &[Operation]) -> Result<BTreeSet<String>, Stuck> {
+pub(super) fn placed(
+    ground: &UpgradePaths,
+    operations: &[Operation],
+) -> Result<BTreeSet<String>, OperationError> {
     let (mut placed, never_placed) = (BTreeSet::new(), still_old(ground, operations)?);
     for operation in operations {
         if let Operation::Place { path, from, .. } = operation
@@ -304,19 +309,22 @@ pub(super) fn placed(ground: &Ground, operations: &[Operation]) -> Result<BTreeS
     Ok(placed)
 }
 
-fn is_placed(ground: &Ground, path: &str, from: &str) -> Result<bool, Stuck> {
-    Ok(!exists(&ground.stage.join(Ground::parse(from)?))?
-        && exists(&ground.in_place(&Ground::parse(path)?))?)
+fn is_placed(ground: &UpgradePaths, path: &str, from: &str) -> Result<bool, OperationError> {
+    Ok(!exists(&ground.stage.join(UpgradePaths::parse(from)?))?
+        && exists(&ground.in_place(&UpgradePaths::parse(path)?))?)
 }
 
 /// Tells whether every operation is done.
-pub(super) fn all_done(ground: &Ground, operations: &[Operation]) -> Result<bool, Stuck> {
+pub(super) fn all_done(
+    ground: &UpgradePaths,
+    operations: &[Operation],
+) -> Result<bool, OperationError> {
     for operation in operations {
         let done = match operation {
             Operation::MakeFolder { path, .. } => {
-                ground.server.join(Ground::parse(path)?).is_folder()
+                ground.server.join(UpgradePaths::parse(path)?).is_folder()
             }
-            Operation::Retire { path } => exists(&ground.old.join(Ground::parse(path)?))?,
+            Operation::Retire { path } => exists(&ground.old.join(UpgradePaths::parse(path)?))?,
             Operation::Place { path, from, .. } => is_placed(ground, path, from)?,
         };
         if !done {
@@ -331,7 +339,12 @@ pub(super) fn retire(path: &Path) -> Operation {
     Operation::Retire { path: encode_path(path) }
 }
 
-fn move_file(disk: &dyn Disk, from: &Path, to: &Path, touched: &mut Touched) -> Result<(), Stuck> {
+fn move_file(
+    disk: &dyn Disk,
+    from: &Path,
+    to: &Path,
+    touched: &mut DirtyFolders,
+) -> Result<(), OperationError> {
     disk.rename(from, to).map_err(at("move", from))?;
     touched.moved(from, to);
     Ok(())
@@ -343,8 +356,8 @@ fn make_folders(
     disk: &dyn Disk,
     root: &Path,
     path: &Path,
-    touched: &mut Touched,
-) -> Result<(), Stuck> {
+    touched: &mut DirtyFolders,
+) -> Result<(), OperationError> {
     let mut folders: Vec<&Path> =
         path.ancestors().skip(1).take_while(|folder| *folder != root).collect();
     folders.reverse();
@@ -358,7 +371,7 @@ fn make_folders(
 }
 
 /// Makes the names in folders durable, several at a time: the file system's journal takes them together.
-fn sync(disk: &dyn Disk, touched: &Touched) -> Result<(), Stuck> {
+fn sync(disk: &dyn Disk, touched: &DirtyFolders) -> Result<(), OperationError> {
     for folders in touched.in_order() {
         let folders: Vec<&PathBuf> =
             folders.into_iter().filter(|folder| folder.is_folder()).collect();
@@ -369,7 +382,7 @@ fn sync(disk: &dyn Disk, touched: &Touched) -> Result<(), Stuck> {
     Ok(())
 }
 
-fn exists(path: &Path) -> Result<bool, Stuck> {
+fn exists(path: &Path) -> Result<bool, OperationError> {
     match path.look() {
         Ok(_) => Ok(true),
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -387,12 +400,15 @@ fn at(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesError
     FilesError::at(action, path)
 }
 
-fn gone(path: &Path) -> Stuck {
-    Stuck::Conflict(format!("`{}` is not where it was", path.display()))
+fn gone(path: &Path) -> OperationError {
+    OperationError::Conflict(format!("`{}` is not where it was", path.display()))
 }
 
-fn in_the_way(path: &Path) -> Stuck {
-    Stuck::Conflict(format!("there is something at `{}` where nothing should be", path.display()))
+fn in_the_way(path: &Path) -> OperationError {
+    OperationError::Conflict(format!(
+        "there is something at `{}` where nothing should be",
+        path.display()
+    ))
 }
 
 #[cfg(test)]
@@ -401,7 +417,7 @@ mod tests {
 
     #[test]
     fn the_folder_that_old_files_left_is_durable_only_after_the_one_that_has_them() {
-        let mut touched = Touched::default();
+        let mut touched = DirtyFolders::default();
         touched.moved(Path::new("server/web/page"), Path::new("old/web/page"));
         touched.moved(Path::new("stage/web/page"), Path::new("server/web/page"));
         let order = touched.in_order().map(|folders| {

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{
-        Attributes, Control, Disk, Entry, Error as FilesError, Kind, LookAt, QuickBySha256, Stamp,
-        encode_path, hash_file, quick_hash_file,
+        Attributes, Blake3BySha256, Disk, Error as FilesError, FileKind, FileStamp, IoControl,
+        PathExt, TreeEntry, encode_path, hash_file, quick_hash_file,
     },
     packages::{BINARY, TOP},
     process::installation::OWN_PREFIX,
-    steps::upgrade::operations::{Ground, Operation, retire},
+    steps::upgrade::operations::{Operation, UpgradePaths, retire},
 };
 
 /// What the package holds and an upgrade never touches: the site's configuration, licence and work
@@ -32,9 +32,9 @@ const SITES_OWN: [&str; 4] = ["plugins", "modules", "dict", "tzdb"];
 /// Names listed in a report; the rest is counted.
 const SHOWN_MAX: usize = 5;
 
-/// What an upgrade does, and what it leaves alone.
+/// The operations that turn the installed software into the staged one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Change {
+pub(super) struct UpgradeDiff {
     pub(super) operations: Vec<Operation>,
     pub(super) notes: Notes,
 }
@@ -98,7 +98,7 @@ pub(super) enum Obstacle {
 /// that nobody has touched since is not read again for the list. That proves nothing: afterwards every file is read, and
 /// compared with the package.
 #[derive(Debug, Default)]
-pub(in crate::steps) struct Hashed(Mutex<BTreeMap<PathBuf, (Stamp, String)>>);
+pub(in crate::steps) struct Hashed(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
 
 impl Hashed {
     /// Forgets all of them.
@@ -106,24 +106,23 @@ impl Hashed {
         self.all().clear();
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (Stamp, String)>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (FileStamp, String)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What is compared.
 #[derive(Debug)]
-pub(super) struct Comparing<'a> {
+pub(super) struct DiffInput<'a> {
     pub(super) disk: &'a dyn Disk,
-    pub(super) control: &'a Control,
+    pub(super) control: &'a IoControl,
     pub(super) hashed: &'a Hashed,
-    pub(super) ground: &'a Ground,
+    pub(super) ground: &'a UpgradePaths,
     /// Where the executable is now.
     pub(super) executable: &'a Path,
     /// The staged package's entries.
-    pub(super) entries: &'a [Entry],
+    pub(super) entries: &'a [TreeEntry],
     /// Their quicker digests.
-    pub(super) quick: &'a QuickBySha256,
+    pub(super) quick: &'a Blake3BySha256,
     /// Names in the old package, if it is there.
     pub(super) old_names: Option<&'a BTreeSet<PathBuf>>,
     /// The folder of scripts, configuration and data, if it lies in the installation.
@@ -132,10 +131,10 @@ pub(super) struct Comparing<'a> {
     pub(super) mounts: &'a [PathBuf],
 }
 
-impl Comparing<'_> {
+impl DiffInput<'_> {
     /// Makes the list. Changes nothing.
-    pub(super) fn change(&self) -> Result<Change, Obstacle> {
-        let mut change = Change::default();
+    pub(super) fn change(&self) -> Result<UpgradeDiff, Obstacle> {
+        let mut change = UpgradeDiff::default();
         change.notes.old_known = self.old_names.is_some();
         let mut new_names = BTreeSet::new();
         for entry in self.entries {
@@ -143,7 +142,7 @@ impl Comparing<'_> {
             match self.obstacle(&path, entry)? {
                 None => {}
                 Some(_) if is_sites_own(&path) => {
-                    if entry.kind != Kind::Folder {
+                    if entry.kind != FileKind::Folder {
                         change.notes.kept.push(encode_path(&path));
                     }
                     new_names.insert(path);
@@ -161,7 +160,7 @@ impl Comparing<'_> {
     }
 
     /// Where an entry of the package belongs; none if an upgrade never touches it.
-    fn installed_path(&self, entry: &Entry) -> Option<PathBuf> {
+    fn installed_path(&self, entry: &TreeEntry) -> Option<PathBuf> {
         let relative = entry.relative()?;
         let path = relative.strip_prefix(TOP).ok()?;
         if path.as_os_str().is_empty() || NEVER.iter().any(|never| path.starts_with(never)) {
@@ -173,18 +172,23 @@ impl Comparing<'_> {
         Some(path.to_path_buf())
     }
 
-    fn entry(&self, path: &Path, entry: &Entry, change: &mut Change) -> Result<(), Obstacle> {
+    fn entry(
+        &self,
+        path: &Path,
+        entry: &TreeEntry,
+        change: &mut UpgradeDiff,
+    ) -> Result<(), Obstacle> {
         let here = self.now(path);
-        let there = look(&here)?;
+        let there = metadata_if_exists(&here)?;
         match &entry.kind {
-            Kind::Folder => {
+            FileKind::Folder => {
                 if there.is_none() {
                     let attributes = entry.attributes.clone();
                     let path = encode_path(path);
                     change.operations.push(Operation::MakeFolder { path, attributes });
                 }
             }
-            Kind::File { size, sha256 } => {
+            FileKind::File { size, sha256 } => {
                 let mut attributes = entry.attributes.clone();
                 if let Some(metadata) = &there {
                     let same = metadata.len() == *size && self.has(&here, metadata, sha256)?;
@@ -207,7 +211,7 @@ impl Comparing<'_> {
                     attributes,
                 });
             }
-            Kind::Link { target } => {
+            FileKind::Link { target } => {
                 if here.points_to().is_ok_and(|found| encode_path(&found) == *target) {
                     change.notes.unchanged += 1;
                     return Ok(());
@@ -220,7 +224,7 @@ impl Comparing<'_> {
                 });
             }
             // The unpacker makes none.
-            Kind::Special => {}
+            FileKind::Special => {}
         }
         Ok(())
     }
@@ -229,7 +233,7 @@ impl Comparing<'_> {
     fn has(&self, file: &Path, metadata: &Metadata, sha256: &String) -> Result<bool, FilesError> {
         let quick = self.quick.get(sha256);
         let expected = quick.unwrap_or(sha256);
-        let stamp = Stamp::of(metadata);
+        let stamp = FileStamp::of(metadata);
         if let Some((_, known)) = self.hashed.all().get(file).filter(|(then, _)| *then == stamp) {
             return Ok(known == expected);
         }
@@ -242,7 +246,7 @@ impl Comparing<'_> {
 
     /// Files that are not in the new package: software of the old one is retired, others are noted. A folder that
     /// neither has is noted as a whole: a site may keep data there, in millions of files.
-    fn leftovers(&self, new: &BTreeSet<PathBuf>, change: &mut Change) -> Result<(), Obstacle> {
+    fn leftovers(&self, new: &BTreeSet<PathBuf>, change: &mut UpgradeDiff) -> Result<(), Obstacle> {
         let work = self.work_dir.strip_prefix(&self.ground.server).ok();
         let names = new.iter().chain(self.old_names.into_iter().flatten());
         let known: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
@@ -274,15 +278,15 @@ impl Comparing<'_> {
     }
 
     /// What stands against installing an entry here, if anything.
-    fn obstacle(&self, path: &Path, entry: &Entry) -> Result<Option<&'static str>, Obstacle> {
+    fn obstacle(&self, path: &Path, entry: &TreeEntry) -> Result<Option<&'static str>, Obstacle> {
         if let Some(what) = self.crossing(path)? {
             return Ok(Some(what));
         }
-        let Some(metadata) = look(&self.now(path))? else { return Ok(None) };
+        let Some(metadata) = metadata_if_exists(&self.now(path))? else { return Ok(None) };
         let is_dir = metadata.is_dir();
-        let wants_dir = entry.kind == Kind::Folder;
+        let wants_dir = entry.kind == FileKind::Folder;
         // A link that stays inside is taken for that of an earlier package; any other one is the site's.
-        let is_vendors_link = matches!(entry.kind, Kind::Link { .. })
+        let is_vendors_link = matches!(entry.kind, FileKind::Link { .. })
             && self.now(path).points_to().is_ok_and(|target| stays_inside(path, &target));
         Ok(match () {
             () if is_vendors_link => None,
@@ -298,7 +302,9 @@ impl Comparing<'_> {
     /// A link or mount on the way to a path.
     fn crossing(&self, path: &Path) -> Result<Option<&'static str>, Obstacle> {
         for above in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
-            let Some(metadata) = look(&self.ground.server.join(above))? else { continue };
+            let Some(metadata) = metadata_if_exists(&self.ground.server.join(above))? else {
+                continue;
+            };
             if metadata.file_type().is_symlink() {
                 return Ok(Some("below a link"));
             }
@@ -338,7 +344,7 @@ fn is_sites_own(path: &Path) -> bool {
     SITES_OWN.iter().any(|own| path.starts_with(own))
 }
 
-fn look(path: &Path) -> Result<Option<Metadata>, FilesError> {
+fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
     match path.look() {
         Ok(metadata) => Ok(Some(metadata)),
         Err(e)
@@ -356,13 +362,13 @@ fn look(path: &Path) -> Result<Option<Metadata>, FilesError> {
 /// The package's files and links as they should lie in the installation, to be compared by hash: path relative
 /// to the installation and the entry.
 pub(super) fn expected(
-    entries: &[Entry],
+    entries: &[TreeEntry],
     executable: &str,
     kept: &[String],
-) -> Vec<(PathBuf, Entry)> {
+) -> Vec<(PathBuf, TreeEntry)> {
     entries
         .iter()
-        .filter(|entry| matches!(entry.kind, Kind::File { .. } | Kind::Link { .. }))
+        .filter(|entry| matches!(entry.kind, FileKind::File { .. } | FileKind::Link { .. }))
         .filter_map(|entry| {
             let relative = entry.relative()?;
             let path = relative.strip_prefix(TOP).ok()?.to_path_buf();

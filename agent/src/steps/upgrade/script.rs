@@ -13,25 +13,26 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::calling::chain;
+use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, host_sequence::Step};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     backup::Backup,
     files::{
-        Attributes, Comparison, Copier, Entry, Error as FilesError, Kind, LookAt, New, Owners,
-        RealDisk, below, create_dir_durably, decode_path, encode_path, make_names_durable,
-        modified_ns, read_own, remove_tree, rename_durably, settle_rename, shown, write_durably,
+        Attributes, CompareOptions, Copier, Error as FilesError, FileKind, NewEntry, OwnerPolicy,
+        PathExt, RealDisk, TreeEntry, below, create_dir_durably, decode_path, encode_path,
+        make_names_durable, modified_ns, read_own, remove_tree, rename_durably, settle_rename,
+        shown, write_durably,
     },
-    packages::{self, BINARY, Staged},
+    packages::{self, BINARY, StagedPackage},
     process::{Error as ProcessError, launch::Program},
-    step_context::{Context, Seen, StepError, process_error},
+    step_context::{Context, StepError, StepSummary, process_error},
     steps::{
         HostSteps,
         account::site_program,
         control, fail_point, file_error,
-        interlock::{Interlock, Lock},
+        interlock::{Interlock, InterlockState},
         upgrade::{Installed, plan::expected},
     },
 };
@@ -52,9 +53,9 @@ const SAID_MAX: usize = 1500;
 /// The same in bytes.
 const SAID_BYTES_MAX: u64 = 4 * SAID_MAX as u64;
 
-/// The journal's line: what was in the work folder before.
+/// The journal record of what was in the work folder before the script ran.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Begun {
+struct ScriptRecord {
     /// The package was there already.
     package_was_there: bool,
 }
@@ -84,14 +85,18 @@ impl HostSteps {
     }
 
     /// Tells whether the script has replaced the software.
-    pub(super) fn check_script(&self, ctx: &Context, staged: &Staged) -> Result<bool, StepError> {
+    pub(super) fn check_script(
+        &self,
+        ctx: &Context,
+        staged: &StagedPackage,
+    ) -> Result<bool, StepError> {
         self.try_script(ctx)?;
         Ok(self.script_began(ctx)?
-            && self.interlock(ctx).look() == Lock::On
+            && self.interlock(ctx).look() == InterlockState::On
             && matches!(self.check_installed(ctx, staged, &[])?, Installed::Whole(_)))
     }
 
-    pub(super) async fn run_script(&self, ctx: &Context) -> Result<Seen, StepError> {
+    pub(super) async fn run_script(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = self.clone();
         let program = ctx.blocking(move |ctx| this.prepare_script(ctx)).await?;
         let answers = format!("y\n2\n{}\n", ctx.plan().target);
@@ -100,7 +105,7 @@ impl HostSteps {
         let limit = ctx.remaining().saturating_sub(MARGIN).min(own).max(Duration::from_secs(1));
         let mut helper = self.helper(ctx);
         helper.patience = LEFT_MAX;
-        let outcome = ctx.until(helper.run(&program, &answers, limit)).await?;
+        let outcome = ctx.with_deadline(helper.run(&program, &answers, limit)).await?;
         let outcome = outcome.map_err(|e| script_error(&e))?;
         fail_point("step.upgrade.script_ran");
         self.nothing_runs(ctx)?;
@@ -122,7 +127,7 @@ impl HostSteps {
 
     /// Tells whether the script may have been run in this sequence.
     pub(super) fn script_began(&self, ctx: &Context) -> Result<bool, StepError> {
-        Ok(!ctx.journalled::<Begun>(Step::Upgrade, JOURNAL)?.is_empty())
+        Ok(!ctx.journalled::<ScriptRecord>(Step::Upgrade, JOURNAL)?.is_empty())
     }
 
     /// Removes what an earlier run left and puts a copy of the package beside the script.
@@ -139,12 +144,12 @@ impl HostSteps {
         let owner = self.account(ctx, &["bash".to_owned(), script])?;
         self.bring_back_package(ctx).map_err(failed)?;
         let package = packages::find(&installation.package_dir, &ctx.plan().target)
-            .map_err(|e| StepError::new(e.code(), chain(&e)))?;
+            .map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
         let target = folder.join(&ctx.plan().package.file);
         let mut source = package.path.clone();
         let there = target.is_there();
         if !self.script_began(ctx)? {
-            ctx.journal(JOURNAL, &Begun { package_was_there: there })?;
+            ctx.journal(JOURNAL, &ScriptRecord { package_was_there: there })?;
         }
         if there && is_same_file(&package.path, &target) {
             // Some keep their packages beside the script, which removes what it has unpacked.
@@ -193,7 +198,7 @@ impl HostSteps {
     /// the old one was, and the old one into the old tree.
     fn take_over(&self, ctx: &Context, said: &str) -> Result<(), StepError> {
         let lock = self.interlock(ctx);
-        if lock.look() != Lock::Both {
+        if lock.look() != InterlockState::Both {
             let text = format!(
                 "the upgrade script ended, but there is no new {}; it said: {said}",
                 shown(&lock.open)
@@ -216,7 +221,7 @@ impl HostSteps {
         // `cp` gives a new file the zip's mode, which has no executable bit.
         let mtime_ns = modified_ns(&look(&incoming)?);
         let attributes = Attributes { mode: attributes.mode | 0o111, mtime_ns, ..attributes };
-        disk.set_attributes(&incoming, &attributes, Owners::WhereAllowed)
+        disk.set_attributes(&incoming, &attributes, OwnerPolicy::WhereAllowed)
             .map_err(FilesError::at("set owner and mode of", &incoming))?;
         create_dir_durably(disk, kept, 0o755)?;
         rename_durably(disk, &lock.held, &kept.join(BINARY))?;
@@ -228,13 +233,13 @@ impl HostSteps {
     pub(super) fn settle_software(
         &self,
         ctx: &Context,
-        staged: &Staged,
+        staged: &StagedPackage,
         code: Code,
     ) -> Result<(), StepError> {
         let mut names: BTreeSet<PathBuf> =
             expected(&staged.entries, BINARY, &[]).into_iter().map(|(path, _)| path).collect();
         if let Some(backup) = self.own_manifest(ctx)? {
-            let old = software(&backup).filter(|e| matches!(e.kind, Kind::File { .. }));
+            let old = software(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
             names.extend(old.filter_map(|entry| entry.relative()));
         }
         let server = &ctx.installation().server_dir;
@@ -256,7 +261,7 @@ impl HostSteps {
 
     /// Puts the software back from the backup.
     pub(super) fn undo_script(&self, ctx: &Context) -> Result<String, StepError> {
-        let begun: Vec<Begun> = ctx.journalled(Step::Upgrade, JOURNAL)?;
+        let begun: Vec<ScriptRecord> = ctx.journalled(Step::Upgrade, JOURNAL)?;
         let Some(begun) = begun.first() else {
             return Ok("the script was never run".to_owned());
         };
@@ -305,7 +310,7 @@ impl HostSteps {
         let lock = self.interlock(ctx);
         let kept = self.old_tree(ctx).join(BINARY);
         let is_kept = kept.is_there();
-        if is_kept || lock.look() == Lock::Both {
+        if is_kept || lock.look() == InterlockState::Both {
             remove_tree(disk, &lock.open)?;
         }
         if is_kept {
@@ -318,13 +323,13 @@ impl HostSteps {
     /// Replaces every file of the software that is not as in the backup.
     fn restore_software(&self, ctx: &Context, backup: &Backup) -> Result<usize, FilesError> {
         let control = control(ctx);
-        let copier = Copier { owners: Owners::Exact, ..Copier::new(&*self.disk, &control) };
+        let copier = Copier { owners: OwnerPolicy::Exact, ..Copier::new(&*self.disk, &control) };
         let mut restored = 0;
         for (number, copied) in backup.present().filter(|(_, p)| p.part.id == "software") {
             let root = copied.part.path();
             let from = backup.copy_of(copied);
             let entries = backup.entries(number);
-            let compared = Comparison::new(&*self.disk, &control).run(&root, &entries)?;
+            let compared = CompareOptions::new(&*self.disk, &control).run(&root, &entries)?;
             let wrong: BTreeSet<PathBuf> =
                 compared.differences.into_iter().map(|d| d.path).collect();
             let mut made: Vec<PathBuf> = Vec::new();
@@ -337,13 +342,13 @@ impl HostSteps {
                     continue;
                 }
                 let is_folder = target.look().is_ok_and(|found| found.is_dir());
-                if entry.kind == Kind::Folder && !is_folder {
+                if entry.kind == FileKind::Folder && !is_folder {
                     made.push(target.clone());
                 }
                 self.put_back(&copier, &from.join(&relative), &target, entry)?;
                 restored += 1;
             }
-            for entry in entries.iter().rev().filter(|e| e.kind == Kind::Folder) {
+            for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
                 let Some(relative) = entry.relative() else { continue };
                 let path = below(&root, &relative);
                 self.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
@@ -357,38 +362,38 @@ impl HostSteps {
         copier: &Copier<'_>,
         from: &Path,
         target: &Path,
-        entry: &Entry,
+        entry: &TreeEntry,
     ) -> Result<(), FilesError> {
         let at = FilesError::at;
         match &entry.kind {
-            Kind::Folder => {
+            FileKind::Folder => {
                 // A link has no place where a folder was, whatever it leads to.
                 if target.look().is_ok_and(|found| found.is_dir()) {
                     return self
                         .disk
-                        .set_attributes(target, &entry.attributes, Owners::Exact)
+                        .set_attributes(target, &entry.attributes, OwnerPolicy::Exact)
                         .map_err(at("set owner and mode of", target));
                 }
                 remove_tree(&*self.disk, target)?;
                 self.disk
-                    .make(New::Folder, target, &entry.attributes, Owners::Exact)
+                    .make(NewEntry::Folder, target, &entry.attributes, OwnerPolicy::Exact)
                     .map_err(at("create", target))
             }
-            Kind::File { .. } => {
+            FileKind::File { .. } => {
                 let name = target.file_name().unwrap_or_default().to_string_lossy();
                 let fresh = target.with_file_name(format!(".grayfin-restore-{name}"));
                 remove_tree(&*self.disk, &fresh)?;
                 copier.copy_one(from, &fresh, &entry.attributes)?;
                 self.disk.rename_over(&fresh, target).map_err(at("put back", target))
             }
-            Kind::Link { target: points_to } => {
+            FileKind::Link { target: points_to } => {
                 remove_tree(&*self.disk, target)?;
                 let points_to = decode_path(points_to).unwrap_or_default();
                 self.disk
-                    .make(New::Link(&points_to), target, &entry.attributes, Owners::Exact)
+                    .make(NewEntry::Link(&points_to), target, &entry.attributes, OwnerPolicy::Exact)
                     .map_err(at("put back the link", target))
             }
-            Kind::Special => Ok(()),
+            FileKind::Special => Ok(()),
         }
     }
 
@@ -397,7 +402,7 @@ impl HostSteps {
         &self,
         ctx: &Context,
         backup: &Backup,
-        staged: &Staged,
+        staged: &StagedPackage,
     ) -> Result<usize, FilesError> {
         let old: BTreeSet<String> = software(backup).map(|entry| entry.path).collect();
         let server = &ctx.installation().server_dir;
@@ -414,7 +419,7 @@ impl HostSteps {
             }
             folders.extend(path.ancestors().skip(1).map(Path::to_path_buf));
         }
-        let folder_entries = staged.entries.iter().filter(|e| e.kind == Kind::Folder);
+        let folder_entries = staged.entries.iter().filter(|e| e.kind == FileKind::Folder);
         folders.extend(
             folder_entries.filter_map(|e| {
                 e.relative()?.strip_prefix(packages::TOP).ok().map(Path::to_path_buf)
@@ -454,7 +459,7 @@ fn incoming(lock: &Interlock) -> PathBuf {
 }
 
 /// The software's names in a backup.
-fn software(backup: &Backup) -> impl Iterator<Item = Entry> {
+fn software(backup: &Backup) -> impl Iterator<Item = TreeEntry> {
     let parts = backup.present().filter(|(_, copied)| copied.part.id == "software");
     parts.flat_map(|(number, _)| backup.entries(number))
 }

@@ -11,11 +11,11 @@ use std::{
 use zip::{ZipWriter, write::SimpleFileOptions};
 
 use crate::{
-    files::{Control, RealDisk, walk},
-    packages::{Staged, Unpack},
+    files::{IoControl, RealDisk, walk},
+    packages::{StagedPackage, UnpackOptions},
     steps::upgrade::{
-        operations::{Ground, Operation, Stuck, all_done, apply, retire, take_back},
-        plan::{Change, Comparing, Hashed, Obstacle, expected},
+        operations::{Operation, OperationError, UpgradePaths, all_done, apply, retire, take_back},
+        plan::{DiffInput, Hashed, Obstacle, UpgradeDiff, expected},
     },
     testing::{BESIDE_SERVER, Fault, FaultyDisk},
 };
@@ -68,7 +68,7 @@ type Snapshot = BTreeMap<PathBuf, (u32, Vec<u8>)>;
 
 struct Scene {
     dir: tempfile::TempDir,
-    staged: Staged,
+    staged: StagedPackage,
     hashed: Hashed,
 }
 
@@ -98,13 +98,13 @@ impl Scene {
             zip.add_symlink(name, target, SimpleFileOptions::default()).unwrap();
         }
         zip.finish().unwrap();
-        let control = Control::default();
+        let control = IoControl::default();
         let owner = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         let disk = FaultyDisk::new(&dir.path().join("trash"), Fault::None);
-        let how = Unpack { disk: &disk, control: &control, owner };
+        let how = UnpackOptions { disk: &disk, control: &control, owner };
         let version = "2.00.8.12".parse().unwrap();
         let stage = dir.path().join("stage");
-        let staged = Staged::make(&how, &package, "ab", &version, &stage).unwrap();
+        let staged = StagedPackage::make(&how, &package, "ab", &version, &stage).unwrap();
         Self { dir, staged, hashed: Hashed::default() }
     }
 
@@ -112,8 +112,8 @@ impl Scene {
         self.dir.path().join(name)
     }
 
-    fn ground(&self) -> Ground {
-        Ground {
+    fn ground(&self) -> UpgradePaths {
+        UpgradePaths {
             server: self.path("server"),
             stage: self.path("stage"),
             old: self.path("old"),
@@ -122,7 +122,7 @@ impl Scene {
         }
     }
 
-    fn change_with(&self, old_names: Option<&BTreeSet<PathBuf>>) -> Result<Change, Obstacle> {
+    fn change_with(&self, old_names: Option<&BTreeSet<PathBuf>>) -> Result<UpgradeDiff, Obstacle> {
         self.change_where(&[], old_names)
     }
 
@@ -130,10 +130,10 @@ impl Scene {
         &self,
         mounts: &[PathBuf],
         old_names: Option<&BTreeSet<PathBuf>>,
-    ) -> Result<Change, Obstacle> {
+    ) -> Result<UpgradeDiff, Obstacle> {
         let ground = self.ground();
-        let control = Control::default();
-        Comparing {
+        let control = IoControl::default();
+        DiffInput {
             disk: &RealDisk,
             control: &control,
             hashed: &self.hashed,
@@ -148,7 +148,7 @@ impl Scene {
         .change()
     }
 
-    fn change(&self) -> Change {
+    fn change(&self) -> UpgradeDiff {
         let names = OLD_PACKAGE.map(PathBuf::from).into();
         self.change_with(Some(&names)).unwrap()
     }
@@ -173,7 +173,7 @@ impl Scene {
         FaultyDisk::new(&self.path("trash"), fault)
     }
 
-    fn run(&self, disk: &FaultyDisk, operations: &[Operation]) -> Result<(), Stuck> {
+    fn run(&self, disk: &FaultyDisk, operations: &[Operation]) -> Result<(), OperationError> {
         apply(disk, &self.ground(), operations, &mut |_| true)
     }
 
@@ -430,9 +430,9 @@ fn somebody_elses_changes_are_never_overwritten() {
     scene.run(&disk, std::slice::from_ref(&change.operations[at])).unwrap();
     fs::write(scene.path("server/libDolphinDB.so"), "somebody's").unwrap();
     let error = scene.run(&disk, &change.operations).unwrap_err();
-    assert!(matches!(error, Stuck::Conflict(_)), "{error}");
+    assert!(matches!(error, OperationError::Conflict(_)), "{error}");
     let error = take_back(&disk, &scene.ground(), &change.operations).unwrap_err();
-    assert!(matches!(error, Stuck::Conflict(_)), "{error}");
+    assert!(matches!(error, OperationError::Conflict(_)), "{error}");
     assert_eq!(scene.read("server/libDolphinDB.so"), "somebody's");
     fs::remove_file(scene.path("server/libDolphinDB.so")).unwrap();
     take_back(&disk, &scene.ground(), &change.operations).unwrap();
@@ -440,7 +440,7 @@ fn somebody_elses_changes_are_never_overwritten() {
     fs::remove_file(scene.path("server/libOld.so")).unwrap();
     assert!(scene.run(&disk, &change.operations).is_err());
     let bad = [Operation::Retire { path: "../../etc/passwd".into() }];
-    assert!(matches!(scene.run(&disk, &bad), Err(Stuck::BadPath(_))));
+    assert!(matches!(scene.run(&disk, &bad), Err(OperationError::BadPath(_))));
     assert!(Path::new("/etc/passwd").exists());
 }
 
@@ -451,7 +451,8 @@ fn a_file_that_was_replaced_since_the_trial_is_read_again() {
     assert_eq!(scene.change(), trial);
     fs::write(scene.path("other"), "SAME").unwrap();
     fs::rename(scene.path("other"), scene.path("server/libSame.so")).unwrap();
-    let replaces = |change: &Change| change.operations.contains(&retire(Path::new("libSame.so")));
+    let replaces =
+        |change: &UpgradeDiff| change.operations.contains(&retire(Path::new("libSame.so")));
     assert!(!replaces(&trial) && replaces(&scene.change()));
 }
 
@@ -462,7 +463,7 @@ fn other_bytes_are_found_by_the_quicker_digest_and_without_it() {
     assert!(!older.staged.quick.is_empty());
     older.staged.quick.clear();
     for scene in [quick, older] {
-        let verify = || scene.staged.verify(&RealDisk, &Control::default());
+        let verify = || scene.staged.verify(&RealDisk, &IoControl::default());
         verify().unwrap();
         fs::write(scene.path("stage/server/libSame.so"), "SAME").unwrap();
         assert!(verify().unwrap_err().to_string().contains("libSame.so`: has another content"));

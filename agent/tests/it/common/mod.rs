@@ -17,21 +17,21 @@ use std::{
 
 use grayfin_agent::{
     config::Installation,
-    files::{Control, RealDisk, hash_file},
+    files::{IoControl, RealDisk, hash_file},
     host::state_folders::NodeSource,
     packages::Inspection,
     probe::{
         cluster::LiveSettings,
-        for_steps::{Asked, NodeHere, NodeLook, Nodes},
+        node_control::{LocalNode, NodeControl, NodeSelfReport, StartRequestOutcome},
     },
     process::{
         self,
         installation::members,
         launch::{Launcher, Program},
     },
-    step_context::{Boxed, Context, Seen, StepError, Work},
+    step_context::{Boxed, Context, StepError, StepInput, StepSummary},
     steps::{Executor, HostSteps, Precheck},
-    testing::{BESIDE_SERVER, Fault, FaultyDisk, PlayedSurroundings, installation},
+    testing::{BESIDE_SERVER, FakeEnvironment, Fault, FaultyDisk, installation},
 };
 use grayfin_types::{
     Code, NodeAlias, Token,
@@ -39,8 +39,8 @@ use grayfin_types::{
     host_sequence::Step,
     ids::NodeRole,
     plan::{HostPlan, Override, Package, Plan, Policy, UpgradeMode},
+    reason::Observed,
     vouch::VouchedFact,
-    why::Probe,
 };
 use serde_json::Value;
 use zip::{ZipWriter, write::SimpleFileOptions};
@@ -71,7 +71,7 @@ pub(crate) fn launcher() -> Launcher {
 
 /// The steps as one life of the host agent has them.
 pub(crate) fn steps(fake: &Arc<FakeNodes>) -> HostSteps {
-    let nodes: Arc<dyn Nodes> = fake.clone();
+    let nodes: Arc<dyn NodeControl> = fake.clone();
     let all = BTreeMap::from([("trade".parse().unwrap(), nodes)]);
     HostSteps::new(all).with_launcher(launcher())
 }
@@ -143,7 +143,7 @@ pub(crate) struct Host {
     pub(crate) overrides: Vec<Override>,
     /// The lock's.
     pub(crate) token: Token,
-    pub(crate) double: Arc<PlayedSurroundings>,
+    pub(crate) double: Arc<FakeEnvironment>,
     pub(crate) fake: Arc<FakeNodes>,
     pub(crate) steps: HostSteps,
     sha256: String,
@@ -228,7 +228,7 @@ impl Host {
         };
         let fake = Arc::new(FakeNodes::default());
         let steps = steps(&fake);
-        let (sha256, _) = hash_file(&RealDisk, &zip, &Control::default()).unwrap();
+        let (sha256, _) = hash_file(&RealDisk, &zip, &IoControl::default()).unwrap();
         let policy = Policy {
             stop_timeout_ms: NODE_MS,
             start_timeout_ms: NODE_MS,
@@ -243,7 +243,7 @@ impl Host {
             mode: UpgradeMode::Native,
             overrides: Vec::new(),
             token: Token(7),
-            double: Arc::new(PlayedSurroundings::default()),
+            double: Arc::new(FakeEnvironment::default()),
             fake,
             steps,
             sha256,
@@ -276,7 +276,7 @@ impl Host {
         }
         zip.add_symlink("download/server/libSame.so.1", "libSame.so", options).unwrap();
         zip.finish().unwrap();
-        self.sha256 = hash_file(&RealDisk, &path, &Control::default()).unwrap().0;
+        self.sha256 = hash_file(&RealDisk, &path, &IoControl::default()).unwrap().0;
     }
 
     pub(crate) fn work_file(&self, name: &str) -> PathBuf {
@@ -312,7 +312,7 @@ impl Host {
             policy: self.policy.clone(),
             ..Plan::bare("trade".parse().unwrap(), NEW.parse().unwrap(), hosts)
         };
-        let work = Work {
+        let work = StepInput {
             host: "host43".parse().unwrap(),
             installation: Arc::new(self.installation.clone()),
             beside: Vec::new(),
@@ -394,7 +394,7 @@ impl Host {
     }
 
     /// Runs one step as the runner does.
-    pub(crate) async fn run(&self, step: Step) -> Result<Seen, StepError> {
+    pub(crate) async fn run(&self, step: Step) -> Result<StepSummary, StepError> {
         let ctx = self.context(step);
         if step == Step::Stage {
             self.steps.remember_settings(&self.context_under(Token(0), step)).await?;
@@ -413,7 +413,7 @@ impl Host {
         &mut self,
         fault: Fault,
         step: Step,
-    ) -> (Result<Seen, StepError>, u64) {
+    ) -> (Result<StepSummary, StepError>, u64) {
         let trash = self.path("trash");
         fs::create_dir_all(&trash).unwrap();
         let disk = Arc::new(FaultyDisk::new(&trash, fault));
@@ -444,7 +444,7 @@ impl Host {
         }
     }
 
-    pub(crate) async fn undo(&self, step: Step) -> Result<Seen, StepError> {
+    pub(crate) async fn undo(&self, step: Step) -> Result<StepSummary, StepError> {
         let ctx = self.context(step);
         self.steps.settle(&ctx.work().state_dir, ctx.installation()).await?;
         self.steps.undo(step, &ctx).await
@@ -469,7 +469,7 @@ impl Host {
     pub(crate) async fn end_all(&self) {
         let server = &self.installation.server_dir;
         for member in members(server, &self.installation.executable).unwrap() {
-            process::send_signal(&member.identity, process::Ending::Kill).unwrap();
+            process::send_signal(&member.identity, process::StopSignal::Kill).unwrap();
             process::gone(&member.identity).await.unwrap();
         }
     }
@@ -481,7 +481,7 @@ impl Drop for Host {
         // Where a rule is left out on purpose, the interlock may have moved what runs.
         for folder in [server.clone(), server.join(".grayfin-held")] {
             for member in members(&folder, &self.installation.executable).unwrap_or_default() {
-                drop(process::send_signal(&member.identity, process::Ending::Kill));
+                drop(process::send_signal(&member.identity, process::StopSignal::Kill));
             }
         }
     }
@@ -578,12 +578,12 @@ impl FakeNodes {
     }
 }
 
-impl Nodes for FakeNodes {
+impl NodeControl for FakeNodes {
     fn inspected(&self, _: &Path, _: &grayfin_types::DdbVersion) -> Option<Inspection> {
         self.get(|inner| inner.inspected.clone())
     }
 
-    fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<NodeHere>, StepError>> {
+    fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>> {
         if self.get(|inner| inner.unclear_until).is_some_and(|it| std::time::Instant::now() < it) {
             let error =
                 StepError::new(Code::FactUnknown, "two processes say that they are `ctl43`");
@@ -594,7 +594,7 @@ impl Nodes for FakeNodes {
             let process = found.iter().find(|(alias, _)| *alias == spec.alias.as_str());
             let log = ctx.installation().work_dir.join(format!("{}.log", spec.alias));
             let process = process.map(|(_, identity)| identity.clone());
-            NodeHere { process, spec, log: Some(log) }
+            LocalNode { process, spec, log: Some(log) }
         });
         Box::pin(std::future::ready(Ok(all.collect())))
     }
@@ -603,7 +603,7 @@ impl Nodes for FakeNodes {
         &'a self,
         _: &'a Context,
         gone: &'a [NodeAlias],
-    ) -> Boxed<'a, Result<Seen, StepError>> {
+    ) -> Boxed<'a, Result<StepSummary, StepError>> {
         let mut inner = self.inner.lock().unwrap();
         let number = inner.guards;
         inner.guards += 1;
@@ -642,22 +642,26 @@ impl Nodes for FakeNodes {
         &'a self,
         _: &'a Context,
         _: &'a [NodeSpec],
-    ) -> Boxed<'a, Result<Seen, StepError>> {
+    ) -> Boxed<'a, Result<StepSummary, StepError>> {
         Box::pin(std::future::ready(Ok("caches flushed".into())))
     }
 
-    fn ask_start<'a>(&'a self, ctx: &'a Context, _: &'a [NodeSpec]) -> Boxed<'a, Asked> {
+    fn ask_start<'a>(
+        &'a self,
+        ctx: &'a Context,
+        _: &'a [NodeSpec],
+    ) -> Boxed<'a, StartRequestOutcome> {
         self.set(|inner| inner.start_orders.push(std::time::Instant::now()));
         if self.get(|inner| inner.start_orders.len() <= inner.starts_refused) {
-            return Box::pin(std::future::ready(Asked::NotTaken("test".into())));
+            return Box::pin(std::future::ready(StartRequestOutcome::NotTaken("test".into())));
         }
         if let Some(words) = self.get(|inner| inner.dies_with) {
             fs::write(ctx.installation().work_dir.join("node43.log"), words).unwrap();
-            return Box::pin(std::future::ready(Asked::Taken));
+            return Box::pin(std::future::ready(StartRequestOutcome::Taken));
         }
         Box::pin(async move {
             self.start_data_node(ctx.installation()).await;
-            Asked::Taken
+            StartRequestOutcome::Taken
         })
     }
 
@@ -688,13 +692,18 @@ impl Nodes for FakeNodes {
     fn mark_logs<'a>(
         &'a self,
         _: &'a Context,
-        _: &'a [NodeHere],
+        _: &'a [LocalNode],
     ) -> Boxed<'a, Result<Value, StepError>> {
         Box::pin(std::future::ready(Ok(Value::Null)))
     }
 
-    fn look<'a>(&'a self, _: &'a Context, node: &'a NodeHere, _: &'a Value) -> Boxed<'a, NodeLook> {
-        let unknown = || Probe::Unknown("no process".to_owned());
+    fn look<'a>(
+        &'a self,
+        _: &'a Context,
+        node: &'a LocalNode,
+        _: &'a Value,
+    ) -> Boxed<'a, NodeSelfReport> {
+        let unknown = || Observed::Unknown("no process".to_owned());
         let version = node
             .process
             .as_ref()
@@ -704,17 +713,21 @@ impl Nodes for FakeNodes {
         let loads = self.get(|inner| inner.loading > 0);
         self.set(|inner| inner.loading = inner.loading.saturating_sub(1));
         let leader = self.get(|inner| inner.leader.clone());
-        let mut look = NodeLook {
-            version: version.map_or_else(unknown, |v| Probe::Known(v.parse().unwrap())),
-            ready: if known { Probe::Known(!loads) } else { Probe::Unknown("no process".into()) },
-            leader: leader.filter(|_| node.spec.role == NodeRole::Controller).map(Probe::Known),
-            start_marker: if known { Probe::Known(true) } else { Probe::Known(false) },
+        let mut look = NodeSelfReport {
+            version: version.map_or_else(unknown, |v| Observed::Known(v.parse().unwrap())),
+            ready: if known {
+                Observed::Known(!loads)
+            } else {
+                Observed::Unknown("no process".into())
+            },
+            leader: leader.filter(|_| node.spec.role == NodeRole::Controller).map(Observed::Known),
+            start_marker: if known { Observed::Known(true) } else { Observed::Known(false) },
             answered: known && !self.get(|inner| inner.silent),
         };
         let raw = || "it answered `???`".to_owned();
         match self.get(|inner| inner.unreadable) {
-            Some(VouchedFact::Version) => look.version = Probe::Unknown(raw()),
-            Some(VouchedFact::Readiness) => look.ready = Probe::Unknown(raw()),
+            Some(VouchedFact::Version) => look.version = Observed::Unknown(raw()),
+            Some(VouchedFact::Readiness) => look.ready = Observed::Unknown(raw()),
             Some(VouchedFact::Memory) | None => {}
         }
         Box::pin(std::future::ready(look))

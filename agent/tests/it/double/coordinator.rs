@@ -20,7 +20,7 @@ use grayfin_proto::{
 use grayfin_types::{
     cluster::ClusterFacts,
     host::HostFacts,
-    host_sequence::{Happened, Report, SequenceState},
+    host_sequence::{Report, ReportKind, SequenceState},
 };
 use tokio::{
     net::TcpListener,
@@ -93,7 +93,7 @@ pub(super) type Shared = Arc<(Mutex<World>, watch::Sender<u64>)>;
 
 pub(crate) struct Coordinator {
     shared: Shared,
-    files: grayfin_proto::certificate_files::Files,
+    files: grayfin_proto::certificate_files::TlsFiles,
     address: std::net::SocketAddr,
     server: Option<tokio::task::JoinHandle<()>>,
 }
@@ -349,7 +349,7 @@ impl World {
     pub(crate) fn state(&self, token: u64) -> Option<SequenceState> {
         self.reports.values().rev().filter(|report| report.token.0 == token).find_map(|report| {
             match &report.happened {
-                Happened::State { state } => Some(state.clone()),
+                ReportKind::State { state } => Some(state.clone()),
                 _ => None,
             }
         })
@@ -363,8 +363,8 @@ impl World {
     pub(crate) fn staged(&self) -> Option<bool> {
         self.reports.values().rev().find(|report| report.token.0 == 0).and_then(|report| {
             match &report.happened {
-                Happened::Finished { .. } => Some(true),
-                Happened::Failed { .. } => Some(false),
+                ReportKind::Finished { .. } => Some(true),
+                ReportKind::Failed { .. } => Some(false),
                 _ => None,
             }
         })

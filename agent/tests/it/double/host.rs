@@ -8,7 +8,7 @@ use std::{
 
 use grayfin_agent::{
     config::Installation,
-    step_context::{Context, Seen, StepError},
+    step_context::{Context, StepError, StepSummary},
     steps::{Executor, Precheck},
 };
 use grayfin_types::{Code, NodeAlias, host_sequence::Step};
@@ -103,7 +103,7 @@ impl Host {
         if self.read(&format!("hang.{what}")).is_some() {
             self.remove(&format!("hang.{what}"));
             self.note("acts", &format!("hangs {what}"));
-            ctx.until(std::future::pending::<()>()).await?;
+            ctx.with_deadline(std::future::pending::<()>()).await?;
         }
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Host {
         Ok(())
     }
 
-    async fn do_step(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+    async fn do_step(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         match step {
             Step::Stage => self.write("staged", NEW),
             Step::Guard | Step::Join => {}
@@ -182,7 +182,7 @@ impl Host {
             }
         }
         ctx.progress(1, 1, "steps");
-        Ok(Seen(format!("{step} done")))
+        Ok(StepSummary(format!("{step} done")))
     }
 
     fn undo_step(&self, step: Step, ctx: &Context) {
@@ -241,7 +241,7 @@ impl Executor for Host {
         if done { Precheck::AlreadyDone } else { Precheck::Ready }
     }
 
-    async fn execute(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+    async fn execute(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         self.note("acts", &format!("execute {step}"));
         self.hanging(&format!("execute.{step}"), ctx).await?;
         self.failing(&format!("begin.{step}"))?;
@@ -257,7 +257,7 @@ impl Executor for Host {
         Ok(seen)
     }
 
-    async fn verify(&self, step: Step, _: &Context) -> Result<Seen, StepError> {
+    async fn verify(&self, step: Step, _: &Context) -> Result<StepSummary, StepError> {
         let wrong = |what: &str| Err(StepError::new(Code::JoinFailed, what.to_owned()));
         match step {
             Step::Quiesce if self.running("node43").is_some() => wrong("node43 runs"),
@@ -271,22 +271,22 @@ impl Executor for Host {
             | Step::Backup
             | Step::Upgrade
             | Step::Start
-            | Step::Join => Ok(Seen(format!("{step} verified"))),
+            | Step::Join => Ok(StepSummary(format!("{step} verified"))),
         }
     }
 
-    async fn undo(&self, step: Step, ctx: &Context) -> Result<Seen, StepError> {
+    async fn undo(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         self.note("acts", &format!("undo {step}"));
         self.failing(&format!("undo.{step}"))?;
         if step == Step::Start && self.any_running() {
             return Err(StepError::new(Code::ProcessAppeared, "something runs"));
         }
         self.undo_step(step, ctx);
-        Ok(Seen(format!("{step} undone")))
+        Ok(StepSummary(format!("{step} undone")))
     }
 
     async fn tidy(&self, ctx: &Context) -> Result<(), StepError> {
         self.note("tidied", "once");
-        ctx.until(std::future::ready(())).await
+        ctx.with_deadline(std::future::ready(())).await
     }
 }

@@ -12,11 +12,11 @@ use std::{
 };
 
 use grayfin_agent::{
-    config::Settings,
-    coordinators::Canary,
+    config::AgentConfig,
+    coordinator_client::Canary,
     ledger::Ledger,
-    probe::{Applied, Look, OwnController},
-    serve::{self, Hands},
+    probe::{Applied, FactSource, LocalController},
+    serve::{self, Backends},
 };
 use grayfin_proto::{
     certificate_files,
@@ -25,13 +25,13 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     ClusterId, Generation, NodeAlias,
-    cluster::{ClusterFacts, ListWanted},
-    host::{AgentStanding, HostFacts, NodeSpec},
+    cluster::{BaselineRequest, ClusterFacts},
+    host::{AgentStatus, HostFacts, NodeSpec},
     ids::NodeRole,
     plan::{CanaryOrder, CanarySpec, HostPlan, Package, Plan, Policy},
+    reason::Observed,
     rollout::CanaryStatus,
-    temporary_settings::Effect,
-    why::Probe,
+    temporary_settings::TemporarySetting,
 };
 use tokio::sync::mpsc;
 
@@ -63,7 +63,7 @@ impl Site {
         certificates::make_ca(&ca).unwrap();
         certificates::issue(&ca, &Identity::Coordinator(1), &ca.join("coordinator")).unwrap();
         let agent = Identity::HostAgent { host: HOST.parse().unwrap(), generation: Generation(1) };
-        let terms = certificates::Terms { identity: &agent, clusters: &[], life };
+        let terms = certificates::CertParams { identity: &agent, clusters: &[], life };
         certificates::issue_as(&ca, &terms, &ca.join("agent")).unwrap();
         std::fs::create_dir_all(site.path().join("server")).unwrap();
         host::Host::make(&site.path().join("world"));
@@ -74,9 +74,9 @@ impl Site {
         self.dir.path()
     }
 
-    pub(crate) fn files(&self, who: &str) -> certificate_files::Files {
+    pub(crate) fn files(&self, who: &str) -> certificate_files::TlsFiles {
         let ca = self.path().join("pki");
-        certificate_files::Files {
+        certificate_files::TlsFiles {
             ca: ca.join("ca.pem"),
             cert: ca.join(format!("{who}.pem")),
             key: ca.join(format!("{who}.key")),
@@ -142,10 +142,10 @@ pub(crate) async fn connected() -> (Site, coordinator::Coordinator, RunningAgent
 
 /// Serves as a host agent until it ends, with the model host in the same folder.
 pub(crate) async fn serve(config: &Path) -> Result<(), serve::Error> {
-    let settings = Settings::load(config).unwrap();
+    let settings = AgentConfig::load(config).unwrap();
     let generation = settings.check_identity().unwrap();
     let world = config.parent().unwrap().join("world");
-    let hands = Hands {
+    let hands = Backends {
         executor: Arc::new(host::Host::open(&world)),
         look: Arc::new(Looker { world: world.clone() }),
         canary: |_: &Arc<Ledger>, _: mpsc::Sender<v1::CanaryReport>| Bird(host::Host::open(&world)),
@@ -199,12 +199,12 @@ pub(crate) struct Looker {
     world: PathBuf,
 }
 
-impl Look for Looker {
+impl FactSource for Looker {
     /// A look at a package goes on for as long as there is a file `slow`.
     async fn host_facts(
         &self,
         cluster: &ClusterId,
-        standing: AgentStanding,
+        standing: AgentStatus,
         package: Option<&str>,
     ) -> HostFacts {
         if let Some(version) = package {
@@ -219,33 +219,33 @@ impl Look for Looker {
             look: 0,
             standing,
             server_dir: package.unwrap_or_default().to_owned(),
-            installed: Probe::Unknown(unknown()),
-            nodes_digest: Probe::Unknown(unknown()),
-            licence: Probe::Unknown(unknown()),
-            plugins: Probe::Unknown(unknown()),
-            memory: Probe::Unknown(unknown()),
-            settings: Probe::Unknown(unknown()),
-            ..played::host(cluster, &HOST.parse().unwrap())
+            installed: Observed::Unknown(unknown()),
+            nodes_digest: Observed::Unknown(unknown()),
+            licence: Observed::Unknown(unknown()),
+            plugins: Observed::Unknown(unknown()),
+            memory: Observed::Unknown(unknown()),
+            settings: Observed::Unknown(unknown()),
+            ..fakes::host(cluster, &HOST.parse().unwrap())
         }
     }
 
     /// The file `controller` names its process and its restart interval; without one the host has none.
-    async fn controller(&self, _: &ClusterId) -> Result<Option<OwnController>, String> {
+    async fn controller(&self, _: &ClusterId) -> Result<Option<LocalController>, String> {
         let Ok(text) = std::fs::read_to_string(self.world.join("controller")) else {
             return Ok(None);
         };
         let (process, interval_s) = text.split_once(' ').unwrap();
-        Ok(Some(OwnController {
+        Ok(Some(LocalController {
             alias: NodeAlias::new("ctl43").unwrap(),
             process: Some(process.to_owned()),
-            interval_s: Probe::Known(interval_s.parse().unwrap()),
+            interval_s: Observed::Known(interval_s.parse().unwrap()),
         }))
     }
 
     async fn change_controller(
         &self,
         _: &ClusterId,
-        of: Effect,
+        of: TemporarySetting,
         undo: bool,
     ) -> Result<Applied, String> {
         let told = if undo { of.undone_by_hand() } else { of.to_string() };
@@ -253,33 +253,33 @@ impl Look for Looker {
         Ok(Applied::Done)
     }
 
-    async fn trading_days(&self, _: &ClusterId, _: &str) -> Probe<BTreeSet<String>> {
-        Probe::Unknown("the double has no calendar".to_owned())
+    async fn trading_days(&self, _: &ClusterId, _: &str) -> Observed<BTreeSet<String>> {
+        Observed::Unknown("the double has no calendar".to_owned())
     }
 
     async fn cluster_facts(
         &self,
         cluster: &ClusterId,
         chunks: bool,
-        list: Option<&ListWanted>,
+        list: Option<&BaselineRequest>,
     ) -> ClusterFacts {
         let beside = list.map_or_else(String::new, |list| format!(" beside {}", list.rollout));
         let unknown = || format!("chunks {chunks}{beside}");
         ClusterFacts {
             look: 0,
-            leader: Probe::Unknown(unknown()),
-            nodes: Probe::Unknown(unknown()),
-            replication_factor: Probe::Unknown(unknown()),
-            reliability_level: Probe::Unknown(unknown()),
-            recovery_wait_ms: Probe::Unknown(unknown()),
-            restart_interval_s: Probe::Unknown(unknown()),
-            election_tick: Probe::Unknown(unknown()),
-            chunks: Probe::Unknown(unknown()),
-            recovery_tasks: Probe::Unknown(unknown()),
-            raft_groups: Probe::Unknown(unknown()),
-            settings: Probe::Unknown(unknown()),
-            uses: Probe::Unknown(unknown()),
-            ..played::cluster(cluster, &HOST.parse().unwrap())
+            leader: Observed::Unknown(unknown()),
+            nodes: Observed::Unknown(unknown()),
+            replication_factor: Observed::Unknown(unknown()),
+            reliability_level: Observed::Unknown(unknown()),
+            recovery_wait_ms: Observed::Unknown(unknown()),
+            restart_interval_s: Observed::Unknown(unknown()),
+            election_tick: Observed::Unknown(unknown()),
+            chunks: Observed::Unknown(unknown()),
+            recovery_tasks: Observed::Unknown(unknown()),
+            raft_groups: Observed::Unknown(unknown()),
+            settings: Observed::Unknown(unknown()),
+            uses: Observed::Unknown(unknown()),
+            ..fakes::cluster(cluster, &HOST.parse().unwrap())
         }
     }
 }

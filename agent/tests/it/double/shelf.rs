@@ -6,7 +6,7 @@ use grayfin_proto::{
     documents,
     v1::{self, packages_server::Packages},
 };
-use grayfin_types::packages::PackageArrival;
+use grayfin_types::packages::PackageTransfer;
 use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
@@ -25,7 +25,7 @@ pub(crate) struct Shelf {
     pub(crate) asked: Vec<u64>,
     /// From here on nothing is sent.
     pub(crate) stops_at: Option<u64>,
-    pub(crate) said: Vec<PackageArrival>,
+    pub(crate) said: Vec<PackageTransfer>,
 }
 
 /// A piece of it: a package of some hundred bytes has several.

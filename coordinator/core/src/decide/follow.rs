@@ -6,17 +6,17 @@ use grayfin_types::{
     ClusterId, Code, HostId,
     cluster::ClusterFacts,
     host::{HostFacts, NodeSpec, ProcessState},
+    reason::{Observed, Reason},
     rollout::{CanaryStatus, HostPhase},
-    rule::{broken, rule},
+    rule::{check_rule, mutant_active},
     text::{duration, time},
-    why::{Probe, Reason},
 };
 
 use crate::{
-    decide::{Decision, Work, proofs},
-    gates::{self, Moment},
+    decide::{Decision, RolloutDecider, proofs},
+    gates::{self, GatePhase},
     operator_actions::{self, start_agent},
-    state::{CanaryPhase, Check, HostRun, LockStage, State, commands::Cmd},
+    state::{CanaryPhase, HostRun, LockStage, ReadBackRound, State, commands::Cmd},
     temporary_settings::open,
     turns,
     view::{Soak, View},
@@ -31,7 +31,7 @@ const CHECK_PATIENCE_MS: u64 = 60_000;
 /// by itself first.
 const CHECK_AGAIN_MS: u64 = 5_000;
 
-impl Work<'_> {
+impl RolloutDecider<'_> {
     pub(super) fn follow(&mut self, run: &HostRun) {
         let Some(token) = run.token else { return };
         if run.phase() != HostPhase::Granting && self.wait_for_readmission(&run.host) {
@@ -134,7 +134,7 @@ impl Work<'_> {
         }
         let needed_ms = self.rollout.plan.policy.soak_ms;
         match soak.soaked_ms() {
-            Some(soaked_ms) if rule("soaked-long-enough", soaked_ms >= needed_ms) => {
+            Some(soaked_ms) if check_rule("soaked-long-enough", soaked_ms >= needed_ms) => {
                 Some(soaked_ms)
             }
             Some(soaked_ms) => {
@@ -155,7 +155,7 @@ impl Work<'_> {
         if passed_ms <= limit_ms {
             return;
         }
-        if run.must_soak() && !broken("turn-never-times-out") {
+        if run.must_soak() && !mutant_active("turn-never-times-out") {
             // Not even an abort skips these checks, so the only other way out is named.
             let first = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
             if let Some((why, lock)) = first.zip(self.state.lock_of(&self.rollout.id)) {
@@ -216,7 +216,7 @@ impl Work<'_> {
                 .iter()
                 .filter(|h| canary.checks.get(*h).is_none_or(|c| c.result.is_none()));
             let reasons: Vec<Reason> = awaited
-                .map(|host| match canary.checks.get(host).and_then(Check::left_open) {
+                .map(|host| match canary.checks.get(host).and_then(ReadBackRound::left_open) {
                     Some(before) => unread_rows(host, before),
                     None => self.awaited_rows(host),
                 })
@@ -225,7 +225,7 @@ impl Work<'_> {
             return false;
         }
         let total = canary.total(None);
-        if rule("no-row-lost", total.lost == 0) {
+        if check_rule("no-row-lost", total.lost == 0) {
             let answers = canary.checks.iter();
             let reasons: Vec<Reason> = answers
                 .filter_map(|(host, check)| Some(unread_rows(host, check.left_open()?)))
@@ -386,7 +386,7 @@ impl View {
             soak.host == run.host && soak.token == token && soak.attempt == run.attempt
         });
         let findings = gates::after(state, self, rollout, &run.host, now_ms);
-        let good = rule("soak-begins-again", findings.iter().all(gates::passes));
+        let good = check_rule("soak-begins-again", findings.iter().all(gates::passes));
         let leader = self
             .clusters
             .get(cluster)
@@ -425,7 +425,7 @@ impl View {
 // The end: every configured node of every role answers with the target version, by its own host
 // agent's fresh facts.
 
-impl Work<'_> {
+impl RolloutDecider<'_> {
     pub(super) fn verifying(&mut self) {
         if !self.canary_ended() || !self.rows_are_there("end") {
             return;
@@ -437,7 +437,7 @@ impl Work<'_> {
         let hosts = rollout.hosts.iter().map(|run| run.host.clone());
         let mut proven: Vec<HostId> = hosts.filter(|host| !passed_over.contains(host)).collect();
         proven.extend(self.joined_since());
-        let mut input = self.input(Moment::End, None);
+        let mut input = self.input(GatePhase::End, None);
         input.hosts = &proven;
         let against = gates::against(&gates::ask_all(&input));
         let ok = against.is_empty();
@@ -491,8 +491,8 @@ impl Work<'_> {
                 let seen = match node {
                     None => "not seen".to_owned(),
                     Some(node) => match (&node.process, &node.version) {
-                        (ProcessState::Running(_), Probe::Known(version)) => version.to_string(),
-                        (ProcessState::Running(_), Probe::Unknown(why)) => why.clone(),
+                        (ProcessState::Running(_), Observed::Known(version)) => version.to_string(),
+                        (ProcessState::Running(_), Observed::Unknown(why)) => why.clone(),
                         (ProcessState::Absent, _) => "down".to_owned(),
                         (ProcessState::Unknown(why), _) => why.clone(),
                     },

@@ -36,19 +36,20 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, Token,
-    cluster::ListWanted,
+    cluster::BaselineRequest,
+    reason::{Reason, ReasonKey},
     rollout::RolloutState,
-    rule::broken,
+    rule::mutant_active,
     temporary_settings::TemporarySettings,
-    why::{About, Reason},
 };
 
 use crate::{
-    gates::{Input, Moment},
+    gates::{GateInput, GatePhase},
     locks,
     operator_actions::{self, start_agent},
     state::{
-        BrokenLock, Enrolment, HostLock, HostRun, LockStage, OrderEntry, Rollout, Staging, State,
+        BrokenLock, Enrolment, HostLock, HostRun, LockStage, OrderEntry, Rollout, StagingProgress,
+        State,
         commands::{CanaryReported, Cmd},
     },
     turns,
@@ -65,24 +66,24 @@ const CANARY_RECORD_SECS: u64 = 5;
 /// At most this many reasons are recorded for one wait.
 const REASONS_MAX: usize = 20;
 
-/// What the driver should ask host agents for.
+/// The requests that the driver should send to host agents.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Wanted {
+pub struct DesiredRequests {
     /// Looks, one per host and cluster; ask each look interval while they are wanted. Host agents
     /// look at their own host by themselves; an entry says what is wanted beyond that.
-    pub looks: Vec<Look>,
+    pub looks: Vec<ProbeDemand>,
     /// Promises that are missing; ask again until they are there.
-    pub promises: Vec<PromiseWanted>,
+    pub promises: Vec<PendingPromise>,
     /// The oldest order without an answer of each host and cluster; send it again until answered.
     /// Only for hosts that are connected.
-    pub orders: Vec<OrderWanted>,
+    pub orders: Vec<PendingOrder>,
     /// Temporary settings of which a host agent does not know yet; ask again until it does.
-    pub temporary: Vec<TemporaryWanted>,
+    pub temporary: Vec<DesiredSettings>,
 }
 
-/// A look that is wanted.
+/// A probe that a host agent should run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Look {
+pub struct ProbeDemand {
     /// Who should look.
     pub host: HostId,
     /// At which cluster.
@@ -92,14 +93,14 @@ pub struct Look {
     /// A scan of the chunks is wanted.
     pub chunks: bool,
     /// The list that this scan is to compare them with, or to make.
-    pub list: Option<ListWanted>,
+    pub list: Option<BaselineRequest>,
     /// Also check packages of this version and weigh the backup.
     pub package: Option<DdbVersion>,
 }
 
-/// A promise that is wanted.
+/// A promise that a host agent has yet to give.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PromiseWanted {
+pub struct PendingPromise {
     /// The host whose agent promises.
     pub host: HostId,
     /// For which cluster.
@@ -110,9 +111,9 @@ pub struct PromiseWanted {
     pub held: HostId,
 }
 
-/// Temporary settings that are wanted on the controller of a host (S10).
+/// The temporary settings that a host's DolphinDB controller should have (S10).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TemporaryWanted {
+pub struct DesiredSettings {
     /// Of which host.
     pub host: HostId,
     /// For which cluster.
@@ -121,9 +122,9 @@ pub struct TemporaryWanted {
     pub asked: TemporarySettings,
 }
 
-/// An order that is wanted to be sent.
+/// An order that a host agent has yet to answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OrderWanted {
+pub struct PendingOrder {
     /// To whom.
     pub host: HostId,
     /// For which cluster.
@@ -138,7 +139,7 @@ pub struct Decision {
     /// Commands to propose, in order. The next decision is made after they were applied.
     pub commands: Vec<Cmd>,
     /// What to ask for. It follows from the durable state, so it may be sent at once.
-    pub wanted: Wanted,
+    pub wanted: DesiredRequests,
     /// Why nothing happens, for each rollout that waits.
     pub waiting: BTreeMap<RolloutId, Vec<Reason>>,
 }
@@ -150,8 +151,14 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     let mut active: Vec<&Rollout> = state.unfinished().collect();
     active.sort_by_key(|r| (r.started_ms, r.id.clone()));
     for rollout in active {
-        let mut work =
-            Work { state, view, rollout, now_ms, commands: Vec::new(), waiting: Vec::new() };
+        let mut work = RolloutDecider {
+            state,
+            view,
+            rollout,
+            now_ms,
+            commands: Vec::new(),
+            waiting: Vec::new(),
+        };
         work.drive();
         work.finish(&mut decision);
     }
@@ -171,8 +178,8 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     decision
 }
 
-/// One rollout's part of a decision.
-pub(crate) struct Work<'a> {
+/// Computes one rollout's share of a [`Decision`].
+pub(crate) struct RolloutDecider<'a> {
     pub(crate) state: &'a State,
     pub(crate) view: &'a View,
     pub(crate) rollout: &'a Rollout,
@@ -181,7 +188,7 @@ pub(crate) struct Work<'a> {
     pub(crate) waiting: Vec<Reason>,
 }
 
-impl<'a> Work<'a> {
+impl<'a> RolloutDecider<'a> {
     fn drive(&mut self) {
         if let Some(change) = turns::change(self.view, self.rollout, self.now_ms) {
             self.commands.push(change);
@@ -196,7 +203,7 @@ impl<'a> Work<'a> {
             },
             RolloutState::Paused => match in_turn {
                 Some(run) => self.follow(run),
-                None if broken("pause-between-hosts") => self.next_host(),
+                None if mutant_active("pause-between-hosts") => self.next_host(),
                 None => {
                     self.canary_waits(None);
                     self.wait(Reason::new(
@@ -241,7 +248,7 @@ impl<'a> Work<'a> {
     /// Has passing observations recorded now and then: the leader, progress, the canary.
     fn record_passing(&mut self) {
         let id = &self.rollout.id;
-        if let Ok(leader) = self.input(Moment::Grant, None).leader()
+        if let Ok(leader) = self.input(GatePhase::Grant, None).leader()
             && self.rollout.leader.as_ref() != Some(leader)
         {
             self.commands.push(Cmd::LeaderSeen { rollout: id.clone(), leader: leader.clone() });
@@ -253,7 +260,7 @@ impl<'a> Work<'a> {
             let heard = known.is_some_and(|known| known.stale_ledger.is_none());
             let here = report.cluster.as_ref().is_none_or(|of| of == &self.rollout.cluster);
             let ours = run.token == Some(report.token) && run.in_turn()
-                || report.token == Token(0) && here && run.staging == Staging::Ordered;
+                || report.token == Token(0) && here && run.staging == StagingProgress::Ordered;
             if heard && ours && report.at_ms >= run.progress_ms.saturating_add(PROGRESS_RECORD_MS) {
                 self.commands.push(Cmd::Reported { report: report.clone() });
             }
@@ -290,8 +297,8 @@ impl<'a> Work<'a> {
         })
     }
 
-    pub(crate) fn input(&self, moment: Moment, host: Option<&'a HostId>) -> Input<'a> {
-        Input::of_rollout(self.state, self.view, self.rollout, moment, host, self.now_ms)
+    pub(crate) fn input(&self, moment: GatePhase, host: Option<&'a HostId>) -> GateInput<'a> {
+        GateInput::of_rollout(self.state, self.view, self.rollout, moment, host, self.now_ms)
     }
 
     pub(crate) fn wait(&mut self, why: Reason) {
@@ -314,7 +321,7 @@ impl<'a> Work<'a> {
     fn wait_for_readmission(&mut self, host: &HostId) -> bool {
         let read_only =
             operator_actions::why_read_only(self.state, &self.rollout.cluster, host, true);
-        let Some(why) = read_only.filter(|_| !broken("old-ledger-decides-nothing")) else {
+        let Some(why) = read_only.filter(|_| !mutant_active("old-ledger-decides-nothing")) else {
             return false;
         };
         self.wait(why);
@@ -350,7 +357,7 @@ pub(crate) fn same(a: &[Reason], b: &[Reason]) -> bool {
 
 /// What the reasons are about, without what changes from look to look. Chunks come and go by the
 /// dozen while a host catches up: which ones is told once, with the first of them.
-fn kinds(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<About<'_>>)> {
+fn kinds(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<ReasonKey<'_>>)> {
     reasons
         .iter()
         .map(|r| {
@@ -389,15 +396,15 @@ fn may_be_told(view: &View, enrolment: &Enrolment) -> bool {
     may && view.is_connected(&enrolment.host)
 }
 
-fn wanted_of(state: &State, view: &View) -> Wanted {
-    let mut wanted = Wanted::default();
+fn wanted_of(state: &State, view: &View) -> DesiredRequests {
+    let mut wanted = DesiredRequests::default();
     for held in state.locks.values().filter(|h| h.stage == LockStage::Asking) {
         if !all_have_spoken(state, view, held) {
             continue;
         }
         for (host, cluster) in locks::missing(state, held) {
             let (token, held) = (held.token, held.host.clone());
-            wanted.promises.push(PromiseWanted { host, cluster, token, held });
+            wanted.promises.push(PendingPromise { host, cluster, token, held });
         }
     }
     for (cluster, temporary) in &state.temporary {
@@ -411,7 +418,7 @@ fn wanted_of(state: &State, view: &View) -> Wanted {
             });
             if news && asked.version > 0 {
                 let (host, cluster) = (enrolment.host.clone(), cluster.clone());
-                wanted.temporary.push(TemporaryWanted { host, cluster, asked: asked.clone() });
+                wanted.temporary.push(DesiredSettings { host, cluster, asked: asked.clone() });
             }
         }
     }
@@ -419,7 +426,7 @@ fn wanted_of(state: &State, view: &View) -> Wanted {
         for (cluster, outbox) in &enrolment.outboxes {
             // One at a time: a host agent remembers its last answer alone, and refuses an order that
             // comes after a later one.
-            wanted.orders.extend(outbox.pending.first().map(|order| OrderWanted {
+            wanted.orders.extend(outbox.pending.first().map(|order| PendingOrder {
                 host: enrolment.host.clone(),
                 cluster: cluster.clone(),
                 order: order.clone(),
@@ -446,7 +453,7 @@ fn wanted_of(state: &State, view: &View) -> Wanted {
         for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
             let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);
             if whole_cluster || package.is_some() {
-                wanted.looks.push(Look {
+                wanted.looks.push(ProbeDemand {
                     host: enrolment.host.clone(),
                     cluster: cluster.clone(),
                     whole_cluster,

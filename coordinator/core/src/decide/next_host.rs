@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, Token, rollout::RolloutState, rule::rule, why::Reason,
+    Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState, rule::check_rule,
 };
 
 use crate::{
-    decide::{REASONS_MAX, Work},
-    gates::{self, Gate, Input, Moment},
+    decide::{REASONS_MAX, RolloutDecider},
+    gates::{self, Gate, GateInput, GatePhase},
     locks,
     operator_actions::{self, start_agent},
-    state::{HostLock, LockStage, Rollout, Staging, State, commands::Cmd},
+    state::{HostLock, LockStage, Rollout, StagingProgress, State, commands::Cmd},
     temporary_settings::{skipped, unprotected},
     turns,
     view::{View, are_too_many, cluster::Topology, short_of_replicas},
     windows::is_postponed,
 };
 
-impl Work<'_> {
+impl RolloutDecider<'_> {
     /// No host is in turn: verifies those that are done already, then chooses one.
     pub(super) fn next_host(&mut self) {
         if self.skip_those_done() {
@@ -67,13 +67,13 @@ impl Work<'_> {
     fn skip_those_done(&mut self) -> bool {
         let rollout = self.rollout;
         for run in &rollout.hosts {
-            if run.staging != Staging::NotNeeded || run.ended() {
+            if run.staging != StagingProgress::NotNeeded || run.ended() {
                 continue;
             }
             if self.wait_to_leave_out(&run.host) {
                 continue;
             }
-            let input = self.input(Moment::After, Some(&run.host));
+            let input = self.input(GatePhase::After, Some(&run.host));
             let findings = gates::ask([Gate::Versions], &input);
             let against = gates::against(&findings);
             if against.is_empty() {
@@ -91,7 +91,7 @@ impl Work<'_> {
 
     /// Before anything is written, so that it shows what was there without us.
     pub(crate) fn take_baseline(&mut self) {
-        let input = self.input(Moment::Grant, None);
+        let input = self.input(GatePhase::Grant, None);
         let against = gates::against(&gates::ask([Gate::ReplicasWhole], &input));
         if !against.is_empty() {
             self.waiting.extend(against);
@@ -137,7 +137,7 @@ impl Work<'_> {
     pub(super) fn granting(&mut self, host: &HostId, token: Token) {
         let Some(held) = self.state.lock_of(&self.rollout.id) else { return };
         let rollout = self.rollout.id.clone();
-        if !rule("pause-between-hosts", self.rollout.state == RolloutState::Running) {
+        if !check_rule("pause-between-hosts", self.rollout.state == RolloutState::Running) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
@@ -245,9 +245,9 @@ impl Work<'_> {
 pub(crate) const DOWN: &str =
     "some of its nodes are down, and an operator accepted that with `--override nodes-up`";
 
-/// A host and why it is chosen.
+/// The next host, and why it was chosen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Choice {
+pub struct HostChoice {
     /// The host that is next.
     pub host: HostId,
     /// Why, in a person's words.
@@ -260,25 +260,25 @@ pub fn next_in_order(
     view: &View,
     rollout: &Rollout,
     now_ms: u64,
-) -> Result<Option<Choice>, Vec<Reason>> {
+) -> Result<Option<HostChoice>, Vec<Reason>> {
     let left: Vec<&HostId> = rollout.hosts.iter().filter(|h| !h.ended()).map(|h| &h.host).collect();
     let Some(first) = left.first() else { return Ok(None) };
     if let Some(turn) = &rollout.plan.turn {
-        return Ok(Some(Choice {
+        return Ok(Some(HostChoice {
             host: turn.host.clone(),
             reason: format!("for `{}`", turn.tool),
         }));
     }
-    let input = Input::of_rollout(state, view, rollout, Moment::Grant, None, now_ms);
+    let input = GateInput::of_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
     let leader = input.leader().map_err(|reason| vec![reason])?;
     let topology = Topology::read(state, view, &rollout.cluster);
     let leads = topology.host_of(leader);
     if let Some(host) = left.iter().find(|host| !input.given_up(host).is_empty()) {
-        return Ok(Some(Choice { host: (*host).clone(), reason: DOWN.to_owned() }));
+        return Ok(Some(HostChoice { host: (*host).clone(), reason: DOWN.to_owned() }));
     }
     let reason = |host: &HostId| why_in_order(Some(host) == leads, leader, left.len());
     let choice = left.iter().find(|host| Some(**host) != leads).unwrap_or(first);
-    Ok(Some(Choice { host: (*choice).clone(), reason: reason(choice) }))
+    Ok(Some(HostChoice { host: (*choice).clone(), reason: reason(choice) }))
 }
 
 /// Says why a host stands where it stands.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     ClusterId, HostId, NodeAlias,
     host::{HostFacts, ProcessState},
-    rule::rule,
+    rule::check_rule,
 };
 
 use crate::{
@@ -15,9 +15,9 @@ use crate::{
     state::{
         Enrolment, Processes, Rollout, State, Trial, TrialStage,
         commands::Cmd,
-        proofs::{TrialFact, TrialSeen},
+        proofs::{TrialFact, TrialObservation},
     },
-    view::{OBSERVER_SILENT_MS, Timed, View},
+    view::{OBSERVER_SILENT_MS, Timestamped, View},
 };
 
 /// Time side by side is recorded in such parts.
@@ -36,7 +36,7 @@ impl View {
                 || is_side_by_side(state, self, cluster, trial, now_ms);
             let value = (trial.side_by_side_ms, trial.watched_ms, counts);
             let before = self.trials.remove(&trial.rollout).filter(|seen| seen.value == value);
-            let seen = before.unwrap_or(Timed { at_ms: now_ms, value });
+            let seen = before.unwrap_or(Timestamped { at_ms: now_ms, value });
             known.insert(trial.rollout.clone(), seen);
         }
         self.trials = known;
@@ -73,7 +73,7 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
             TrialStage::Watched => watched(state, view, cluster, trial, counts.at_ms, now_ms),
             TrialStage::Void { .. } => None,
         };
-        Some(Cmd::Trial(TrialSeen { rollout: trial.rollout.clone(), fact: fact? }))
+        Some(Cmd::Trial(TrialObservation { rollout: trial.rollout.clone(), fact: fact? }))
     });
     said.collect()
 }
@@ -81,7 +81,7 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
 fn side_by_side(
     view: &View,
     cluster: &ClusterId,
-    counts: &Timed<(u64, u64, bool)>,
+    counts: &Timestamped<(u64, u64, bool)>,
     now_ms: u64,
 ) -> Option<TrialFact> {
     let ms = now_ms.saturating_sub(counts.at_ms);
@@ -91,8 +91,8 @@ fn side_by_side(
     (both && ms >= SIDE_BY_SIDE_PART_MS).then_some(TrialFact::SideBySide { ms, uses })
 }
 
-/// What is seen of a host whose nodes are watched.
-enum Nodes {
+/// Whether a watched host's nodes still have the same processes.
+enum WatchedNodes {
     /// Every process is the one of before.
     Same,
     /// Not everything is seen.
@@ -118,11 +118,11 @@ fn watched(
             return Some(TrialFact::Void { why: format!("{host} left the cluster") });
         }
         let seen = view.facts(host, cluster);
-        match seen.map_or(Nodes::Unseen, |seen| compare(host, before, &seen.value)) {
-            Nodes::Same => all_same &= seen.is_some_and(|seen| seen.at_ms > since_ms),
-            Nodes::Unseen => all_same = false,
-            Nodes::Rebooted(now) => drop(rebooted.insert(host.clone(), now)),
-            Nodes::Restarted(why) => return Some(TrialFact::Void { why }),
+        match seen.map_or(WatchedNodes::Unseen, |seen| compare(host, before, &seen.value)) {
+            WatchedNodes::Same => all_same &= seen.is_some_and(|seen| seen.at_ms > since_ms),
+            WatchedNodes::Unseen => all_same = false,
+            WatchedNodes::Rebooted(now) => drop(rebooted.insert(host.clone(), now)),
+            WatchedNodes::Restarted(why) => return Some(TrialFact::Void { why }),
         }
     }
     if !rebooted.is_empty() {
@@ -136,9 +136,9 @@ fn watched(
     (ms >= part_ms).then_some(TrialFact::Watched { ms })
 }
 
-fn compare(host: &HostId, before: &Processes, facts: &HostFacts) -> Nodes {
+fn compare(host: &HostId, before: &Processes, facts: &HostFacts) -> WatchedNodes {
     if facts.boot_id != before.boot_id {
-        return processes(facts).map_or(Nodes::Unseen, Nodes::Rebooted);
+        return processes(facts).map_or(WatchedNodes::Unseen, WatchedNodes::Rebooted);
     }
     let mut same = true;
     for (alias, process) in &before.nodes {
@@ -146,7 +146,7 @@ fn compare(host: &HostId, before: &Processes, facts: &HostFacts) -> Nodes {
         let how = match node.map(|node| &node.process) {
             Some(ProcessState::Running(id)) => {
                 let is_same = View::process(&facts.boot_id, id) == *process;
-                if rule("restart-ends-proof", is_same) {
+                if check_rule("restart-ends-proof", is_same) {
                     continue;
                 }
                 "restarted by itself"
@@ -158,9 +158,9 @@ fn compare(host: &HostId, before: &Processes, facts: &HostFacts) -> Nodes {
             Some(ProcessState::Absent) => "ended by itself",
             None => "was taken out of the cluster",
         };
-        return Nodes::Restarted(format!("`{alias}` on {host} {how}"));
+        return WatchedNodes::Restarted(format!("`{alias}` on {host} {how}"));
     }
-    if same { Nodes::Same } else { Nodes::Unseen }
+    if same { WatchedNodes::Same } else { WatchedNodes::Unseen }
 }
 
 /// Returns the processes of a host's nodes if all run.
@@ -186,5 +186,5 @@ pub(super) fn at_the_end(state: &State, view: &View, rollout: &Rollout) -> Optio
         Some((run.host.clone(), processes(&seen.value)?))
     });
     let fact = TrialFact::Run { processes: hosts.collect() };
-    Some(Cmd::Trial(TrialSeen { rollout: rollout.id.clone(), fact }))
+    Some(Cmd::Trial(TrialObservation { rollout: rollout.id.clone(), fact }))
 }

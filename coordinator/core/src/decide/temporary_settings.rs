@@ -8,24 +8,25 @@ use grayfin_types::{
     ClusterId, Code, Token,
     host_sequence::SequenceState,
     plan::Policy,
-    rule::{broken, rule},
-    temporary_settings::{Effect, TemporaryFacts, add},
-    why::Reason,
+    reason::Reason,
+    rule::{check_rule, mutant_active},
+    temporary_settings::{TemporaryFacts, TemporarySetting, add},
 };
 
 use crate::{
-    decide::Work,
+    decide::RolloutDecider,
     state::{HostLock, LockStage, Rollout, State, commands::Cmd},
     temporary_settings::{copies_elsewhere, fills_others, is_up, needed, open},
     view::View,
 };
 
-impl Work<'_> {
+impl RolloutDecider<'_> {
     /// Tells whether chunks must recover before a host may go down for which recovery is suspended already:
     /// another one was away for a moment since. They never will, unless the token is given up.
     pub(super) fn recovery_is_waited_for(&self, token: Token, against: &[Reason]) -> bool {
         let asked = self.state.asked(&self.rollout.cluster);
-        let suspended = asked.changes.iter().any(|it| it.is_alike(Effect::SuspendedRecovery));
+        let suspended =
+            asked.changes.iter().any(|it| it.is_alike(TemporarySetting::SuspendedRecovery));
         let recovers = |reason: &Reason| {
             matches!(
                 reason.code,
@@ -58,7 +59,7 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
 
 fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
     let asked = state.asked(&cluster);
-    let deaf = broken("host-agents-know-settings");
+    let deaf = mutant_active("host-agents-know-settings");
     let trusted = state.hosts_of(&cluster).filter(|host| host.stale_ledger.is_none() && !deaf);
     let facts = trusted.filter_map(|host| view.facts(&host.host, &cluster));
     let said: Vec<&TemporaryFacts> =
@@ -67,12 +68,12 @@ fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<C
     let held = held.map(|held| held.token);
     let mut next = asked.clone();
     add(&mut next.changes, said.iter().flat_map(|it| it.changed.iter().copied()));
-    if asked.lock.is_some() && !broken("settings-restored") {
+    if asked.lock.is_some() && !mutant_active("settings-restored") {
         next.lock = asked.lock.filter(|token| held == Some(*token));
     } else if next.changes.is_empty() {
         next.lock = held;
     } else if next == asked
-        && rule("restored-everywhere", open(state, view, &cluster, None, now_ms).is_empty())
+        && check_rule("restored-everywhere", open(state, view, &cluster, None, now_ms).is_empty())
     {
         next.changes.clear();
     }

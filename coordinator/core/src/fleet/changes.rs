@@ -2,24 +2,26 @@
 
 use grayfin_types::{
     CampaignId, ClusterId, Code, RolloutId,
-    events::Body,
-    fleet::{Act, ClusterState, Settings},
+    events::EventBody,
+    fleet::{ActionRecord, ClusterState, FleetConfig},
+    reason::{Observed, Reason},
     rollout::RolloutState,
-    why::{Probe, Reason},
     windows::{CalendarFacts, Freeze, Selector},
 };
 
 use crate::{
     apply::Applier,
-    fleet::{self, Speaks, speaks, still_wants},
+    fleet::{self, FailureBlame, speaks, still_wants},
     gates::software,
     operator_actions::started_new,
     state::{
-        Against, CAMPAIGNS_KEPT, Campaign, Declared, FREEZES_MAX, HostRun, MarketCalendar, Member,
-        Stage,
-        commands::{Action, Control, Response, wrong},
-        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
-        rollout::Start,
+        AppliedSettings, CAMPAIGNS_KEPT, Campaign, CampaignMember, CampaignStage, FREEZES_MAX,
+        HostRun, MarketCalendar, VersionFailure,
+        commands::{Control, ControlAction, Response, wrong},
+        fleet::{
+            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+        },
+        rollout::RolloutStart,
     },
 };
 
@@ -30,30 +32,30 @@ use crate::{
 const ACTS_KEPT: usize = 400;
 
 impl Applier<'_> {
-    fn fleet_wish(&mut self, wish: &FleetWish) -> Response {
+    fn fleet_wish(&mut self, wish: &FleetChangeRequest) -> Response {
         let (word, done) = match &wish.act {
-            FleetAct::Declare { settings } => {
+            FleetAction::Declare { settings } => {
                 ("fleet apply".to_owned(), self.declare(settings, wish))
             }
-            FleetAct::Freeze { from_ms, until_ms, select } => {
+            FleetAction::Freeze { from_ms, until_ms, select } => {
                 ("freeze add".to_owned(), self.freeze((*from_ms, *until_ms), select, wish))
             }
-            FleetAct::Unfreeze { id } => (format!("freeze end {id}"), self.unfreeze(*id)),
-            FleetAct::Launch(launch) => return self.launch(launch, wish),
-            FleetAct::Steer { campaign, steer } => {
+            FleetAction::Unfreeze { id } => (format!("freeze end {id}"), self.unfreeze(*id)),
+            FleetAction::Launch(launch) => return self.launch(launch, wish),
+            FleetAction::Steer { campaign, steer } => {
                 return self.steer_campaign(campaign.as_ref(), steer, wish);
             }
         };
         if done == Response::Done {
             self.record(&word, wish);
-            let body = Body::Operator { action: word, reason: wish.reason.clone() };
+            let body = EventBody::Operator { action: word, reason: wish.reason.clone() };
             self.emit_act_everywhere(&wish.by, &body);
         }
         done
     }
 
     /// Writes an act into the campaign that is under way.
-    fn record(&mut self, what: &str, wish: &FleetWish) {
+    fn record(&mut self, what: &str, wish: &FleetChangeRequest) {
         let id = self.state.fleet.active().map(|campaign| campaign.id.clone());
         let act = self.act(what, wish);
         if let Some(campaign) = id.and_then(|id| self.state.fleet.campaigns.get_mut(&id)) {
@@ -63,8 +65,8 @@ impl Applier<'_> {
         }
     }
 
-    fn act(&self, what: &str, wish: &FleetWish) -> Act {
-        Act {
+    fn act(&self, what: &str, wish: &FleetChangeRequest) -> ActionRecord {
+        ActionRecord {
             at_ms: self.at_ms,
             by: wish.by.clone(),
             signed_with: self.signed_with.clone(),
@@ -73,12 +75,12 @@ impl Applier<'_> {
         }
     }
 
-    fn declare(&mut self, settings: &Settings, wish: &FleetWish) -> Response {
+    fn declare(&mut self, settings: &FleetConfig, wish: &FleetChangeRequest) -> Response {
         if let Err(wrong) = settings.check() {
             return Response::refused(Code::BadRequest, wrong.to_string());
         }
         let (settings, by) = (settings.clone().with_mutual_partners(), wish.by.clone());
-        let declared = Declared { settings, by, at_ms: self.at_ms };
+        let declared = AppliedSettings { settings, by, at_ms: self.at_ms };
         let fleet = &mut self.state.fleet;
         fleet.declared = Some(declared.into());
         fleet.changes = fleet.changes.saturating_add(1);
@@ -95,8 +97,8 @@ impl Applier<'_> {
         let known = fleet.market_calendar(&said.cluster).map(|known| known.trading_days.clone());
         let known = known.unwrap_or_default();
         let (trading_days, problem) = match &said.trading_days {
-            Probe::Known(days) => (days.clone(), None),
-            Probe::Unknown(why) => (known.clone(), Some(why.clone())),
+            Observed::Known(days) => (days.clone(), None),
+            Observed::Unknown(why) => (known.clone(), Some(why.clone())),
         };
         if trading_days != known {
             fleet.changes = fleet.changes.saturating_add(1);
@@ -111,7 +113,7 @@ impl Applier<'_> {
         &mut self,
         (from_ms, until_ms): (u64, u64),
         select: &Selector,
-        wish: &FleetWish,
+        wish: &FleetChangeRequest,
     ) -> Response {
         if until_ms <= from_ms || until_ms <= self.at_ms {
             return Response::refused(
@@ -154,7 +156,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn launch(&mut self, launch: &Launch, wish: &FleetWish) -> Response {
+    fn launch(&mut self, launch: &CampaignSpec, wish: &FleetChangeRequest) -> Response {
         let fleet = &self.state.fleet;
         if let Some(active) = fleet.active() {
             return wrong(format!(
@@ -176,7 +178,8 @@ impl Applier<'_> {
         }
         let added = software::of_version(self.state, &launch.target);
         let packages = added.map(|(file, added)| (file.clone(), added.sha256.clone())).collect();
-        let members = waves.of.into_iter().map(|(cluster, wave)| (cluster, Member::new(wave)));
+        let members =
+            waves.of.into_iter().map(|(cluster, wave)| (cluster, CampaignMember::new(wave)));
         let campaign = Campaign {
             id: launch.campaign.clone(),
             target: launch.target.clone(),
@@ -187,7 +190,7 @@ impl Applier<'_> {
             by: wish.by.clone(),
             started_ms: self.at_ms,
             ended_ms: None,
-            stage: Stage::Checking,
+            stage: CampaignStage::Checking,
             stage_ms: self.at_ms,
             paused: false,
             stopped: false,
@@ -216,8 +219,8 @@ impl Applier<'_> {
     fn steer_campaign(
         &mut self,
         named: Option<&CampaignId>,
-        steer: &Steer,
-        wish: &FleetWish,
+        steer: &CampaignAction,
+        wish: &FleetChangeRequest,
     ) -> Response {
         let active = self.state.fleet.active();
         let Some(id) = active.map(|campaign| campaign.id.clone()) else {
@@ -227,19 +230,19 @@ impl Applier<'_> {
             return wrong(format!("the campaign that is under way is `{id}`"));
         }
         let done = match steer {
-            Steer::Pause => self.change(&id, |campaign| campaign.paused = true),
-            Steer::Resume => self.resume_campaign(&id),
-            Steer::Approve => self.approve(&id),
-            Steer::Skip { cluster } => self.skip_cluster(&id, cluster, wish),
-            Steer::Retry { cluster } => self.retry_cluster(&id, cluster, wish),
-            Steer::Stop => {
+            CampaignAction::Pause => self.change(&id, |campaign| campaign.paused = true),
+            CampaignAction::Resume => self.resume_campaign(&id),
+            CampaignAction::Approve => self.approve(&id),
+            CampaignAction::Skip { cluster } => self.skip_cluster(&id, cluster, wish),
+            CampaignAction::Retry { cluster } => self.retry_cluster(&id, cluster, wish),
+            CampaignAction::Stop => {
                 // Recorded first: nothing is written into a campaign that has ended.
-                self.record(&steer.words(), wish);
+                self.record(&steer.describe(), wish);
                 return self.stop_campaign(&id, wish);
             }
         };
         if done == Response::Done {
-            self.record(&steer.words(), wish);
+            self.record(&steer.describe(), wish);
         }
         done
     }
@@ -281,7 +284,12 @@ impl Applier<'_> {
         })
     }
 
-    fn skip_cluster(&mut self, id: &CampaignId, cluster: &ClusterId, wish: &FleetWish) -> Response {
+    fn skip_cluster(
+        &mut self,
+        id: &CampaignId,
+        cluster: &ClusterId,
+        wish: &FleetChangeRequest,
+    ) -> Response {
         let member = match self.member(id, cluster) {
             Ok(member) => member,
             Err(refused) => return refused,
@@ -307,20 +315,23 @@ impl Applier<'_> {
         &mut self,
         id: &CampaignId,
         cluster: &ClusterId,
-        wish: &FleetWish,
+        wish: &FleetChangeRequest,
     ) -> Response {
         let member = match self.member(id, cluster) {
             Ok(member) => member,
             Err(refused) => return refused,
         };
         match (member.state, member.rollout.clone()) {
-            (ClusterState::Halted, Some(rollout)) => {
-                self.control_for(&rollout, Action::Retry, wish, "the campaign takes it up again")
-            }
+            (ClusterState::Halted, Some(rollout)) => self.control_for(
+                &rollout,
+                ControlAction::Retry,
+                wish,
+                "the campaign takes it up again",
+            ),
             (ClusterState::Waiting | ClusterState::Failed | ClusterState::Skipped, _) => {
                 let found = std::mem::take(&mut member.found);
-                let found = Found { reason: None, blocked: false, ..found };
-                *member = Member { found, ..Member::new(member.wave) };
+                let found = CheckOutcome { reason: None, blocked: false, ..found };
+                *member = CampaignMember { found, ..CampaignMember::new(member.wave) };
                 Response::Done
             }
             (
@@ -334,7 +345,11 @@ impl Applier<'_> {
         }
     }
 
-    fn member(&mut self, id: &CampaignId, cluster: &ClusterId) -> Result<&mut Member, Response> {
+    fn member(
+        &mut self,
+        id: &CampaignId,
+        cluster: &ClusterId,
+    ) -> Result<&mut CampaignMember, Response> {
         let campaign = self.state.fleet.campaigns.get_mut(id);
         campaign.and_then(|campaign| campaign.members.get_mut(cluster)).ok_or_else(|| {
             let why = format!("`{cluster}` is not part of the campaign");
@@ -343,12 +358,12 @@ impl Applier<'_> {
     }
 
     /// Ends a campaign. What it has begun stays in people's hands.
-    fn stop_campaign(&mut self, id: &CampaignId, wish: &FleetWish) -> Response {
+    fn stop_campaign(&mut self, id: &CampaignId, wish: &FleetChangeRequest) -> Response {
         let at_ms = self.at_ms;
         self.change(id, |campaign| {
             campaign.stopped = true;
             campaign.ended_ms = Some(at_ms);
-            campaign.stage = Stage::Over;
+            campaign.stage = CampaignStage::Over;
         });
         let campaign = self.state.fleet.campaigns.get(id);
         let under_way = campaign.into_iter().flat_map(|it| it.members.values());
@@ -356,7 +371,7 @@ impl Applier<'_> {
             under_way.filter(|it| it.is_under_way()).filter_map(|it| it.rollout.clone()).collect();
         for rollout in rollouts {
             // One that has halted, or is at its end, stays as it is.
-            self.control_for(&rollout, Action::Pause, wish, "its campaign was stopped");
+            self.control_for(&rollout, ControlAction::Pause, wish, "its campaign was stopped");
         }
         Response::Done
     }
@@ -365,8 +380,8 @@ impl Applier<'_> {
     fn control_for(
         &mut self,
         rollout: &RolloutId,
-        action: Action,
-        wish: &FleetWish,
+        action: ControlAction,
+        wish: &FleetChangeRequest,
         why: &str,
     ) -> Response {
         let reason =
@@ -412,7 +427,7 @@ impl Applier<'_> {
         self.state.fleet.campaigns.get_mut(id).filter(|campaign| campaign.ended_ms.is_none())
     }
 
-    fn checked(&mut self, id: &CampaignId, cluster: &ClusterId, found: &Found) -> Response {
+    fn checked(&mut self, id: &CampaignId, cluster: &ClusterId, found: &CheckOutcome) -> Response {
         let at_ms = self.at_ms;
         let member = self.under_way(id).and_then(|campaign| campaign.members.get_mut(cluster));
         let Some(member) = member.filter(|it| it.state == ClusterState::Waiting) else {
@@ -420,7 +435,7 @@ impl Applier<'_> {
         };
         let known_ms = std::mem::take(&mut member.found.hosts_ms);
         // That it is done is its state.
-        member.found = Found { done: false, ..found.clone() };
+        member.found = CheckOutcome { done: false, ..found.clone() };
         if found.hosts_ms.is_empty() {
             member.found.hosts_ms = known_ms;
         }
@@ -438,7 +453,7 @@ impl Applier<'_> {
     }
 
     /// A cluster's turn: its rollout starts, if the campaign still wants that.
-    fn begin(&mut self, id: &CampaignId, start: &Start, hosts_ms: &[u64]) -> Response {
+    fn begin(&mut self, id: &CampaignId, start: &RolloutStart, hosts_ms: &[u64]) -> Response {
         let cluster = &start.plan.cluster;
         let campaign = self.state.fleet.campaigns.get(id);
         let Some(campaign) = campaign.filter(|it| it.ended_ms.is_none()) else { return gone() };
@@ -462,28 +477,28 @@ impl Applier<'_> {
             campaign.packages.insert(package.file, package.sha256);
             if let Some(member) = campaign.members.get_mut(cluster) {
                 let hosts_ms = hosts_ms.to_vec();
-                *member = Member {
+                *member = CampaignMember {
                     state: ClusterState::Running,
-                    found: Found { supplied: true, hosts_ms, ..Found::default() },
+                    found: CheckOutcome { supplied: true, hosts_ms, ..CheckOutcome::default() },
                     rollout: Some(rollout.clone()),
                     started_ms: Some(at_ms),
-                    ..Member::new(member.wave)
+                    ..CampaignMember::new(member.wave)
                 };
             }
         }
         answer
     }
 
-    fn advance(&mut self, id: &CampaignId, from: Stage, to: Stage) -> Response {
+    fn advance(&mut self, id: &CampaignId, from: CampaignStage, to: CampaignStage) -> Response {
         let at_ms = self.at_ms;
         let Some(campaign) = self.under_way(id) else { return gone() };
         if campaign.stage != from || campaign.paused || campaign.against.is_some() {
             return Response::ignored("the campaign is not there any more");
         }
         // One that came after its own wave was over is watched until the end.
-        let let_go = |it: &&mut Member| {
+        let let_go = |it: &&mut CampaignMember| {
             it.state == ClusterState::Soaking
-                && (to == Stage::Over || from == Stage::Soaking { wave: it.wave })
+                && (to == CampaignStage::Over || from == CampaignStage::Soaking { wave: it.wave })
         };
         campaign
             .members
@@ -492,7 +507,7 @@ impl Applier<'_> {
             .for_each(|it| it.state = ClusterState::Succeeded);
         campaign.stage = to;
         campaign.stage_ms = at_ms;
-        campaign.ended_ms = (to == Stage::Over).then_some(at_ms);
+        campaign.ended_ms = (to == CampaignStage::Over).then_some(at_ms);
         Response::Done
     }
 
@@ -539,7 +554,7 @@ impl Applier<'_> {
         };
         let failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
         if let Some(reason) = reason.filter(|_| failed)
-            && speaks(reason.code, started) == Speaks::AgainstVersion
+            && speaks(reason.code, started) == FailureBlame::AgainstVersion
         {
             speak_against(campaign, &cluster, &reason);
         }
@@ -548,7 +563,7 @@ impl Applier<'_> {
 
 /// The first word counts: what follows is often the same.
 fn speak_against(campaign: &mut Campaign, cluster: &ClusterId, reason: &Reason) {
-    let against = || Against { cluster: cluster.clone(), reason: reason.clone() };
+    let against = || VersionFailure { cluster: cluster.clone(), reason: reason.clone() };
     campaign.against.get_or_insert_with(against);
 }
 

@@ -1,40 +1,40 @@
 //! Fleets: which cluster is upgraded when. Pure, as all of this crate.
 //!
 //! A campaign checks every cluster, and then goes from wave to wave. [`decide()`] says what comes next.
-//! Making a plan needs fresh looks at the cluster, so it only *wants* one ([`PlanToMake`]): the driver makes it, and
+//! Making a plan needs fresh looks at the cluster, so it only *wants* one ([`PendingPlan`]): the driver makes it, and
 //! proposes a rollout, which is checked once more when it is applied. [`crate::gates`] keep a host from its turn
 //! outside of windows, and stop every cluster when something speaks against the new version.
 
 mod changes;
+mod eligibility;
 mod status;
-mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias,
-    fleet::{ClusterState, Settings, Strategy},
+    fleet::{ClusterState, FleetConfig, Strategy},
     host::ProcessState,
     ids::NodeRole,
-    plan::{HostPlan, Plan, PlanAnswer, PlanRequest},
+    plan::{HostPlan, Plan, PlanRequest, PlanResponse},
+    reason::Reason,
     rollout::HostPhase,
-    situation::{CheckResult, Outcome},
-    why::Reason,
+    status_view::{CheckResult, PreflightOutcome},
 };
 
-use self::turn::{Look, Reach};
+use self::eligibility::{CampaignView, Reachability};
 use crate::{
-    gates::{Gate, Input, Moment, lets_start, nodes_missing},
+    gates::{Gate, GateInput, GatePhase, lets_start, nodes_missing},
     state::{
-        Campaign, HostRun, Member, Stage, State,
+        Campaign, CampaignMember, CampaignStage, HostRun, State,
         commands::Cmd,
-        fleet::{FleetCmd, Found},
+        fleet::{CheckOutcome, FleetCmd},
     },
     view::View,
 };
 
+pub use eligibility::{Candidate, plan};
 pub use status::{shown, status};
-pub use turn::{Candidate, plan};
 
 /// Clusters by wave.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct Waves {
 }
 
 /// Finds a strategy by its name; the usual one has none.
-pub fn strategy(settings: Option<&Settings>, name: &str) -> Result<Strategy, String> {
+pub fn strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strategy, String> {
     if name.is_empty() {
         return Ok(Strategy::usual());
     }
@@ -89,9 +89,9 @@ pub fn waves(state: &State, strategy: &Strategy) -> Waves {
     waves
 }
 
-/// What a failure speaks against.
+/// Whether a failure counts against the new version or against the site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Speaks {
+pub enum FailureBlame {
     /// The new version: no other cluster should get it before a person has looked.
     AgainstVersion,
     /// The site: others are not concerned.
@@ -101,7 +101,7 @@ pub enum Speaks {
 /// Says what a rollout's halt speaks against. `started` tells whether the new version may have been started
 /// on the host in question: before that it can hardly be its fault, and afterwards only what certainly is
 /// the site's affair is no word against it.
-pub const fn speaks(code: Code, started: bool) -> Speaks {
+pub const fn speaks(code: Code, started: bool) -> FailureBlame {
     let version = matches!(
         code,
         Code::StartFailed
@@ -127,7 +127,11 @@ pub const fn speaks(code: Code, started: bool) -> Speaks {
             | Code::CanaryDown
             | Code::LossUnacknowledged
     );
-    if version || started && !site { Speaks::AgainstVersion } else { Speaks::AgainstSite }
+    if version || started && !site {
+        FailureBlame::AgainstVersion
+    } else {
+        FailureBlame::AgainstSite
+    }
 }
 
 // ----
@@ -142,12 +146,12 @@ pub struct FleetDecision {
     /// Commands to propose.
     pub commands: Vec<Cmd>,
     /// Clusters that are to be looked at, the most urgent first.
-    pub wanted: Vec<PlanToMake>,
+    pub wanted: Vec<PendingPlan>,
 }
 
-/// A plan that is wanted.
+/// A plan that the driver should make.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PlanToMake {
+pub struct PendingPlan {
     /// Of which cluster, to which version, with which terms.
     pub request: PlanRequest,
     /// If nothing stands against it, its rollout starts. Otherwise it is only checked.
@@ -157,7 +161,7 @@ pub struct PlanToMake {
 /// Decides. Only the leader calls it, after [`View::look_after`].
 pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     let Some(campaign) = state.fleet.active() else { return FleetDecision::default() };
-    let look = Look::new(state, view, campaign, now_ms);
+    let look = CampaignView::new(state, view, campaign, now_ms);
     let id = || campaign.id.clone();
     if campaign.against.is_none()
         && let Some((cluster, reason)) = look.node_gone()
@@ -173,8 +177,8 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
 }
 
 /// Says what a preflight came to.
-pub fn found(answer: &PlanAnswer) -> Found {
-    let Some(preflight) = &answer.preflight else { return Found::default() };
+pub fn found(answer: &PlanResponse) -> CheckOutcome {
+    let Some(preflight) = &answer.preflight else { return CheckOutcome::default() };
     let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
     let package = answer.findings.iter().find(|it| it.gate == Gate::Package.name());
     // Some checks may wait while a rollout starts: what keeps it from that is named.
@@ -186,8 +190,8 @@ pub fn found(answer: &PlanAnswer) -> Found {
         Some(Reason::new(code, check.name.clone(), check.seen.clone(), check.remedy.clone()))
     });
     let last_copies = answer.plan.as_ref().filter(|_| answer.ready).and_then(last_copies);
-    Found {
-        done: preflight.outcome == Outcome::NothingToDo,
+    CheckOutcome {
+        done: preflight.outcome == PreflightOutcome::NothingToDo,
         blocked: last_copies.is_some()
             || first.is_some_and(|check| check.result == CheckResult::Block),
         reason: against.or(last_copies),
@@ -248,7 +252,7 @@ impl View {
         &self,
         state: &State,
         cluster: &ClusterId,
-        member: &Member,
+        member: &CampaignMember,
         now_ms: u64,
     ) -> Vec<NodeAlias> {
         if member.state == ClusterState::Soaking {
@@ -262,7 +266,7 @@ impl View {
         if !rollout.waiting.iter().any(|why| why.code == Code::NodeDown) {
             return down;
         }
-        let input = Input::of_rollout(state, self, rollout, Moment::Grant, None, now_ms);
+        let input = GateInput::of_rollout(state, self, rollout, GatePhase::Grant, None, now_ms);
         let upgraded =
             |run: &&HostRun| matches!(run.phase(), HostPhase::Recovering | HostPhase::Done);
         let hosts = rollout.hosts.iter().filter(upgraded);
@@ -294,7 +298,7 @@ impl View {
     }
 }
 
-impl Look<'_> {
+impl CampaignView<'_> {
     /// Finds a node that was upgraded, and has gone since.
     fn node_gone(&self) -> Option<(ClusterId, Reason)> {
         let gone = |cluster: &ClusterId, node: &NodeAlias| {
@@ -312,7 +316,7 @@ impl Look<'_> {
         };
         // Whoever upgrades a cluster once more takes its nodes down on purpose.
         let again = |cluster: &ClusterId| {
-            let own = self.campaign.members.get(cluster).is_some_and(Member::is_under_way);
+            let own = self.campaign.members.get(cluster).is_some_and(CampaignMember::is_under_way);
             self.busy.contains(cluster) && !own
         };
         let mut down = self.view.fleet.down.iter();
@@ -323,7 +327,7 @@ impl Look<'_> {
     }
 
     /// Says how far the campaign is now, if that has changed.
-    fn next_stage(&self) -> Option<Stage> {
+    fn next_stage(&self) -> Option<CampaignStage> {
         let campaign = self.campaign;
         if campaign.against.is_some() || campaign.paused {
             return None;
@@ -331,36 +335,38 @@ impl Look<'_> {
         let after = |wave: usize| {
             let next = wave.saturating_add(1);
             if next < campaign.strategy.waves.len() {
-                return Some(Stage::Wave { wave: next });
+                return Some(CampaignStage::Wave { wave: next });
             }
-            let open = |(cluster, it): (&ClusterId, &Member)| {
+            let open = |(cluster, it): (&ClusterId, &CampaignMember)| {
                 it.state == ClusterState::Waiting
                     || it.is_under_way()
                     || it.state == ClusterState::Soaking && !self.has_soaked(cluster, it)
             };
-            (!campaign.members.iter().any(open)).then_some(Stage::Over)
+            (!campaign.members.iter().any(open)).then_some(CampaignStage::Over)
         };
-        let soaks = |it: &Member| it.state == ClusterState::Soaking;
+        let soaks = |it: &CampaignMember| it.state == ClusterState::Soaking;
         match campaign.stage {
-            Stage::Checking => self.all_checked().then_some(Stage::Wave { wave: 0 }),
-            Stage::Wave { wave } if !self.is_done(wave) => None,
-            Stage::Wave { wave } => {
+            CampaignStage::Checking => {
+                self.all_checked().then_some(CampaignStage::Wave { wave: 0 })
+            }
+            CampaignStage::Wave { wave } if !self.is_done(wave) => None,
+            CampaignStage::Wave { wave } => {
                 if campaign.of_wave(wave).any(|(_, member)| soaks(member)) {
-                    Some(Stage::Soaking { wave })
+                    Some(CampaignStage::Soaking { wave })
                 } else {
                     after(wave)
                 }
             }
-            Stage::Soaking { wave } => {
+            CampaignStage::Soaking { wave } => {
                 let (since_ms, soak_ms) = self.soak(wave);
                 let over = self.wall_ms() >= since_ms.saturating_add(soak_ms);
                 let watched = |it: &ClusterId| campaign.members.get(it).is_some_and(soaks);
                 let well = !self.view.fleet.down.keys().any(watched) && self.is_done(wave);
                 // Those of the last wave are let go, although others may still be away.
-                let next = || after(wave).unwrap_or(Stage::Wave { wave });
+                let next = || after(wave).unwrap_or(CampaignStage::Wave { wave });
                 (over && well && self.sees_all(wave)).then(next)
             }
-            Stage::Over => None,
+            CampaignStage::Over => None,
         }
     }
 
@@ -370,7 +376,7 @@ impl Look<'_> {
         self.campaign.members.iter().all(|(cluster, member)| {
             member.state != ClusterState::Waiting
                 || member.found.supplied
-                || self.reach(cluster) == Reach::Away
+                || self.reach(cluster) == Reachability::Away
         })
     }
 
@@ -378,13 +384,14 @@ impl Look<'_> {
     /// does not tolerate them. Before a person has approved it, nobody is passed over: the next wave would begin
     /// without that person's word.
     fn is_done(&self, wave: usize) -> bool {
-        let passed_over = |cluster: &ClusterId, member: &Member| {
+        let passed_over = |cluster: &ClusterId, member: &CampaignMember| {
             member.has_failed()
-                || member.state == ClusterState::Waiting && self.reach(cluster) == Reach::Away
+                || member.state == ClusterState::Waiting
+                    && self.reach(cluster) == Reachability::Away
                 || self.is_cut_off(cluster, member)
         };
         let is_approved = self.campaign.is_approved(wave);
-        let done = |(cluster, member): (&ClusterId, &Member)| {
+        let done = |(cluster, member): (&ClusterId, &CampaignMember)| {
             member.is_settled() || is_approved && passed_over(cluster, member)
         };
         (0..=wave).all(|wave| !self.campaign.too_many_failed(wave))
@@ -392,26 +399,26 @@ impl Look<'_> {
     }
 
     /// Tells whether a cluster that came after its wave was over has been watched as long as the others of it.
-    fn has_soaked(&self, cluster: &ClusterId, member: &Member) -> bool {
+    fn has_soaked(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
         let soak_ms = self.campaign.planned(member.wave).map_or(0, |planned| planned.soak_ms);
         let until_ms = member.ended_ms.unwrap_or_default().saturating_add(soak_ms);
         self.wall_ms() >= until_ms
             && !self.view.fleet.down.contains_key(cluster)
-            && self.reach(cluster) != Reach::Unsure
+            && self.reach(cluster) != Reachability::Unsure
     }
 
     /// A coordinator that has just taken the lead has not seen yet whether all is well.
     fn sees_all(&self, wave: usize) -> bool {
-        let soaking = |it: &Member| it.state == ClusterState::Soaking;
+        let soaking = |it: &CampaignMember| it.state == ClusterState::Soaking;
         let mut clusters = self.campaign.of_wave(wave).filter(|(_, member)| soaking(member));
-        clusters.all(|(cluster, _)| self.reach(cluster) != Reach::Unsure)
+        clusters.all(|(cluster, _)| self.reach(cluster) != Reachability::Unsure)
     }
 
     /// Lists the clusters that are to be looked at now.
-    fn wanted(&self) -> Vec<PlanToMake> {
+    fn wanted(&self) -> Vec<PendingPlan> {
         let campaign = self.campaign;
         let waiting = campaign.members.iter().filter(|(_, it)| it.state == ClusterState::Waiting);
-        let mut waiting: Vec<(&ClusterId, &Member)> = waiting.collect();
+        let mut waiting: Vec<(&ClusterId, &CampaignMember)> = waiting.collect();
         // Within a wave nobody is kept waiting by those that are refused again and again.
         waiting.sort_by_key(|(cluster, member)| (member.wave, member.again_ms, *cluster));
         let waves = 0..campaign.strategy.waves.len();
@@ -419,7 +426,7 @@ impl Look<'_> {
         let mut chosen: BTreeSet<&ClusterId> = BTreeSet::new();
         let mut wanted = Vec::new();
         for (cluster, member) in waiting {
-            let start = campaign.stage != Stage::Checking && !member.found.blocked;
+            let start = campaign.stage != CampaignStage::Checking && !member.found.blocked;
             if start {
                 let left = room.get_mut(member.wave).filter(|left| **left > 0);
                 let partner = || self.state.fleet.partners(cluster).any(|it| chosen.contains(it));
@@ -433,19 +440,19 @@ impl Look<'_> {
                 continue;
             }
             let request = campaign.terms.request(cluster, &campaign.target, &campaign.by);
-            wanted.push(PlanToMake { request, start });
+            wanted.push(PendingPlan { request, start });
         }
         wanted
     }
 
     /// Before the first wave every cluster is checked. Later only those are that a person had to fix: whoever stands in
     /// the way of all others must be able to leave it.
-    fn is_check_due(&self, cluster: &ClusterId, member: &Member) -> bool {
-        let unknown = self.campaign.stage == Stage::Checking && !member.found.supplied;
+    fn is_check_due(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
+        let unknown = self.campaign.stage == CampaignStage::Checking && !member.found.supplied;
         (unknown || member.found.blocked)
             && self.wall_ms() >= member.again_ms
             && !self.campaign.paused
-            && self.reach(cluster) == Reach::There
+            && self.reach(cluster) == Reachability::There
     }
 }
 
@@ -456,8 +463,8 @@ fn still_wants(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Resul
     };
     // What only a view can tell was asked before: a bare one lets all of that pass.
     let view = View::default();
-    let look = Look::new(state, &view, campaign, 0);
-    let open = matches!(campaign.stage, Stage::Wave { wave } | Stage::Soaking { wave } if member.wave <= wave);
+    let look = CampaignView::new(state, &view, campaign, 0);
+    let open = matches!(campaign.stage, CampaignStage::Wave { wave } | CampaignStage::Soaking { wave } if member.wave <= wave);
     if member.state != ClusterState::Waiting {
         return Err("the cluster does not wait any more".to_owned());
     }

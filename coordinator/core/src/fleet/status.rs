@@ -3,17 +3,17 @@
 use grayfin_types::{
     ClusterId, Code,
     fleet::{
-        CampaignState, CampaignStatus, ClusterLine, ClusterState, ClusterStatus, FleetShown,
-        WaveState, WaveStatus, WindowNow,
+        CampaignState, CampaignStatus, ClusterLine, ClusterState, ClusterStatus, FleetOverview,
+        WaveState, WaveStatus, WindowStatus,
     },
+    reason::{Reason, Responsible},
     rollout::HostPhase,
     text::{some, time},
-    why::{Reason, Who},
 };
 
 use crate::{
-    fleet::turn::{Look, Outlook, Reach},
-    state::{Campaign, Member, Stage, State},
+    fleet::eligibility::{CampaignView, Reachability, ScheduleForecast},
+    state::{Campaign, CampaignMember, CampaignStage, State},
     view::View,
     windows::{self, closed, wave_name},
 };
@@ -22,7 +22,7 @@ use crate::{
 const OPENINGS_SHOWN: usize = 10;
 
 /// Says what is declared, and what follows from it now.
-pub fn shown(state: &State, view: &View) -> FleetShown {
+pub fn shown(state: &State, view: &View) -> FleetOverview {
     let (fleet, now_ms) = (&state.fleet, view.fleet.wall_ms);
     let mut clusters = state.hosts.clusters();
     clusters.extend(fleet.settings().into_iter().flat_map(|it| it.clusters.keys().cloned()));
@@ -34,7 +34,7 @@ pub fn shown(state: &State, view: &View) -> FleetShown {
             labels: fleet.labels(&cluster),
             hosts: state.hosts_of(&cluster).count(),
             connected: state.hosts_of(&cluster).filter(|it| view.is_connected(&it.host)).count(),
-            window: WindowNow {
+            window: WindowStatus {
                 open: closed.is_none(),
                 text: closed.map_or_else(|| "open".to_owned(), |(why, _)| why.evidence),
                 next: next
@@ -48,7 +48,7 @@ pub fn shown(state: &State, view: &View) -> FleetShown {
         }
     };
     let declared = fleet.declared.as_ref();
-    FleetShown {
+    FleetOverview {
         at_ms: now_ms,
         settings: fleet.settings().cloned().unwrap_or_default(),
         applied_by: declared.map(|it| it.by.clone()).unwrap_or_default(),
@@ -60,7 +60,7 @@ pub fn shown(state: &State, view: &View) -> FleetShown {
 
 /// Says where a campaign stands.
 pub fn status(state: &State, view: &View, campaign: &Campaign, now_ms: u64) -> CampaignStatus {
-    let look = Look::new(state, view, campaign, now_ms);
+    let look = CampaignView::new(state, view, campaign, now_ms);
     let count = campaign.strategy.waves.len();
     let waves: Vec<WaveStatus> = (0..count).map(|wave| look.wave_status(wave)).collect();
     let stands = look.stands();
@@ -83,7 +83,7 @@ pub fn status(state: &State, view: &View, campaign: &Campaign, now_ms: u64) -> C
     }
 }
 
-impl Look<'_> {
+impl CampaignView<'_> {
     /// Says what a person has to do before anything goes on.
     fn stands(&self) -> Option<Reason> {
         let campaign = self.campaign;
@@ -93,7 +93,7 @@ impl Look<'_> {
         if let Some(why) = self.against_all() {
             return Some(why.clone());
         }
-        if campaign.stage == Stage::Checking {
+        if campaign.stage == CampaignStage::Checking {
             return self.without_package();
         }
         let name = wave_name(campaign, campaign.to_approve()?);
@@ -103,12 +103,12 @@ impl Look<'_> {
 
     /// Names a cluster for which the first wave waits, because its package does not come by itself.
     fn without_package(&self) -> Option<Reason> {
-        let waits = |(cluster, member): &(&ClusterId, &Member)| {
+        let waits = |(cluster, member): &(&ClusterId, &CampaignMember)| {
             let (state, found) = (member.state, &member.found);
             state == ClusterState::Waiting
                 && found.blocked
                 && !found.supplied
-                && self.reach(cluster) != Reach::Away
+                && self.reach(cluster) != Reachability::Away
         };
         let (cluster, member) = self.campaign.members.iter().find(waits)?;
         let why = member.found.reason.as_ref()?;
@@ -139,22 +139,22 @@ impl Look<'_> {
                     campaign.target
                 )
             }
-            (_, Stage::Checking) => {
+            (_, CampaignStage::Checking) => {
                 let checked = all().filter(|it| it.found.supplied).count();
                 format!("every cluster is checked before the first wave: {checked} of {of}")
             }
-            (_, Stage::Soaking { wave }) => {
+            (_, CampaignStage::Soaking { wave }) => {
                 let (since_ms, soak_ms) = self.soak(wave);
                 let passed_ms = self.wall_ms().saturating_sub(since_ms);
                 let name = wave_name(campaign, wave);
                 let passed = time(passed_ms, soak_ms);
                 format!("wave `{name}` is done and watched: {passed}{}", self.node_down())
             }
-            (_, Stage::Wave { .. }) if watched > 0 && done == all().count() => {
+            (_, CampaignStage::Wave { .. }) if watched > 0 && done == all().count() => {
                 let down = self.node_down();
                 format!("{of} on {}; {watched} still watched{down}", campaign.target)
             }
-            (_, Stage::Wave { wave }) => {
+            (_, CampaignStage::Wave { wave }) => {
                 let name = wave_name(campaign, wave);
                 let under_way = many(ClusterState::Running);
                 format!(
@@ -162,7 +162,7 @@ impl Look<'_> {
                     campaign.target
                 )
             }
-            (_, Stage::Over) => "ended".to_owned(),
+            (_, CampaignStage::Over) => "ended".to_owned(),
         }
     }
 
@@ -184,21 +184,22 @@ impl Look<'_> {
             (cluster, member.wave, hosts_ms.get(done..).unwrap_or_default())
         });
         let soaked_ms = match self.campaign.stage {
-            Stage::Soaking { wave } => {
+            CampaignStage::Soaking { wave } => {
                 let (since_ms, soak_ms) = self.soak(wave);
                 since_ms.saturating_add(soak_ms)
             }
-            Stage::Checking | Stage::Wave { .. } | Stage::Over => 0,
+            CampaignStage::Checking | CampaignStage::Wave { .. } | CampaignStage::Over => 0,
         };
         let Campaign { strategy, terms, .. } = self.campaign;
         let from_ms = self.wall_ms().max(soaked_ms);
-        let outlook = Outlook::new(self.state, self.view, (strategy, terms), left, from_ms);
+        let outlook =
+            ScheduleForecast::new(self.state, self.view, (strategy, terms), left, from_ms);
         let ends: Option<Vec<u64>> = outlook.times.values().map(|times| times.ends_ms).collect();
         ends?.into_iter().max()
     }
 
     /// Returns how many hosts run the target, and how many there are.
-    fn hosts(&self, member: &Member) -> (usize, usize) {
+    fn hosts(&self, member: &CampaignMember) -> (usize, usize) {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         match rollout {
             Some(rollout) => {
@@ -225,35 +226,44 @@ impl Look<'_> {
             .collect();
         let done = campaign.of_wave(wave).filter(|(_, it)| it.is_settled()).count();
         let state = match campaign.stage {
-            Stage::Checking => WaveState::ToCome,
-            Stage::Wave { wave: now } if now == wave && !campaign.is_approved(wave) => {
+            CampaignStage::Checking => WaveState::ToCome,
+            CampaignStage::Wave { wave: now } if now == wave && !campaign.is_approved(wave) => {
                 WaveState::Approval
             }
-            Stage::Wave { wave: now } if now == wave => WaveState::Running,
-            Stage::Soaking { wave: now } if now == wave => WaveState::Soaking,
-            Stage::Wave { wave: now } | Stage::Soaking { wave: now } if now < wave => {
+            CampaignStage::Wave { wave: now } if now == wave => WaveState::Running,
+            CampaignStage::Soaking { wave: now } if now == wave => WaveState::Soaking,
+            CampaignStage::Wave { wave: now } | CampaignStage::Soaking { wave: now }
+                if now < wave =>
+            {
                 WaveState::ToCome
             }
-            Stage::Wave { .. } | Stage::Soaking { .. } | Stage::Over => WaveState::Over,
+            CampaignStage::Wave { .. } | CampaignStage::Soaking { .. } | CampaignStage::Over => {
+                WaveState::Over
+            }
         };
         let text = format!("{done} of {} done", some(clusters.len(), "cluster"));
         WaveStatus { name: wave_name(campaign, wave), state, text, clusters }
     }
 
     /// Says where a cluster stands. `next` is said of one that only waits for others of its wave.
-    fn cluster_status(&self, cluster: &ClusterId, member: &Member, next: &str) -> ClusterStatus {
+    fn cluster_status(
+        &self,
+        cluster: &ClusterId,
+        member: &CampaignMember,
+        next: &str,
+    ) -> ClusterStatus {
         let (hosts_done, hosts) = self.hosts(member);
         let target = &self.campaign.target;
         let progress = || format!("{hosts_done} of {} on {target}", some(hosts, "host"));
         let waiting = member.state == ClusterState::Waiting && self.campaign.ended_ms.is_none();
         let hindrance = if waiting { self.against(cluster, member) } else { None };
-        let hindrance = hindrance.and_then(|it| self.words(cluster, member, it));
+        let hindrance = hindrance.and_then(|it| self.describe(cluster, member, it));
         let until_ms = hindrance.as_ref().and_then(|(_, until_ms)| *until_ms);
         // No window comes by itself where none is to be seen.
         let windows_known = self.view.fleet.openings.contains_key(cluster);
         let never = hindrance.is_some() && until_ms.is_none() && windows_known;
         let who = |why: &Reason| {
-            if never && why.code == Code::WindowClosed { Who::You } else { why.code.who() }
+            if never && why.code == Code::WindowClosed { Responsible::You } else { why.code.who() }
         };
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         // An abort leaves no other reason.

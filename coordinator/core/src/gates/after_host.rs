@@ -7,13 +7,13 @@ use grayfin_types::{
     cluster::{DEFAULT_ELECTION_TICK, UnsettledChunk},
     host::{HostFacts, ProcessState},
     ids::NodeRole,
+    reason::{Observed, Reason},
     text::{duration, time},
     vouch::VouchedFact,
-    why::{Probe, Reason},
 };
 
 use crate::{
-    gates::{Answer, Input, Moment, Verdict, each_host},
+    gates::{GateInput, GatePhase, GateResult, GateVerdict, each_host},
     temporary_settings::{CANCEL, copies_elsewhere},
 };
 
@@ -24,7 +24,7 @@ pub(crate) fn is_target(version: &DdbVersion, target: &DdbVersion) -> bool {
 
 /// Returns for how long every controller must have named the same leader. The policy is for the default
 /// election tick; elections of a slower one take longer in proportion.
-fn settled_after_ms(input: &Input<'_>) -> Result<u64, Reason> {
+fn settled_after_ms(input: &GateInput<'_>) -> Result<u64, Reason> {
     let facts = input.cluster_facts()?;
     let tick = input.known(&facts.election_tick, "the controllers' raftElectionTick")?;
     let settled_ms = input.policy.leader_settled_ms;
@@ -33,7 +33,7 @@ fn settled_after_ms(input: &Input<'_>) -> Result<u64, Reason> {
 
 /// Returns for how long controllers have named the leader that have not done so for long enough, and how
 /// long that is.
-pub(crate) fn settling(input: &Input<'_>) -> Result<(Vec<u64>, u64), Reason> {
+pub(crate) fn settling(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), Reason> {
     let (leader, controllers) = (input.leader()?, input.controllers()?);
     let needed_ms = settled_after_ms(input)?;
     let votes = input.view.clusters.get(input.cluster).map(|cluster| &cluster.votes);
@@ -48,10 +48,10 @@ pub(crate) fn settling(input: &Input<'_>) -> Result<(Vec<u64>, u64), Reason> {
 
 /// Every DolphinDB controller runs and has named the same leader for two election ticks. One that says that it is not
 /// ready also needs its start marker. Evidence, not proof.
-pub(super) fn controllers_caught_up(input: &Input<'_>) -> Answer {
+pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     let (leader, controllers) = (input.leader()?, input.controllers()?);
     let needed_ms = settled_after_ms(input)?;
-    let mut verdict = Verdict::default();
+    let mut verdict = GateVerdict::default();
     let not = |alias: &NodeAlias, evidence: String| {
         Reason::new(
             Code::NotCaughtUp,
@@ -63,7 +63,7 @@ pub(super) fn controllers_caught_up(input: &Input<'_>) -> Answer {
     let empty = BTreeMap::new();
     let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
     let mut gone = input.state.nodes_gone(input.cluster);
-    if let Some(host) = input.host().filter(|_| input.moment == Moment::Grant) {
+    if let Some(host) = input.host().filter(|_| input.moment == GatePhase::Grant) {
         gone.extend(input.given_up(host).into_keys());
     }
     for alias in controllers.difference(&gone) {
@@ -88,15 +88,15 @@ pub(super) fn controllers_caught_up(input: &Input<'_>) -> Answer {
         let Some(seen) = input.view.facts(&enrolment.host, input.cluster) else { continue };
         let own = seen.value.nodes.iter().filter(|n| n.spec.role == NodeRole::Controller);
         // Versions word the marker differently, so the node's own answer goes first.
-        let own = own.filter(|node| node.ready == Probe::Known(false));
+        let own = own.filter(|node| node.ready == Observed::Known(false));
         for node in own.filter(|node| !gone.contains(&node.spec.alias)) {
             match &node.start_marker {
-                Some(Probe::Known(true)) | None => {}
-                Some(Probe::Known(false)) => verdict.wait(not(
+                Some(Observed::Known(true)) | None => {}
+                Some(Observed::Known(false)) => verdict.wait(not(
                     &node.spec.alias,
                     "its log does not say yet that its start is complete".to_owned(),
                 )),
-                Some(Probe::Unknown(why)) => verdict.wait(not(
+                Some(Observed::Unknown(why)) => verdict.wait(not(
                     &node.spec.alias,
                     format!(
                         "its log, which says whether its start is complete, cannot be read: {why}"
@@ -110,9 +110,9 @@ pub(super) fn controllers_caught_up(input: &Input<'_>) -> Answer {
 
 /// No chunk is RECOVERING: the state of each one is counted. CONSTRUCTING is normal under load, in whatever number; it
 /// counts only if the same chunk and version are seen in two scans far enough apart. Of very many only some are looked at.
-pub(super) fn chunks_settled(input: &Input<'_>) -> Answer {
+pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     let chunks = input.chunks()?;
-    let mut verdict = Verdict::default();
+    let mut verdict = GateVerdict::default();
     let wait = "it ends by itself; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
     let listed: Vec<&UnsettledChunk> =
         chunks.unsettled.iter().filter(|c| c.state == "RECOVERING").collect();
@@ -154,13 +154,13 @@ pub(super) fn chunks_settled(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
-pub(super) fn recovery_idle(input: &Input<'_>) -> Answer {
+pub(super) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let tasks = *input.known(&facts.recovery_tasks, "the number of recovery tasks")?;
     if tasks == 0 {
-        return Ok(Verdict::default());
+        return Ok(GateVerdict::default());
     }
-    let elsewhere = input.host().filter(|_| input.moment == Moment::After);
+    let elsewhere = input.host().filter(|_| input.moment == GatePhase::After);
     let elsewhere = elsewhere.map_or(0, |host| copies_elsewhere(input.view, input.cluster, host));
     let mut evidence = format!("DolphinDB still copies chunks, {tasks} to go");
     let mut remedy = "it ends by itself; getRecoveryTaskStatus() on the leading DolphinDB controller shows the copies".to_owned();
@@ -173,15 +173,15 @@ pub(super) fn recovery_idle(input: &Input<'_>) -> Answer {
 }
 
 /// Every node of the hosts answers with the target version, by its own host agent.
-pub(super) fn versions(input: &Input<'_>) -> Answer {
+pub(super) fn versions(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| host_versions(input, host, facts, verdict)))
 }
 
 fn host_versions(
-    input: &Input<'_>,
+    input: &GateInput<'_>,
     host: &HostId,
     facts: &HostFacts,
-    verdict: &mut Verdict,
+    verdict: &mut GateVerdict,
 ) -> Result<(), Reason> {
     let target = input.target;
     let not = |alias: &NodeAlias, evidence: String| {
@@ -205,29 +205,29 @@ fn host_versions(
             verdict.wait(not(&alias, format!("it has {}", node.no_process())));
         }
         match &node.version {
-            Probe::Known(version) if is_target(version, target) => {}
-            Probe::Known(version) => {
+            Observed::Known(version) if is_target(version, target) => {}
+            Observed::Known(version) => {
                 let evidence = format!("it answers with {version}, not {target}{joined}");
                 verdict.wait(not(&alias, evidence));
             }
-            Probe::Unknown(_) if input.is_vouched(host, VouchedFact::Version) => {}
-            Probe::Unknown(why) => {
+            Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Version) => {}
+            Observed::Unknown(why) => {
                 let unknown = not(&alias, format!("its version is unknown: {why}"));
                 verdict.wait(input.offer_vouch(host, VouchedFact::Version, unknown));
             }
         }
         match &node.ready {
-            Probe::Known(true) => {}
-            Probe::Known(false) => verdict.wait(not(&alias, "it is not ready yet".to_owned())),
-            Probe::Unknown(_) if input.is_vouched(host, VouchedFact::Readiness) => {}
-            Probe::Unknown(why) => {
+            Observed::Known(true) => {}
+            Observed::Known(false) => verdict.wait(not(&alias, "it is not ready yet".to_owned())),
+            Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Readiness) => {}
+            Observed::Unknown(why) => {
                 let unknown = not(&alias, format!("whether it is ready is unknown: {why}"));
                 verdict.wait(input.offer_vouch(host, VouchedFact::Readiness, unknown));
             }
         }
     }
-    if matches!(input.moment, Moment::After | Moment::End) && facts.nodes.is_empty() {
-        verdict.wait(Input::unknown_at(host, "the list of its nodes", "it is empty"));
+    if matches!(input.moment, GatePhase::After | GatePhase::End) && facts.nodes.is_empty() {
+        verdict.wait(GateInput::unknown_at(host, "the list of its nodes", "it is empty"));
     }
     Ok(())
 }

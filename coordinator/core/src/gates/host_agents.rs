@@ -7,14 +7,14 @@ use grayfin_types::{
     host::ProcessState,
     ids::NodeRole,
     packages::parse_name,
+    reason::{Observed, Reason},
     rollout::HostPhase,
-    rule::broken,
+    rule::mutant_active,
     text::duration,
-    why::{Probe, Reason},
 };
 
 use crate::{
-    gates::{Answer, Gate, Input, Moment, Verdict, at_stake, copies_are_down},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, at_stake, copies_are_down},
     locks,
     operator_actions::{self, start_agent},
     state::{Enrolment, HostRun},
@@ -22,8 +22,8 @@ use crate::{
     view::cluster::reads_cluster_nodes,
 };
 
-pub(super) fn cluster_free(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+pub(super) fn cluster_free(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     let Some(active) = input.state.active(input.cluster) else { return Ok(verdict) };
     if active.plan.turn.is_some() {
         for why in turns::taken(input.view, active, input.now_ms) {
@@ -46,8 +46,8 @@ pub(super) fn cluster_free(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
-pub(super) fn agents_connected(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+pub(super) fn agents_connected(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     let mut any = false;
     for enrolment in input.state.hosts_of(input.cluster) {
         any = true;
@@ -85,8 +85,8 @@ pub(super) fn agents_connected(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
-pub(super) fn locks_closed(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     let own = input
         .rollout
         .and_then(|r| input.state.lock_of(&r.id))
@@ -110,7 +110,7 @@ pub(super) fn locks_closed(input: &Input<'_>) -> Answer {
         }
     }
     if let Some(other) = locks::conflict(input.state, input.cluster, &covers)
-        && input.moment != Moment::Start
+        && input.moment != GatePhase::Start
     {
         let shared = covers.intersection(&other.covers).next().unwrap_or(input.cluster);
         verdict.wait(Reason::new(
@@ -128,7 +128,7 @@ pub(super) fn locks_closed(input: &Input<'_>) -> Answer {
 
 /// Says why a host agent reports a lock as open, and what ends it.
 fn lock_open(
-    input: &Input<'_>,
+    input: &GateInput<'_>,
     cluster: &ClusterId,
     enrolment: &Enrolment,
     token: Token,
@@ -155,8 +155,8 @@ fn lock_open(
     why(format!("{works}, which the coordinators do not know"), remedy)
 }
 
-pub(super) fn facts_fresh(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+pub(super) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     for enrolment in input.state.hosts_of(input.cluster) {
         if let Err(why) = input.host_facts(&enrolment.host) {
             verdict.wait(why);
@@ -168,11 +168,11 @@ pub(super) fn facts_fresh(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
-pub(super) fn nodes_claimed(input: &Input<'_>) -> Answer {
+pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     let nodes = input.nodes()?;
     let live: BTreeSet<NodeAlias> = nodes
         .iter()
-        .filter(|n| n.up || n.answers == Probe::Known(true))
+        .filter(|n| n.up || n.answers == Observed::Known(true))
         .map(|n| n.spec.alias.clone())
         .collect();
     let mut topology = input.topology();
@@ -187,15 +187,15 @@ pub(super) fn nodes_claimed(input: &Input<'_>) -> Answer {
     if let Some(away) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
         input.host_facts(away)?;
     }
-    let mut verdict = Verdict::default();
+    let mut verdict = GateVerdict::default();
     for why in unclaimed {
         verdict.block_at_start(input, why);
     }
     Ok(verdict)
 }
 
-pub(super) fn config_equal(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+pub(super) fn config_equal(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     let remedy = "make cluster.nodes the same on all hosts with a controller; in a cluster with several DolphinDB controllers the live configuration is changed in its web page, not by editing files";
     let mut first: Option<(&HostId, &String)> = None;
     for enrolment in input.state.hosts_of(input.cluster) {
@@ -210,11 +210,11 @@ pub(super) fn config_equal(input: &Input<'_>) -> Answer {
             continue;
         }
         match (&facts.nodes_digest, first) {
-            (Probe::Unknown(why), _) => {
-                verdict.wait(Input::unknown_at(&enrolment.host, "cluster.nodes", why));
+            (Observed::Unknown(why), _) => {
+                verdict.wait(GateInput::unknown_at(&enrolment.host, "cluster.nodes", why));
             }
-            (Probe::Known(digest), None) => first = Some((&enrolment.host, digest)),
-            (Probe::Known(digest), Some((other, of_other))) if digest != of_other => {
+            (Observed::Known(digest), None) => first = Some((&enrolment.host, digest)),
+            (Observed::Known(digest), Some((other, of_other))) if digest != of_other => {
                 verdict.block_at_start(
                     input,
                     Reason::new(
@@ -225,7 +225,7 @@ pub(super) fn config_equal(input: &Input<'_>) -> Answer {
                     ),
                 );
             }
-            (Probe::Known(_), Some(_)) => {}
+            (Observed::Known(_), Some(_)) => {}
         }
     }
     match input.nodes() {
@@ -256,8 +256,8 @@ pub(super) fn config_equal(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
-pub(super) fn host_checks(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     for enrolment in input.state.hosts_of(input.cluster) {
         let Ok(facts) = input.host_facts(&enrolment.host) else {
             // `facts-fresh` says so.
@@ -278,11 +278,11 @@ pub(super) fn host_checks(input: &Input<'_>) -> Answer {
 
 /// Before a host goes down all count, but one whose turn it is for just that. Afterwards it alone does: a tool that has
 /// only planned its reboot is not done.
-pub(super) fn other_tools(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         let has_turn = input.turn.is_some_and(|turn| turn.host == *host);
-        if has_turn != (input.moment == Moment::After) {
+        if has_turn != (input.moment == GatePhase::After) {
             continue;
         }
         // Other gates say that nothing is known of it.
@@ -303,7 +303,7 @@ pub(super) fn other_tools(input: &Input<'_>) -> Answer {
 
 /// Says how a host is upgraded whose nodes do not start any more, for example because those that are new
 /// already refuse them. None where it is not to be upgraded, or its turn has begun.
-fn upgrade_next(input: &Input<'_>, host: &HostId) -> Option<String> {
+fn upgrade_next(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if input.turn.is_some() {
         return None;
     }
@@ -328,8 +328,7 @@ fn upgrade_next(input: &Input<'_>, host: &HostId) -> Option<String> {
     ))
 }
 
-/// A node that is not up.
-pub(crate) struct Down {
+pub(crate) struct DownNode {
     pub(crate) alias: NodeAlias,
     role: NodeRole,
     /// What was seen.
@@ -340,8 +339,8 @@ pub(crate) struct Down {
 
 /// Every node is up: the leader counts it as alive, it answers the observer, and its own host
 /// agent sees its process. While a host is down, its own nodes do not count.
-pub(super) fn nodes_up(input: &Input<'_>) -> Answer {
-    let at_work = matches!(input.moment, Moment::FirstPermit | Moment::Permit);
+pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
+    let at_work = matches!(input.moment, GatePhase::FirstPermit | GatePhase::Permit);
     let without = match input.host().filter(|_| at_work) {
         Some(host) => input.nodes_of(host)?,
         None => BTreeSet::new(),
@@ -350,8 +349,8 @@ pub(super) fn nodes_up(input: &Input<'_>) -> Answer {
     let owners = input.hosts_of_nodes();
     // All places of chunks are looked through for it.
     let copies_down = LazyCell::new(|| copies_are_down(input));
-    let mut verdict = Verdict::default();
-    for Down { alias, role, evidence, apart } in down {
+    let mut verdict = GateVerdict::default();
+    for DownNode { alias, role, evidence, apart } in down {
         if without.contains(&alias) {
             continue;
         }
@@ -370,7 +369,7 @@ pub(super) fn nodes_up(input: &Input<'_>) -> Answer {
 }
 
 /// Lists the nodes that are not proven to be up, except those that an operator accepted as down.
-pub(crate) fn nodes_missing(input: &Input<'_>) -> Result<Vec<Down>, Reason> {
+pub(crate) fn nodes_missing(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
     let mut accepted = input.state.nodes_gone(input.cluster);
     accepted.extend(input.accepted_down());
     let mut down = nodes_down(input)?;
@@ -379,30 +378,30 @@ pub(crate) fn nodes_missing(input: &Input<'_>) -> Result<Vec<Down>, Reason> {
 }
 
 /// Lists the nodes that are not proven to be up.
-pub(crate) fn nodes_down(input: &Input<'_>) -> Result<Vec<Down>, Reason> {
-    let (mut down, mut apart): (Vec<Down>, Vec<Down>) = Default::default();
+pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
+    let (mut down, mut apart): (Vec<DownNode>, Vec<DownNode>) = Default::default();
     let mut report = |alias: &NodeAlias, role: NodeRole, evidence: String| {
-        down.push(Down { alias: alias.clone(), role, evidence, apart: false });
+        down.push(DownNode { alias: alias.clone(), role, evidence, apart: false });
     };
     for node in input.nodes()? {
         let (alias, role) = (&node.spec.alias, node.spec.role);
         match &node.answers {
-            _ if node.up && broken("node-answers-itself") => {}
-            Probe::Known(true) if !node.up => apart.push(Down {
+            _ if node.up && mutant_active("node-answers-itself") => {}
+            Observed::Known(true) if !node.up => apart.push(DownNode {
                 alias: alias.clone(),
                 role,
                 evidence: "runs and answers, but the leading controller does not see it".to_owned(),
                 apart: true,
             }),
             _ if !node.up => report(alias, role, "is down, says the leading controller".to_owned()),
-            Probe::Known(true) => {}
-            Probe::Known(false) => report(alias, role, "does not answer".to_owned()),
-            Probe::Unknown(why) => report(alias, role, format!("may not answer: {why}")),
+            Observed::Known(true) => {}
+            Observed::Known(false) => report(alias, role, "does not answer".to_owned()),
+            Observed::Unknown(why) => report(alias, role, format!("may not answer: {why}")),
         }
     }
     for enrolment in input.state.hosts_of(input.cluster) {
         let Some(seen) = input.view.facts(&enrolment.host, input.cluster) else { continue };
-        if broken("node-answers-itself") {
+        if mutant_active("node-answers-itself") {
             continue;
         }
         for node in &seen.value.nodes {
@@ -421,7 +420,7 @@ pub(crate) fn nodes_down(input: &Input<'_>) -> Result<Vec<Down>, Reason> {
                 }
                 ProcessState::Unknown(why) => format!("may have no process: {why}"),
             };
-            down.push(Down { alias: alias.clone(), role, evidence, apart: false });
+            down.push(DownNode { alias: alias.clone(), role, evidence, apart: false });
         }
     }
     apart.retain(|it| down.iter().all(|known| known.alias != it.alias));

@@ -7,23 +7,23 @@ use grayfin_types::{
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
     host::{HostFacts, ProcessState},
     ids::NodeRole,
-    plan::{CanarySpec, Override, Plan, Policy, Turn},
+    plan::{CanarySpec, MaintenanceTurn, Override, Plan, Policy},
+    reason::{Observed, Reason},
     rollout::HostPhase,
-    rule::rule,
+    rule::check_rule,
     text::duration,
-    why::{Probe, Reason},
 };
 
 use crate::{
     gates::Gate,
     operator_actions::{looks_again, start_agent},
     state::{Rollout, State},
-    view::{SeenChunks, View, cluster::Topology, is_majority, votes_for},
+    view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},
 };
 
-/// When a gate is asked.
+/// The point of a rollout at which a gate is evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum GatePhase {
     /// Before a rollout starts.
     Start,
     /// Before a host is held.
@@ -38,9 +38,9 @@ pub enum Moment {
     End,
 }
 
-/// What a gate judges by.
+/// All that a gate may read.
 #[derive(Debug, Clone, Copy)]
-pub struct Input<'a> {
+pub struct GateInput<'a> {
     /// What is agreed.
     pub state: &'a State,
     /// What is seen.
@@ -48,7 +48,7 @@ pub struct Input<'a> {
     /// Now, by the view's clock.
     pub now_ms: u64,
     /// When it is asked.
-    pub moment: Moment,
+    pub moment: GatePhase,
     /// The cluster.
     pub cluster: &'a ClusterId,
     /// The limits.
@@ -68,18 +68,18 @@ pub struct Input<'a> {
     /// The canary.
     pub canary: &'a CanarySpec,
     /// What another tool wants, where nothing is upgraded.
-    pub turn: Option<&'a Turn>,
+    pub turn: Option<&'a MaintenanceTurn>,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
 }
 
-impl<'a> Input<'a> {
+impl<'a> GateInput<'a> {
     /// Makes the input for a running rollout and one host.
     pub fn of_rollout(
         state: &'a State,
         view: &'a View,
         rollout: &'a Rollout,
-        moment: Moment,
+        moment: GatePhase,
         host: Option<&'a HostId>,
         now_ms: u64,
     ) -> Self {
@@ -169,7 +169,7 @@ impl<'a> Input<'a> {
         };
         let age_ms = self.now_ms.saturating_sub(seen.scanned_ms);
         let age_max_ms = self.policy.fact_age_max_ms.saturating_add(seen.facts.rationed_ms());
-        if !rule("fact-recent", age_ms <= age_max_ms) {
+        if !check_rule("fact-recent", age_ms <= age_max_ms) {
             let why = facts.chunks.why_unknown().unwrap_or("the next scan is not there yet");
             return Err(self.stale("the scan of the chunks", age_ms, why));
         }
@@ -182,9 +182,9 @@ impl<'a> Input<'a> {
 
     /// Tells whether a host whose soak is over would be done by a scan from before it was up: that knows nothing of
     /// what its replicas missed. In a large cluster scans are further apart than a host is down.
-    fn misses_the_host(&self, seen: &SeenChunks) -> bool {
+    fn misses_the_host(&self, seen: &ChunkScan) -> bool {
         let soak = self.rollout.and_then(|rollout| self.view.soaks.get(&rollout.id));
-        let Some(soak) = soak.filter(|_| self.moment == Moment::After) else { return false };
+        let Some(soak) = soak.filter(|_| self.moment == GatePhase::After) else { return false };
         let begun_ms = seen.scanned_ms.saturating_sub(seen.facts.scan_ms);
         soak.soaked_ms() >= Some(self.policy.soak_ms) && begun_ms < soak.began_ms
     }
@@ -201,8 +201,8 @@ impl<'a> Input<'a> {
         };
         let facts = self.cluster_facts()?;
         let leader = match &facts.leader {
-            Probe::Known(leader) => leader,
-            Probe::Unknown(why) => return Err(unclear(why.clone())),
+            Observed::Known(leader) => leader,
+            Observed::Unknown(why) => return Err(unclear(why.clone())),
         };
         let controllers = self.controllers()?;
         let votes = votes_for(facts, leader, &controllers);
@@ -298,7 +298,7 @@ impl<'a> Input<'a> {
     pub fn to_go_down(&self) -> Vec<&'a HostId> {
         let down: Vec<&HostId> =
             self.hosts.iter().filter(|host| !self.given_up(host).is_empty()).collect();
-        if self.moment == Moment::Start && !down.is_empty() {
+        if self.moment == GatePhase::Start && !down.is_empty() {
             return down;
         }
         self.hosts.iter().collect()
@@ -328,10 +328,10 @@ impl<'a> Input<'a> {
     }
 
     /// Returns a fact's value, or a reason that says why it is unknown.
-    pub fn known<T>(&self, probe: &'a Probe<T>, what: &str) -> Result<&'a T, Reason> {
+    pub fn known<T>(&self, probe: &'a Observed<T>, what: &str) -> Result<&'a T, Reason> {
         match probe {
-            Probe::Known(value) => Ok(value),
-            Probe::Unknown(why) => Err(self.unknown(what, why)),
+            Observed::Known(value) => Ok(value),
+            Observed::Unknown(why) => Err(self.unknown(what, why)),
         }
     }
 
@@ -363,7 +363,7 @@ impl<'a> Input<'a> {
 
     fn fresh(&self, at_ms: u64, subject: &str, looks: Option<&HostId>) -> Result<(), Reason> {
         let age_ms = self.now_ms.saturating_sub(at_ms);
-        if rule("fact-recent", age_ms <= self.policy.fact_age_max_ms) {
+        if check_rule("fact-recent", age_ms <= self.policy.fact_age_max_ms) {
             return Ok(());
         }
         Err(Reason::new(
@@ -394,26 +394,28 @@ pub(crate) fn version_of(host: &HostId, facts: &HostFacts) -> Result<DdbVersion,
     for node in &facts.nodes {
         match (&node.version, &found) {
             // Of one that does not run the file says it.
-            (Probe::Unknown(_), _) if node.process == ProcessState::Absent => {}
-            (Probe::Unknown(why), _) => {
+            (Observed::Unknown(_), _) if node.process == ProcessState::Absent => {}
+            (Observed::Unknown(why), _) => {
                 let what = format!("the version of `{}`", node.spec.alias);
-                return Err(Input::unknown_at(host, &what, why));
+                return Err(GateInput::unknown_at(host, &what, why));
             }
-            (Probe::Known(version), Some(other)) if version != other => {
+            (Observed::Known(version), Some(other)) if version != other => {
                 let what = "the host's version";
                 let why = format!(
                     "`{}` answers with {version}, other nodes with {other}",
                     node.spec.alias
                 );
-                return Err(Input::unknown_at(host, what, &why));
+                return Err(GateInput::unknown_at(host, what, &why));
             }
-            (Probe::Known(version), None) => found = Some(version.clone()),
-            (Probe::Known(_), Some(_)) => {}
+            (Observed::Known(version), None) => found = Some(version.clone()),
+            (Observed::Known(_), Some(_)) => {}
         }
     }
     match (found, &facts.installed) {
         (Some(version), _) => Ok(version),
-        (None, Probe::Known(version)) => Ok(version.clone()),
-        (None, Probe::Unknown(why)) => Err(Input::unknown_at(host, "the host's version", why)),
+        (None, Observed::Known(version)) => Ok(version.clone()),
+        (None, Observed::Unknown(why)) => {
+            Err(GateInput::unknown_at(host, "the host's version", why))
+        }
     }
 }

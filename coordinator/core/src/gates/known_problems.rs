@@ -7,15 +7,15 @@ use grayfin_types::{
     host::NodeSpec,
     ids::NodeRole,
     known_problems::{
-        Condition, Entry, Evidence, MEMORY, Outcome, Risk, SettingValue, SettingsFacts, Severity,
-        Test, VersionVerdict, has_release, knowledge,
+        Condition, ConditionResult, Evidence, MEMORY, ReleaseNote, Risk, SettingPredicate,
+        SettingValue, SettingsFacts, Severity, VersionVerdict, has_release, knowledge,
     },
     plan::PlanRequest,
     proofs::{self, Compatibility, EvidenceKind},
-    why::{Probe, Reason},
+    reason::{Observed, Reason},
 };
 
-use crate::gates::{Input, version_of};
+use crate::gates::{GateInput, version_of};
 
 /// What to do where a cluster cannot be upgraded host by host.
 pub(crate) const WHOLE_CLUSTER: &str = "stop writing, stop every node in good order, back up the metadata of all hosts, replace the software everywhere and start again; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
@@ -41,7 +41,7 @@ pub(crate) fn is_read(version: &DdbVersion) -> bool {
 }
 
 /// Tells whether an entry concerns a path.
-fn concerns(entry: &Entry, from: &DdbVersion, to: &DdbVersion) -> VersionVerdict {
+fn concerns(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> VersionVerdict {
     if from.same_numbers(to) {
         return VersionVerdict::Clear;
     }
@@ -93,8 +93,8 @@ fn next_clear<'a>(
         .clone()
         .flat_map(|entry| entry.target.iter().chain(&entry.either).flat_map(|range| &range.fixed));
     let clear = |candidate: &&DdbVersion| {
-        let fault = |entry: &Entry| {
-            let of = |range: &grayfin_types::known_problems::Range| {
+        let fault = |entry: &ReleaseNote| {
+            let of = |range: &grayfin_types::known_problems::VersionRange| {
                 range.standing(candidate) != VersionVerdict::Clear
             };
             let here = entry.target.iter().chain(&entry.either).any(of);
@@ -113,29 +113,29 @@ fn next_clear<'a>(
 // What the nodes are configured with, compared with conditions.
 
 /// The settings of every node of the cluster.
-pub(crate) struct Settings<'a> {
+pub(crate) struct ClusterNodeSettings<'a> {
     /// The live `cluster.cfg`, with which data and compute nodes start next time, by node and key. It has the
     /// settings of every node, and each node is asked for.
     cluster: BTreeMap<(&'a NodeAlias, &'a str), &'a SettingValue>,
-    nodes: Vec<Node<'a>>,
+    nodes: Vec<NodeWithSettings<'a>>,
     unreported: Vec<Evidence>,
 }
 
-struct Node<'a> {
+struct NodeWithSettings<'a> {
     host: &'a HostId,
     spec: &'a NodeSpec,
     own: &'a SettingsFacts,
 }
 
-impl Node<'_> {
+impl NodeWithSettings<'_> {
     /// Tells whether its host agent looked for a setting: an older one knows fewer.
     fn reports(&self, condition: &Condition) -> bool {
         self.own.looked_for.contains(&condition.key)
     }
 }
 
-/// What the settings say about an entry.
-pub(crate) enum Found {
+/// Whether the settings meet the condition of a release note.
+pub(crate) enum ConditionMatch {
     /// It does not concern this cluster.
     No,
     /// It does, and this shows it; nothing where it needs no setting.
@@ -146,8 +146,8 @@ pub(crate) enum Found {
     Unreported,
 }
 
-impl<'a> Settings<'a> {
-    fn read(input: &Input<'a>) -> Self {
+impl<'a> ClusterNodeSettings<'a> {
+    fn read(input: &GateInput<'a>) -> Self {
         let live = input.cluster_facts().ok().and_then(|facts| facts.settings.known());
         let live = live.into_iter().flat_map(|facts| &facts.values);
         let mut settings = Self {
@@ -165,19 +165,21 @@ impl<'a> Settings<'a> {
                 }
             };
             match &facts.settings {
-                Probe::Known(own) => settings.nodes.extend(facts.nodes.iter().map(|node| Node {
-                    host,
-                    spec: &node.spec,
-                    own,
-                })),
-                Probe::Unknown(why) => settings.unreported.push(unreported_by(host, why)),
+                Observed::Known(own) => {
+                    settings.nodes.extend(facts.nodes.iter().map(|node| NodeWithSettings {
+                        host,
+                        spec: &node.spec,
+                        own,
+                    }))
+                }
+                Observed::Unknown(why) => settings.unreported.push(unreported_by(host, why)),
             }
         }
         settings
     }
 
     /// Why settings are missing that entries need, host by host.
-    fn unreported(&self, entries: &[&Entry]) -> Vec<Evidence> {
+    fn unreported(&self, entries: &[&ReleaseNote]) -> Vec<Evidence> {
         let mut missing = self.unreported.clone();
         let mut told = BTreeSet::new();
         for condition in entries.iter().flat_map(|entry| &entry.when) {
@@ -192,14 +194,14 @@ impl<'a> Settings<'a> {
     }
 
     /// The nodes that read a setting.
-    fn readers(&self, condition: &Condition) -> impl Iterator<Item = &Node<'a>> {
+    fn readers(&self, condition: &Condition) -> impl Iterator<Item = &NodeWithSettings<'a>> {
         let roles = knowledge().setting.get(&condition.key).map(|s| s.nodes.as_slice());
         let roles = roles.unwrap_or_default();
         self.nodes.iter().filter(move |node| roles.contains(&node.spec.role))
     }
 
     /// Checks an entry's conditions on the nodes: each must hold on one of them.
-    pub(crate) fn find(&self, entry: &Entry) -> Found {
+    pub(crate) fn find(&self, entry: &ReleaseNote) -> ConditionMatch {
         let (mut shown, mut unknown) = (Vec::new(), Vec::new());
         for condition in &entry.when {
             let (yes, open) = self.holds(condition);
@@ -207,7 +209,7 @@ impl<'a> Settings<'a> {
                 // A host whose settings are missing may be the one.
                 let whole = self.unreported.is_empty()
                     && self.readers(condition).all(|node| node.reports(condition));
-                return if whole { Found::No } else { Found::Unreported };
+                return if whole { ConditionMatch::No } else { ConditionMatch::Unreported };
             }
             if yes.is_empty() {
                 unknown.extend(open);
@@ -215,7 +217,11 @@ impl<'a> Settings<'a> {
                 shown.extend(yes);
             }
         }
-        if unknown.is_empty() { Found::Yes(shown) } else { Found::Unknown(unknown) }
+        if unknown.is_empty() {
+            ConditionMatch::Yes(shown)
+        } else {
+            ConditionMatch::Unknown(unknown)
+        }
     }
 
     /// Returns the nodes on which a condition holds, and those on which it may.
@@ -224,17 +230,19 @@ impl<'a> Settings<'a> {
         for node in self.readers(condition).filter(|node| node.reports(condition)) {
             let get = |key: &str| self.value(node, key).map(|found| found.value.clone());
             match condition.outcome(&get) {
-                Outcome::No if condition.is == Test::UnsetEverywhere => return Default::default(),
-                Outcome::No => {}
-                Outcome::Yes => yes.push(self.evidence(node, condition)),
-                Outcome::Unknown(why) => open.push(Evidence { value: why, ..at(node, "") }),
+                ConditionResult::No if condition.is == SettingPredicate::UnsetEverywhere => {
+                    return Default::default();
+                }
+                ConditionResult::No => {}
+                ConditionResult::Yes => yes.push(self.evidence(node, condition)),
+                ConditionResult::Unknown(why) => open.push(Evidence { value: why, ..at(node, "") }),
             }
         }
         (yes, open)
     }
 
     /// What the node starts with next time: the live `cluster.cfg` goes before what it runs with.
-    fn value(&self, node: &Node<'a>, key: &str) -> Option<&'a SettingValue> {
+    fn value(&self, node: &NodeWithSettings<'a>, key: &str) -> Option<&'a SettingValue> {
         let alias = &node.spec.alias;
         let worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
         if worker && let Some(live) = self.cluster.get(&(alias, key)) {
@@ -243,19 +251,21 @@ impl<'a> Settings<'a> {
         node.own.values.iter().find(|found| found.node == *alias && found.key == key)
     }
 
-    fn evidence(&self, node: &Node<'a>, condition: &Condition) -> Evidence {
+    fn evidence(&self, node: &NodeWithSettings<'a>, condition: &Condition) -> Evidence {
         let Some(found) = condition.names().find_map(|name| self.value(node, name)) else {
             return Evidence { value: format!("{} is not set", condition.key), ..at(node, "") };
         };
         let mut value = format!("{}={}", found.key, found.value);
-        if let (Test::AboveHalfOfMemory, Some(memory)) = (condition.is, self.value(node, MEMORY)) {
+        if let (SettingPredicate::AboveHalfOfMemory, Some(memory)) =
+            (condition.is, self.value(node, MEMORY))
+        {
             value.push_str(&format!(", {MEMORY}={}", memory.value));
         }
         Evidence { value, ..at(node, &found.place) }
     }
 }
 
-fn at(node: &Node<'_>, place: &str) -> Evidence {
+fn at(node: &NodeWithSettings<'_>, place: &str) -> Evidence {
     let alias = &node.spec.alias;
     let subject = if place.is_empty() { alias.to_string() } else { format!("{alias} ({place})") };
     Evidence { host: Some(node.host.clone()), subject, value: String::new() }
@@ -434,18 +444,18 @@ fn push(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
 /// What was seen and cannot be assessed.
 const UNREPORTED: &str = "settings-unreported";
 
-/// One risk, and whether a rollout must not start with it.
-pub(crate) struct Assessed {
+/// A risk, and whether it blocks a rollout.
+pub(crate) struct AssessedRisk {
     pub(crate) risk: Risk,
     blocks: bool,
 }
 
 /// Returns what keeps a node from starting with the target, or may and cannot be told.
-pub(crate) fn blockers(input: &Input<'_>) -> Vec<Reason> {
+pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
     let (versions, _) = versions(input);
     let blocking = assessed(input, &versions).into_iter().filter(|found| found.blocks);
     blocking
-        .map(|Assessed { risk, .. }| {
+        .map(|AssessedRisk { risk, .. }| {
             let unknown = risk.severity == Severity::Unknown;
             let code = if unknown { Code::FactUnknown } else { Code::StartBlocked };
             let hosts: BTreeSet<&HostId> =
@@ -473,7 +483,7 @@ fn few<'a>(texts: impl Iterator<Item = &'a str>, between: &str) -> String {
 }
 
 /// Returns the versions that the input's hosts run, and a risk for each that is not known.
-pub(crate) fn versions(input: &Input<'_>) -> (BTreeMap<DdbVersion, Vec<HostId>>, Vec<Risk>) {
+pub(crate) fn versions(input: &GateInput<'_>) -> (BTreeMap<DdbVersion, Vec<HostId>>, Vec<Risk>) {
     let mut versions: BTreeMap<DdbVersion, Vec<HostId>> = BTreeMap::new();
     let mut unknown = Vec::new();
     for host in input.hosts {
@@ -510,17 +520,17 @@ pub(crate) fn runs(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
 
 /// Compares every entry with the versions and the settings.
 pub(crate) fn assessed(
-    input: &Input<'_>,
+    input: &GateInput<'_>,
     versions: &BTreeMap<DdbVersion, Vec<HostId>>,
-) -> Vec<Assessed> {
-    let settings = Settings::read(input);
+) -> Vec<AssessedRisk> {
+    let settings = ClusterNodeSettings::read(input);
     let next = match next_clear(versions.keys(), input.target) {
         None => "a newer version".to_owned(),
         Some(next) if is_read(next) => next.to_string(),
         Some(next) => format!("{next} (read its notes first: Grayfin does not know them)"),
     };
     let mut all = Vec::new();
-    let mut unassessed: Vec<&Entry> = Vec::new();
+    let mut unassessed: Vec<&ReleaseNote> = Vec::new();
     for entry in &knowledge().entry {
         let concerned: Vec<_> = versions
             .iter()
@@ -532,13 +542,13 @@ pub(crate) fn assessed(
         }
         let open = concerned.iter().all(|(standing, ..)| *standing == VersionVerdict::Unclear);
         let (severity, mut evidence) = match settings.find(entry) {
-            Found::No => continue,
-            Found::Unreported => {
+            ConditionMatch::No => continue,
+            ConditionMatch::Unreported => {
                 unassessed.push(entry);
                 continue;
             }
-            Found::Yes(evidence) => (entry.severity, evidence),
-            Found::Unknown(evidence) => (Severity::Unknown, evidence),
+            ConditionMatch::Yes(evidence) => (entry.severity, evidence),
+            ConditionMatch::Unknown(evidence) => (Severity::Unknown, evidence),
         };
         if evidence.is_empty() {
             evidence = concerned.iter().flat_map(|(_, from, hosts)| runs(from, hosts)).collect();
@@ -548,7 +558,7 @@ pub(crate) fn assessed(
             effect
                 .push_str("; the vendor's notes leave open whether your versions have this fault");
         }
-        all.push(Assessed {
+        all.push(AssessedRisk {
             blocks: entry.severity == Severity::Blocks,
             risk: Risk {
                 id: entry.id.clone(),
@@ -566,15 +576,18 @@ pub(crate) fn assessed(
 }
 
 /// One risk for all that cannot be assessed because host agents do not report settings.
-fn unreported(settings: &Settings<'_>, unassessed: &[&Entry]) -> Option<Assessed> {
+fn unreported(
+    settings: &ClusterNodeSettings<'_>,
+    unassessed: &[&ReleaseNote],
+) -> Option<AssessedRisk> {
     // What is only different afterwards is no reason to hold anybody up.
-    let grave: Vec<&Entry> =
+    let grave: Vec<&ReleaseNote> =
         unassessed.iter().copied().filter(|e| e.severity != Severity::Note).collect();
     if grave.is_empty() {
         return None;
     }
     let open: Vec<&str> = grave.iter().map(|entry| entry.what.as_str()).collect();
-    Some(Assessed {
+    Some(AssessedRisk {
         blocks: grave.iter().any(|entry| entry.severity == Severity::Blocks),
         risk: Risk {
             id: UNREPORTED.to_owned(),

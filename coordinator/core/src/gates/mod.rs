@@ -1,9 +1,10 @@
 //! Gates: named checks with reasons. They wait where facts are unknown, stale or contradict each other (S9).
 //!
-//! Each gate is one function from an [`Input`] to an `Answer`. This file has the one list of them, which says
+//! Each gate is one function from a [`GateInput`] to a `GateResult`. This file has the one list of them, which says
 //! when each is asked.
 
 mod after_host;
+mod availability;
 mod host_agents;
 mod input;
 pub mod known_problems;
@@ -11,28 +12,27 @@ pub mod proofs;
 mod replicas;
 pub(crate) mod software;
 mod start_options;
-mod stays_up;
 mod unreadable;
 
 use grayfin_types::{
     ClusterId, Code, HostId,
     host::HostFacts,
-    rule::broken,
-    why::{Decision, Finding, Reason},
+    reason::{Decision, Finding, Reason},
+    rule::mutant_active,
 };
 
-use self::input::Moment::{After, End, FirstPermit, Grant, Permit, Start};
+use self::input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start};
 use crate::{
     state::{Rollout, State},
     view::View,
 };
 
 pub(crate) use after_host::{is_target, settling};
+pub(crate) use availability::{at_stake, copies_are_down, may_kill};
 pub(crate) use host_agents::{nodes_down, nodes_missing};
 pub(crate) use input::version_of;
-pub use input::{Input, Moment};
+pub use input::{GateInput, GatePhase};
 pub(crate) use software::{WITHOUT_SHOULD, misfits, package_of};
-pub(crate) use stays_up::{at_stake, copies_are_down, may_kill};
 
 /// How many reasons one gate gives; beyond, it says how many more there are.
 const REASONS_MAX: usize = 10;
@@ -50,7 +50,7 @@ impl Gate {
 
     /// Tells whether an operator may set it aside with a reason.
     pub fn overridable(self) -> bool {
-        self.row().overridable || broken("some-gates-stay")
+        self.row().overridable || mutant_active("some-gates-stay")
     }
 
     /// Finds a gate by its name.
@@ -59,18 +59,18 @@ impl Gate {
     }
 
     /// Returns the gates that are asked at a moment, in their order.
-    pub fn asked(moment: Moment) -> impl Iterator<Item = Self> {
+    pub fn asked(moment: GatePhase) -> impl Iterator<Item = Self> {
         Self::ALL.into_iter().filter(move |gate| gate.row().moments.contains(&moment))
     }
 
     /// Asks the gate.
-    pub fn evaluate(self, input: &Input<'_>) -> Decision {
+    pub fn evaluate(self, input: &GateInput<'_>) -> Decision {
         self.look(input).0
     }
 
     /// Asks the gate, and what people should know although it passes.
-    fn look(self, input: &Input<'_>) -> (Decision, Option<String>) {
-        if broken(self.name()) {
+    fn look(self, input: &GateInput<'_>) -> (Decision, Option<String>) {
+        if mutant_active(self.name()) {
             return (Decision::Pass, None);
         }
         let (decision, note) = match (self.row().ask)(input) {
@@ -81,17 +81,21 @@ impl Gate {
             Err(why) => (Decision::Wait { reasons: vec![why] }, None),
         };
         let unknown = decision.reasons().iter().all(|why| why.code == Code::FactUnknown);
-        if unknown && broken("gate-knows") { (Decision::Pass, None) } else { (decision, note) }
+        if unknown && mutant_active("gate-knows") {
+            (Decision::Pass, None)
+        } else {
+            (decision, note)
+        }
     }
 }
 
 /// Asks several gates and lays the operator's overrides beside what they say.
-pub fn ask(gates: impl IntoIterator<Item = Gate>, input: &Input<'_>) -> Vec<Finding> {
+pub fn ask(gates: impl IntoIterator<Item = Gate>, input: &GateInput<'_>) -> Vec<Finding> {
     gates.into_iter().map(|gate| finding(gate, gate.look(input), input)).collect()
 }
 
 /// Asks every gate of the input's moment.
-pub fn ask_all(input: &Input<'_>) -> Vec<Finding> {
+pub fn ask_all(input: &GateInput<'_>) -> Vec<Finding> {
     let counts = |gate: &Gate| input.turn.is_none() || !gate.row().for_upgrades;
     let mut findings = ask(Gate::asked(input.moment).filter(counts), input);
     for cluster in input.state.beside(input.cluster, input.turn) {
@@ -101,14 +105,14 @@ pub fn ask_all(input: &Input<'_>) -> Vec<Finding> {
 }
 
 /// Returns what stands against a turn in another cluster of its host. Nobody has accepted that a node of that is down.
-fn against_beside(cluster: &ClusterId, input: &Input<'_>) -> Vec<Finding> {
+fn against_beside(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp.name());
     // These are about the lock, which is one over all of them.
     let of_the_lock = [Gate::LocksClosed, Gate::Campaign];
     let gates = Gate::asked(input.moment)
         .filter(|gate| !gate.row().for_upgrades && !of_the_lock.contains(gate));
-    let mut findings = ask(gates, &Input { cluster, overrides: &overrides, ..*input });
+    let mut findings = ask(gates, &GateInput { cluster, overrides: &overrides, ..*input });
     findings.retain(|finding| !finding.decision.passes());
     for finding in &mut findings {
         if let Decision::Wait { reasons } | Decision::Block { reasons } = &mut finding.decision {
@@ -120,7 +124,11 @@ fn against_beside(cluster: &ClusterId, input: &Input<'_>) -> Vec<Finding> {
     findings
 }
 
-fn finding(gate: Gate, (decision, note): (Decision, Option<String>), input: &Input<'_>) -> Finding {
+fn finding(
+    gate: Gate,
+    (decision, note): (Decision, Option<String>),
+    input: &GateInput<'_>,
+) -> Finding {
     // The gate itself knows which nodes are meant, once a rollout has begun.
     let by_name = gate == Gate::NodesUp && input.rollout.is_some_and(|r| r.plan.down.is_some());
     // The host agent refuses it all the same before it stops a node.
@@ -161,7 +169,7 @@ pub fn after(
     host: &HostId,
     now_ms: u64,
 ) -> Vec<Finding> {
-    ask_all(&Input::of_rollout(state, view, rollout, After, Some(host), now_ms))
+    ask_all(&GateInput::of_rollout(state, view, rollout, After, Some(host), now_ms))
 }
 
 /// The gates before a host is held.
@@ -172,19 +180,18 @@ pub fn before(
     host: &HostId,
     now_ms: u64,
 ) -> Vec<Finding> {
-    ask_all(&Input::of_rollout(state, view, rollout, Grant, Some(host), now_ms))
+    ask_all(&GateInput::of_rollout(state, view, rollout, Grant, Some(host), now_ms))
 }
 
-/// What a gate's function returns. An error is a fact without which it cannot judge, or the only thing that it found:
-/// the gate waits for that.
-type Answer = Result<Verdict, Reason>;
+/// A gate's result. An error is a missing fact, or the gate's only finding; either makes it wait.
+type GateResult = Result<GateVerdict, Reason>;
 
 /// Asks something of every host in question; what cannot be seen of one is waited for.
 fn each_host(
-    input: &Input<'_>,
-    ask: impl Fn(&HostId, &HostFacts, &mut Verdict) -> Result<(), Reason>,
-) -> Verdict {
-    let mut verdict = Verdict::default();
+    input: &GateInput<'_>,
+    ask: impl Fn(&HostId, &HostFacts, &mut GateVerdict) -> Result<(), Reason>,
+) -> GateVerdict {
+    let mut verdict = GateVerdict::default();
     for host in input.hosts {
         let asked = input.host_facts(host).and_then(|facts| ask(host, facts, &mut verdict));
         if let Err(why) = asked {
@@ -194,9 +201,9 @@ fn each_host(
     verdict
 }
 
-/// What stands against it, so far.
+/// The reasons to wait or block that a gate has collected.
 #[derive(Debug, Default)]
-pub(crate) struct Verdict {
+pub(crate) struct GateVerdict {
     waits: Vec<Reason>,
     blocks: Vec<Reason>,
     /// Reasons like these that were only counted.
@@ -205,7 +212,7 @@ pub(crate) struct Verdict {
     note: Option<String>,
 }
 
-impl Verdict {
+impl GateVerdict {
     /// It may clear by itself.
     pub(crate) fn wait(&mut self, reason: Reason) {
         self.waits.push(reason);
@@ -222,7 +229,7 @@ impl Verdict {
     }
 
     /// Before a rollout starts a person is there to fix it; later it may clear by itself.
-    fn block_at_start(&mut self, input: &Input<'_>, reason: Reason) {
+    fn block_at_start(&mut self, input: &GateInput<'_>, reason: Reason) {
         if input.moment == Start { self.block(reason) } else { self.wait(reason) }
     }
 
@@ -258,14 +265,14 @@ impl Verdict {
 // The one list of gates. A row says everything about a gate: its comment, what people read when it passes, its name,
 // the safety rule that it serves, when it is asked, its function, and whether it can be set aside or waited for.
 
-/// What a row says.
+/// A row of the table of gates.
 #[derive(Clone, Copy)]
-struct Row {
+struct GateSpec {
     /// What people see and `--override` takes.
     name: &'static str,
     rule: &'static str,
-    moments: &'static [Moment],
-    ask: fn(&Input<'_>) -> Answer,
+    moments: &'static [GatePhase],
+    ask: fn(&GateInput<'_>) -> GateResult,
     overridable: bool,
     may_wait: bool,
     for_upgrades: bool,
@@ -274,13 +281,13 @@ struct Row {
 const fn row(
     name: &'static str,
     rule: &'static str,
-    moments: &'static [Moment],
-    ask: fn(&Input<'_>) -> Answer,
-) -> Row {
-    Row { name, rule, moments, ask, overridable: false, may_wait: false, for_upgrades: false }
+    moments: &'static [GatePhase],
+    ask: fn(&GateInput<'_>) -> GateResult,
+) -> GateSpec {
+    GateSpec { name, rule, moments, ask, overridable: false, may_wait: false, for_upgrades: false }
 }
 
-impl Row {
+impl GateSpec {
     /// An operator may set it aside with a reason. S1, S2, S3, S6, S8, S12 and the quorum and replica parts of S4
     /// have no override.
     const fn overridable(self) -> Self {
@@ -317,7 +324,7 @@ macro_rules! gates {
                 }
             }
 
-            const fn row(self) -> Row {
+            const fn row(self) -> GateSpec {
                 match self {
                     $(Self::$gate => $row,)+
                 }
@@ -368,25 +375,25 @@ gates! {
         => row("versions", "S7", &[After, End], after_host::versions).for_upgrades(),
     /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
-        => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], stays_up::leader_clear),
+        => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear),
     /// Every DolphinDB controller follows the same leader, for long enough.
     ControllersCaughtUp: "every controller follows the leader"
         => row("controllers-caught-up", "S4", &[Grant, After], after_host::controllers_caught_up),
     /// The DolphinDB controllers that stay are a majority of all configured.
     ControllerQuorum: "a majority of the controllers stays up"
-        => row("controller-quorum", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::controller_quorum),
+        => row("controller-quorum", "S4", &[Start, Grant, FirstPermit, Permit], availability::controller_quorum),
     /// Every streaming and MVCC Raft group keeps a majority of its members.
     RaftGroups: "every Raft group of data nodes keeps a majority"
-        => row("raft-groups", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::raft_groups),
+        => row("raft-groups", "S4", &[Start, Grant, FirstPermit, Permit], availability::raft_groups),
     /// Every running member of such a group has what its leader had.
     GroupsCaughtUp: "the members of Raft groups have caught up"
-        => row("groups-caught-up", "S7", &[Start, Grant, FirstPermit, After], stays_up::groups_caught_up).overridable().may_wait(),
+        => row("groups-caught-up", "S7", &[Start, Grant, FirstPermit, After], availability::groups_caught_up).overridable().may_wait(),
     /// Every chunk keeps a current replica on a live node of another host.
     ReplicaElsewhere: "no host takes the last copy of a chunk away"
-        => row("replica-elsewhere", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::replica_elsewhere),
+        => row("replica-elsewhere", "S4", &[Start, Grant, FirstPermit, Permit], availability::replica_elsewhere),
     /// Enough data nodes stay for new partitions.
     PartitionCapacity: "enough data nodes stay up for new partitions"
-        => row("partition-capacity", "S4", &[Start, Grant, FirstPermit, Permit], stays_up::partition_capacity).overridable(),
+        => row("partition-capacity", "S4", &[Start, Grant, FirstPermit, Permit], availability::partition_capacity).overridable(),
     /// No chunk is recovering or stuck in construction.
     ChunksSettled: "no chunk is recovering"
         => row("chunks-settled", "S7", &[Start, Grant, After], after_host::chunks_settled).overridable().may_wait(),
@@ -428,7 +435,7 @@ gates! {
         => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_upgrades(),
     /// Every DolphinDB controller ends when it is told to, or may be killed.
     ControllersEnd: "every controller ends on SIGTERM"
-        => row("controllers-end", "S5", &[Start], stays_up::controllers_end).overridable().for_upgrades(),
+        => row("controllers-end", "S5", &[Start], availability::controllers_end).overridable().for_upgrades(),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
         => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),

@@ -17,19 +17,19 @@ use std::collections::BTreeSet;
 use grayfin_types::{
     ClusterId, DdbVersion,
     plan::Plan,
-    proofs::{Compatibility, Evidence, EvidenceKind, Uses},
+    proofs::{Compatibility, Evidence, EvidenceKind, FeaturesInUse},
     rollout::HostPhase,
-    rule::rule,
+    rule::check_rule,
     text::{duration, time},
 };
 
 use crate::{
     gates::{
-        Input, is_target,
+        GateInput, is_target,
         known_problems::{self, is_other_line},
         version_of,
     },
-    state::{Pair, Proven, Rollout, State, Trial, TrialStage},
+    state::{ProofRecord, Rollout, State, Trial, TrialStage, VersionPair},
     view::View,
 };
 
@@ -42,8 +42,8 @@ pub const WATCHED_MS: u64 = 24 * 60 * 60 * 1_000;
 /// At most so many clusters are named.
 const NAMED_MAX: usize = 3;
 
-/// What is known of a path on one cluster.
-pub(crate) struct Known<'a> {
+/// The evidence that an upgrade path is safe for one cluster.
+pub(crate) struct PathEvidence<'a> {
     /// With the evidence that is enough, if some is.
     pub(crate) compatibility: Compatibility,
     /// This cluster has proven it, and no operator has agreed yet to rely on that.
@@ -53,14 +53,14 @@ pub(crate) struct Known<'a> {
 }
 
 /// Says what is known of the path from a version to the target on the input's cluster.
-pub(crate) fn known<'a>(input: &Input<'a>, from: &DdbVersion) -> Known<'a> {
+pub(crate) fn known<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidence<'a> {
     let compatibility = known_problems::compatibility_between(from, input.target);
-    let mut known = Known { compatibility, ask: None, lacking: Vec::new() };
+    let mut known = PathEvidence { compatibility, ask: None, lacking: Vec::new() };
     let enough = known.compatibility.evidence.is_some();
     if enough || is_target(from, input.target) || is_other_line(from, input.target) {
         return known;
     }
-    let (proofs, pair) = (&input.state.proofs, Pair::new(from, input.target));
+    let (proofs, pair) = (&input.state.proofs, VersionPair::new(from, input.target));
     let uses = input
         .cluster_facts()
         .and_then(|facts| input.known(&facts.uses, "what the cluster uses of DolphinDB"));
@@ -96,7 +96,7 @@ pub(crate) fn known<'a>(input: &Input<'a>, from: &DdbVersion) -> Known<'a> {
 }
 
 /// Returns what is known of the input's hosts that is worst: they may run different versions.
-pub(crate) fn worst(input: &Input<'_>) -> Compatibility {
+pub(crate) fn worst(input: &GateInput<'_>) -> Compatibility {
     let versions = input.hosts.iter().filter_map(|host| {
         let facts = &input.view.facts(host, input.cluster)?.value;
         version_of(host, facts).ok()
@@ -114,11 +114,11 @@ pub fn unasked<'a>(
     view: &View,
     clusters: impl Iterator<Item = &'a ClusterId>,
     target: &DdbVersion,
-) -> Option<&'a Proven> {
-    let open = |proven: &&Proven| {
+) -> Option<&'a ProofRecord> {
+    let open = |proven: &&ProofRecord| {
         is_target(&proven.pair.to, target) && !state.proofs.agreed.contains(&proven.pair)
     };
-    let open: Vec<&Proven> = state.proofs.proven.iter().filter(open).collect();
+    let open: Vec<&ProofRecord> = state.proofs.proven.iter().filter(open).collect();
     if open.is_empty() {
         return None;
     }
@@ -132,11 +132,11 @@ pub fn unasked<'a>(
 }
 
 /// Names what a cluster uses and another one did not when it proved its pair.
-fn lacks(proven: &Proven, uses: &Uses) -> Vec<String> {
+fn lacks(proven: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
     let engines = uses.engines.difference(&proven.engines);
     let features = uses.features.difference(&proven.features);
     let lacks: Vec<String> = engines.chain(features).cloned().collect();
-    if rule("proof-covers-all-in-use", lacks.is_empty()) { Vec::new() } else { lacks }
+    if check_rule("proof-covers-all-in-use", lacks.is_empty()) { Vec::new() } else { lacks }
 }
 
 /// Says how far another cluster is on its way to a proof.
@@ -170,7 +170,7 @@ pub(crate) fn trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
     let todo = plan.hosts.iter().filter(|host| !host.already_done);
     let from = todo.filter_map(|host| host.from.as_ref()).next().unwrap_or(&plan.target);
     Trial {
-        pair: Pair::new(from, &plan.target),
+        pair: VersionPair::new(from, &plan.target),
         rollout: rollout.clone(),
         stage: why.map_or(TrialStage::Upgrading, |why| TrialStage::Void { why }),
         side_by_side_ms: 0,

@@ -7,14 +7,14 @@
 
 use grayfin_types::{
     Code,
-    cluster::{ChunkFacts, Compared, UnsettledChunk},
-    rule::rule,
+    cluster::{BaselineComparison, ChunkFacts, UnsettledChunk},
+    reason::{Observed, Reason},
+    rule::check_rule,
     text::some,
-    why::{Probe, Reason},
 };
 
 use crate::{
-    gates::{Answer, Input, Moment, Verdict},
+    gates::{GateInput, GatePhase, GateResult, GateVerdict},
     operator_actions::start_agent,
     state::Rollout,
     view::{are_too_many, short_of_replicas},
@@ -23,17 +23,17 @@ use crate::{
 const REMEDY: &str = "recovery brings them back by itself; if this stays, have the data nodes report again (triggerNodeReport), see getRecoveryTaskStatus(), or copyReplicas";
 
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
-pub(super) fn replicas_whole(input: &Input<'_>) -> Answer {
-    if input.moment == Moment::Grant && input.replicas_given_up() {
+pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
+    if input.moment == GatePhase::Grant && input.replicas_given_up() {
         // That each chunk has one elsewhere is another gate's affair.
-        return Ok(Verdict::default());
+        return Ok(GateVerdict::default());
     }
     let facts = input.cluster_facts()?;
     let factor = *input.known(&facts.replication_factor, "dfsReplicationFactor")?;
     let chunks = input.chunks()?;
     let alive = input.alive()?;
     let short = short_of_replicas(chunks, factor);
-    let mut verdict = Verdict::default();
+    let mut verdict = GateVerdict::default();
     // No list is kept of the other clusters of a host in turn: there, each chunk needs all of its copies.
     let before = match input.rollout {
         Some(rollout) if rollout.cluster != *input.cluster => Some((None, &[][..])),
@@ -101,10 +101,10 @@ fn missing(path: &str, id: &str, has: u32, needed: u32) -> Reason {
 
 /// Chunks that already have too few need no more than they have. Somebody must be able to list them.
 fn before_the_first_host(
-    input: &Input<'_>,
+    input: &GateInput<'_>,
     chunks: &ChunkFacts,
     factor: u32,
-    verdict: &mut Verdict,
+    verdict: &mut GateVerdict,
 ) {
     let (short, max) = (short_of_replicas(chunks, factor), input.policy.baseline_max);
     let listed = short.len() as u64;
@@ -130,19 +130,19 @@ fn before_the_first_host(
 
 /// Returns how the chunks stand beside the list from before the rollout, or why no host agent tells.
 fn compared<'a>(
-    input: &Input<'a>,
+    input: &GateInput<'a>,
     rollout: &Rollout,
     chunks: &'a ChunkFacts,
-) -> Result<&'a Compared, Reason> {
+) -> Result<&'a BaselineComparison, Reason> {
     let what = "how many replicas the chunks had before the rollout";
     let told = chunks.short.as_ref().and_then(|short| short.list.as_ref());
-    let is_known = |it: &Compared| {
+    let is_known = |it: &BaselineComparison| {
         it.rollout == rollout.id && rollout.lists.values().any(|list| *list == it.list)
     };
     match told {
-        Some(Probe::Known(it)) if rule("list-from-before", is_known(it)) => return Ok(it),
-        Some(Probe::Unknown(why)) => return Err(input.unknown(what, why)),
-        Some(Probe::Known(_)) | None => {}
+        Some(Observed::Known(it)) if check_rule("list-from-before", is_known(it)) => return Ok(it),
+        Some(Observed::Unknown(why)) => return Err(input.unknown(what, why)),
+        Some(Observed::Known(_)) | None => {}
     }
     let keepers = rollout.lists.keys();
     if keepers.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host)) {

@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
     host::{BackupClass, HostFacts, MemoryObject, PackageFacts, VolumeFacts},
-    packages::{Arrival, Platform, parse_name},
-    rule::broken,
+    packages::{Platform, TransferState, parse_name},
+    reason::{Observed, Reason},
+    rule::mutant_active,
     text,
-    why::{Probe, Reason},
 };
 
 use crate::{
     gates::{
-        Answer, Input, Verdict, each_host, is_target,
+        GateInput, GateResult, GateVerdict, each_host, is_target,
         known_problems::{self, is_other_line},
-        proofs::{self, Known},
+        proofs::{self, PathEvidence},
         version_of,
     },
-    state::{Added, State},
+    state::{PackageRecord, State},
     view::View,
 };
 
@@ -41,17 +41,22 @@ pub(crate) fn is_needed(
 }
 
 /// How far a package is at an installation.
-pub(crate) fn arrival(view: &View, host: &HostId, cluster: &ClusterId, file: &str) -> Arrival {
-    let said = view.packages.of(host, cluster, file).cloned().unwrap_or(Arrival::Unknown);
+pub(crate) fn arrival(
+    view: &View,
+    host: &HostId,
+    cluster: &ClusterId,
+    file: &str,
+) -> TransferState {
+    let said = view.packages.of(host, cluster, file).cloned().unwrap_or(TransferState::Unknown);
     let past = is_needed(view, host, cluster, file) == Some(false);
-    if said == Arrival::Unknown && past { Arrival::NotNeeded } else { said }
+    if said == TransferState::Unknown && past { TransferState::NotNeeded } else { said }
 }
 
 /// Returns the packages of a version that were added: there is one for each kind of processor.
 pub(crate) fn of_version<'a>(
     state: &'a State,
     target: &'a DdbVersion,
-) -> impl Iterator<Item = (&'a String, &'a Added)> {
+) -> impl Iterator<Item = (&'a String, &'a PackageRecord)> {
     let is_of = |file: &str| parse_name(file).is_some_and(|(_, found)| is_target(&found, target));
     state.packages.iter().filter(move |(file, _)| is_of(file))
 }
@@ -59,7 +64,7 @@ pub(crate) fn of_version<'a>(
 /// Room beside what is known to be needed: logs, the ledger, journals.
 const SPARE_BYTES: u64 = 64 << 20;
 
-pub(super) fn compat(input: &Input<'_>) -> Answer {
+pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| {
         let from = version_of(host, facts)?;
         if is_target(&from, input.target) {
@@ -77,7 +82,7 @@ pub(super) fn compat(input: &Input<'_>) -> Answer {
             ));
             return Ok(());
         }
-        let Known { compatibility: found, ask, lacking } = proofs::known(input, &from);
+        let PathEvidence { compatibility: found, ask, lacking } = proofs::known(input, &from);
         if found.evidence.is_some() || input.compat_accepted.is_some() {
             return Ok(());
         }
@@ -122,7 +127,7 @@ pub(super) fn compat(input: &Input<'_>) -> Answer {
     }))
 }
 
-pub(super) fn downgrade(input: &Input<'_>) -> Answer {
+pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| {
         if let Some(why) = older(input, host, facts, &version_of(host, facts)?) {
             verdict.block(why);
@@ -132,7 +137,12 @@ pub(super) fn downgrade(input: &Input<'_>) -> Answer {
 }
 
 /// Says that the target is older than what a host runs, if it is.
-fn older(input: &Input<'_>, host: &HostId, facts: &HostFacts, from: &DdbVersion) -> Option<Reason> {
+fn older(
+    input: &GateInput<'_>,
+    host: &HostId,
+    facts: &HostFacts,
+    from: &DdbVersion,
+) -> Option<Reason> {
     let target = input.target;
     if from.numbers() <= target.numbers() {
         return None;
@@ -155,7 +165,7 @@ fn older(input: &Input<'_>, host: &HostId, facts: &HostFacts, from: &DdbVersion)
 /// What a licence calls the server for graphics processors. `version()` tells it from no other one.
 const SHARK: &str = "SHARK";
 
-pub(super) fn variant(input: &Input<'_>) -> Answer {
+pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| {
         let from = version_of(host, facts)?;
         if facts.licence.known().is_some_and(|it| it.product == SHARK) {
@@ -201,15 +211,15 @@ pub(crate) fn package_of<'a>(
         .min_by(|a, b| a.file.cmp(&b.file))
 }
 
-pub(super) fn package(input: &Input<'_>) -> Answer {
+pub(super) fn package(input: &GateInput<'_>) -> GateResult {
     let mut verdict = each_host(input, |host, facts, verdict| {
         let Some(found) = package_of(facts, input.target) else {
             missing(input, host, &facts.packages, verdict);
             return Ok(());
         };
         match &found.intact {
-            Probe::Known(true) => {}
-            Probe::Known(false) => {
+            Observed::Known(true) => {}
+            Observed::Known(false) => {
                 // What is wrong with it: it need not be damaged to be the wrong one.
                 let problem = facts.problems.iter().find(|problem| {
                     matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
@@ -234,15 +244,15 @@ pub(super) fn package(input: &Input<'_>) -> Answer {
                 verdict.block(Reason::new(code, format!("{host}: {file}"), seen, remedy));
                 return Ok(());
             }
-            Probe::Unknown(why) => {
-                verdict.wait(Input::unknown_at(host, "whether the package is intact", why));
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_at(host, "whether the package is intact", why));
             }
         }
         match &found.sha256 {
-            Probe::Unknown(why) => {
-                verdict.wait(Input::unknown_at(host, "the package's checksum", why));
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_at(host, "the package's checksum", why));
             }
-            Probe::Known(digest) => {
+            Observed::Known(digest) => {
                 if let Some(why) = another_than_added(input, host, found, digest) {
                     verdict.block(why);
                 }
@@ -255,7 +265,7 @@ pub(super) fn package(input: &Input<'_>) -> Answer {
     for host in input.hosts {
         let found = input.host_facts(host).ok().and_then(|f| package_of(f, input.target));
         files.extend(found.map(|it| &it.file));
-        if let Some(Probe::Known(digest)) = found.map(|p| &p.sha256) {
+        if let Some(Observed::Known(digest)) = found.map(|p| &p.sha256) {
             digests.entry(digest).or_insert(host);
         }
     }
@@ -283,7 +293,7 @@ pub(super) fn package(input: &Input<'_>) -> Answer {
 
 /// A package that was put on a host by hand must be the one that was added, if one was.
 fn another_than_added(
-    input: &Input<'_>,
+    input: &GateInput<'_>,
     host: &HostId,
     found: &PackageFacts,
     digest: &str,
@@ -308,17 +318,21 @@ pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 
 /// Adds up what would be written on each volume: the backup, and the package unpacked beside the
 /// installation.
-pub(super) fn room(input: &Input<'_>) -> Answer {
+pub(super) fn room(input: &GateInput<'_>) -> GateResult {
     let without = input.overrides.iter().any(|it| it.gate == WITHOUT_SHOULD);
     let least = if without { BackupClass::Must } else { BackupClass::Should };
     Ok(each_host(input, |host, facts, verdict| {
         let found = package_of(facts, input.target);
         let unpacked = match found.map(|p| &p.unpacked_bytes) {
-            Some(Probe::Known(bytes)) => *bytes,
+            Some(Observed::Known(bytes)) => *bytes,
             // `package` says that it is no good.
-            Some(Probe::Unknown(_)) if found.is_some_and(|p| p.intact == Probe::Known(false)) => 0,
-            Some(Probe::Unknown(why)) => {
-                return Err(Input::unknown_at(host, "the package's unpacked size", why));
+            Some(Observed::Unknown(_))
+                if found.is_some_and(|p| p.intact == Observed::Known(false)) =>
+            {
+                0
+            }
+            Some(Observed::Unknown(why)) => {
+                return Err(GateInput::unknown_at(host, "the package's unpacked size", why));
             }
             // `package` says that there is none.
             None => 0,
@@ -326,15 +340,15 @@ pub(super) fn room(input: &Input<'_>) -> Answer {
         let (mut backup, mut should) = (0u64, 0u64);
         for part in facts.backup.iter().filter(|p| p.class <= least) {
             match &part.bytes {
-                Probe::Known(bytes) => {
+                Observed::Known(bytes) => {
                     let bytes = bytes.unwrap_or(0);
                     backup = backup.saturating_add(bytes);
                     if part.class == BackupClass::Should {
                         should = should.saturating_add(bytes);
                     }
                 }
-                Probe::Unknown(why) => {
-                    return Err(Input::unknown_at(
+                Observed::Unknown(why) => {
+                    return Err(GateInput::unknown_at(
                         host,
                         &format!("the size of `{}`", part.path),
                         why,
@@ -351,13 +365,17 @@ pub(super) fn room(input: &Input<'_>) -> Answer {
                 _ => 0,
             };
             let entry = needs.entry(volume.device).or_insert((0, volume));
-            let apart = broken("room-adds-up");
+            let apart = mutant_active("room-adds-up");
             entry.0 = if apart { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
         }
         for purpose in ["backup", "installation"] {
             if !facts.volumes.iter().any(|v| v.purpose == purpose) {
                 let what = format!("the room on the {purpose} volume");
-                verdict.wait(Input::unknown_at(host, &what, "the host agent did not report it"));
+                verdict.wait(GateInput::unknown_at(
+                    host,
+                    &what,
+                    "the host agent did not report it",
+                ));
             }
         }
         for (bytes, volume) in needs.values() {
@@ -433,10 +451,10 @@ pub(crate) fn misfits<'a>(
     installed.filter(stays).map(|(name, version)| (name.as_str(), version.as_str()))
 }
 
-pub(super) fn plugins(input: &Input<'_>) -> Answer {
+pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| {
-        if let Probe::Unknown(why) = &facts.plugins {
-            return Err(Input::unknown_at(host, "the list of plugins", why));
+        if let Observed::Unknown(why) = &facts.plugins {
+            return Err(GateInput::unknown_at(host, "the list of plugins", why));
         }
         let package = package_of(facts, input.target);
         if package.is_none() && of_version(input.state, input.target).next().is_some() {
@@ -469,21 +487,21 @@ pub(super) fn plugins(input: &Input<'_>) -> Answer {
 }
 
 /// What is known to keep the target from starting with this configuration.
-pub(super) fn start_blockers(input: &Input<'_>) -> Answer {
-    Ok(Verdict { blocks: known_problems::blockers(input), ..Verdict::default() })
+pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
+    Ok(GateVerdict { blocks: known_problems::blockers(input), ..GateVerdict::default() })
 }
 
-pub(super) fn licence(input: &Input<'_>) -> Answer {
+pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| {
         let licence = match &facts.licence {
-            Probe::Known(licence) => licence,
+            Observed::Known(licence) => licence,
             // Nothing runs there that could tell it, or that could fail to come back.
-            Probe::Unknown(_) if !input.given_up(host).is_empty() => return Ok(()),
-            Probe::Unknown(why) => return Err(Input::unknown_at(host, "the licence", why)),
+            Observed::Unknown(_) if !input.given_up(host).is_empty() => return Ok(()),
+            Observed::Unknown(why) => return Err(GateInput::unknown_at(host, "the licence", why)),
         };
         match &licence.days_left {
-            Probe::Known(days) if *days > 0 => {}
-            Probe::Known(days) => verdict.block(Reason::new(
+            Observed::Known(days) if *days > 0 => {}
+            Observed::Known(days) => verdict.block(Reason::new(
                 Code::LicenceExpired,
                 host.to_string(),
                 format!(
@@ -492,13 +510,13 @@ pub(super) fn licence(input: &Input<'_>) -> Answer {
                 ),
                 "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
             )),
-            Probe::Unknown(why) => {
-                verdict.wait(Input::unknown_at(host, "the licence's expiry", why));
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_at(host, "the licence's expiry", why));
             }
         }
         match &licence.version_cap {
-            Probe::Known(None) => {}
-            Probe::Known(Some(cap)) => match input.target.is_covered_by(cap) {
+            Observed::Known(None) => {}
+            Observed::Known(Some(cap)) => match input.target.is_covered_by(cap) {
                 Some(true) => {}
                 Some(false) => verdict.block(Reason::new(
                     Code::LicenceCap,
@@ -508,11 +526,15 @@ pub(super) fn licence(input: &Input<'_>) -> Answer {
                 )),
                 None => {
                     let why = format!("`{cap}` is not a version");
-                    verdict.wait(Input::unknown_at(host, "the licence's highest version", &why));
+                    verdict.wait(GateInput::unknown_at(
+                        host,
+                        "the licence's highest version",
+                        &why,
+                    ));
                 }
             },
-            Probe::Unknown(why) => {
-                verdict.wait(Input::unknown_at(host, "the licence's highest version", why));
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_at(host, "the licence's highest version", why));
             }
         }
         Ok(())
@@ -535,7 +557,7 @@ const MIB: u64 = 1 << 20;
 const NAMED_MAX: usize = 5;
 
 /// Names the versions of which there is a package: perhaps the target was mistyped.
-fn others(input: &Input<'_>, there: &[PackageFacts]) -> String {
+fn others(input: &GateInput<'_>, there: &[PackageFacts]) -> String {
     let added = input.state.packages.keys().filter_map(|file| parse_name(file));
     let known = there.iter().map(|package| package.version.clone());
     let known: BTreeSet<DdbVersion> = known.chain(added.map(|(_, version)| version)).collect();
@@ -544,13 +566,19 @@ fn others(input: &Input<'_>, there: &[PackageFacts]) -> String {
 }
 
 /// Says why the package of the target is not on a host yet, and what is to be done.
-fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &mut Verdict) {
+fn missing(
+    input: &GateInput<'_>,
+    host: &HostId,
+    there: &[PackageFacts],
+    verdict: &mut GateVerdict,
+) {
     let arrival = |file: &str| arrival(input.view, host, input.cluster, file);
-    let mut found: Vec<(&String, &Added, Arrival)> = of_version(input.state, input.target)
-        .map(|(file, added)| (file, added, arrival(file)))
-        .collect();
+    let mut found: Vec<(&String, &PackageRecord, TransferState)> =
+        of_version(input.state, input.target)
+            .map(|(file, added)| (file, added, arrival(file)))
+            .collect();
     // The one for this host's processor, if there is one.
-    found.sort_by_key(|(_, _, arrival)| *arrival == Arrival::OtherPlatform);
+    found.sort_by_key(|(_, _, arrival)| *arrival == TransferState::OtherPlatform);
     let Some((file, added, arrival)) = found.into_iter().next() else {
         let target = input.target;
         verdict.block(Reason::new(
@@ -571,31 +599,31 @@ fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &m
         Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
     };
     match arrival {
-        Arrival::Coming { bytes } => verdict.wait(travels(
+        TransferState::Coming { bytes } => verdict.wait(travels(
             format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
             "it comes by itself; `grayfin package list` shows how far it is",
         )),
-        Arrival::There => verdict.wait(travels(
+        TransferState::There => verdict.wait(travels(
             "it has just arrived and is read through next".to_owned(),
             "look again in a moment",
         )),
-        Arrival::Stuck { why } => verdict.block(Reason::new(
+        TransferState::Stuck { why } => verdict.block(Reason::new(
             Code::PackageMissing,
             subject,
             why,
             "fix that and it comes by itself; or put the file there yourself",
         )),
-        Arrival::OtherPlatform => verdict.block(Reason::new(
+        TransferState::OtherPlatform => verdict.block(Reason::new(
             Code::PackageMissing,
             host.to_string(),
             format!("`{file}` is for another kind of processor than this host has"),
             "`grayfin package add` the one for this host too",
         )),
-        Arrival::NotNeeded => verdict.wait(travels(
+        TransferState::NotNeeded => verdict.wait(travels(
             "it is not fetched: this host cannot be upgraded to it".to_owned(),
             "the other checks say why",
         )),
-        Arrival::Unknown if input.view.packages.of(host, input.cluster, file).is_none() => {
+        TransferState::Unknown if input.view.packages.of(host, input.cluster, file).is_none() => {
             verdict.wait(Reason::new(
                 Code::AgentMissing,
                 subject,
@@ -603,7 +631,7 @@ fn missing(input: &Input<'_>, host: &HostId, there: &[PackageFacts], verdict: &m
                 "upgrade the host agent, or put the file into the host's package folder",
             ));
         }
-        Arrival::Unknown => verdict.wait(travels(
+        TransferState::Unknown => verdict.wait(travels(
             "its host agent has just been told of it".to_owned(),
             "it comes by itself; `grayfin package list` shows how far it is",
         )),

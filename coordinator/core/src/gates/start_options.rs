@@ -7,16 +7,16 @@ use grayfin_types::{
     host::{MemoryObject, VolumeFacts},
     ids::NodeRole,
     plan::{CanarySpec, RecoveryPolicy},
-    rule::rule,
+    reason::{Observed, Reason},
+    rule::check_rule,
     text::{self, duration, typed},
     vouch::VouchedFact,
-    why::{Probe, Reason},
 };
 
 use crate::{
     data_loss,
     forecast::{Forecast, down_ms},
-    gates::{Answer, Input, Moment, Verdict, each_host},
+    gates::{GateInput, GatePhase, GateResult, GateVerdict, each_host},
     locks,
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     temporary_settings::open as unrestored,
@@ -27,17 +27,17 @@ use crate::{
 /// The most rows a second that the canary may write, so that no client of the site notices it.
 const CANARY_RATE_MAX: u32 = 10_000;
 
-pub(super) fn memory_loss(input: &Input<'_>) -> Answer {
+pub(super) fn memory_loss(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| {
         let memory = match &facts.memory {
-            Probe::Known(memory) => memory,
-            Probe::Unknown(_) if input.is_vouched(host, VouchedFact::Memory) => return Ok(()),
-            Probe::Unknown(why) => {
-                let unknown = Input::unknown_at(host, "what lives only in memory", why);
+            Observed::Known(memory) => memory,
+            Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Memory) => return Ok(()),
+            Observed::Unknown(why) => {
+                let unknown = GateInput::unknown_at(host, "what lives only in memory", why);
                 return Err(input.offer_vouch(host, VouchedFact::Memory, unknown));
             }
         };
-        if input.moment == Moment::After {
+        if input.moment == GatePhase::After {
             missing_after(input, host, memory, verdict);
         } else {
             would_vanish(input, memory, verdict);
@@ -46,10 +46,10 @@ pub(super) fn memory_loss(input: &Input<'_>) -> Answer {
     }))
 }
 
-fn would_vanish(input: &Input<'_>, memory: &[MemoryObject], verdict: &mut Verdict) {
+fn would_vanish(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut GateVerdict) {
     for object in memory.iter().filter(|o| !o.provided_for) {
         let name = object.loss_name();
-        if !rule("loss-accepted", input.accepted_losses.contains(&name)) {
+        if !check_rule("loss-accepted", input.accepted_losses.contains(&name)) {
             verdict.block_at_start(
                 input,
                 Reason::new(
@@ -67,12 +67,17 @@ fn would_vanish(input: &Input<'_>, memory: &[MemoryObject], verdict: &mut Verdic
 }
 
 /// After a host, what was provided for must be there again.
-fn missing_after(input: &Input<'_>, host: &HostId, now: &[MemoryObject], verdict: &mut Verdict) {
+fn missing_after(
+    input: &GateInput<'_>,
+    host: &HostId,
+    now: &[MemoryObject],
+    verdict: &mut GateVerdict,
+) {
     let planned = input.rollout.and_then(|r| r.plan.host(host));
     let provided = planned.iter().flat_map(|h| &h.memory).filter(|o| o.provided_for);
     for object in MemoryObject::missing(provided, now) {
         let name = object.loss_name();
-        if !rule("memory-there-again", input.accepted_losses.contains(&name)) {
+        if !check_rule("memory-there-again", input.accepted_losses.contains(&name)) {
             verdict.wait(Reason::new(
                 Code::MemoryLoss,
                 name,
@@ -83,9 +88,9 @@ fn missing_after(input: &Input<'_>, host: &HostId, now: &[MemoryObject], verdict
     }
 }
 
-pub(super) fn lost_rows(input: &Input<'_>) -> Answer {
+pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     let blocks = data_loss::of_cluster(input.state, input.cluster).collect();
-    let mut verdict = Verdict { blocks, ..Verdict::default() };
+    let mut verdict = GateVerdict { blocks, ..GateVerdict::default() };
     // The event log of the rollout that lost them is closed, so that of the next one says who let it start.
     let before = input.state.newest(Some(input.cluster)).filter(|_| input.rollout.is_none());
     if let Some(rollout) = before
@@ -100,14 +105,14 @@ pub(super) fn lost_rows(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
-pub(super) fn recovery_wait(input: &Input<'_>) -> Answer {
+pub(super) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
     match input.policy.recovery {
         // It goes on before the host counts as done (S10). Whether DolphinDB then makes copies that it no longer needs is
         // not known: people should know what that would come to.
         RecoveryPolicy::Suspend => {
-            let mut verdict = Verdict::default();
+            let mut verdict = GateVerdict::default();
             let room = room_for_copies(input).ok();
-            if let Some(lacking) = room.as_ref().and_then(Verdict::first) {
+            if let Some(lacking) = room.as_ref().and_then(GateVerdict::first) {
                 verdict.note(format!(
                     "recovery is suspended while a host is down. If DolphinDB still makes copies afterwards, they may not fit: {}: {}",
                     lacking.subject, lacking.evidence
@@ -122,8 +127,8 @@ pub(super) fn recovery_wait(input: &Input<'_>) -> Answer {
 
 /// DolphinDB copies the replicas of a host that stays away to the others, until their volumes are full and
 /// their data nodes end.
-fn room_for_copies(input: &Input<'_>) -> Answer {
-    let mut verdict = Verdict::default();
+fn room_for_copies(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
     let facts = input.cluster_facts()?;
     if *input.known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")? == 0 {
         return Ok(verdict);
@@ -135,7 +140,11 @@ fn room_for_copies(input: &Input<'_>) -> Answer {
             facts.volumes.iter().filter(|volume| volume.purpose == VolumeFacts::DATA).collect();
         if stores && found.is_empty() {
             let why = "its host agent does not report it";
-            return Err(Input::unknown_at(host, "the room on the volumes of its data nodes", why));
+            return Err(GateInput::unknown_at(
+                host,
+                "the room on the volumes of its data nodes",
+                why,
+            ));
         }
         Ok(found)
     };
@@ -168,10 +177,10 @@ fn room_for_copies(input: &Input<'_>) -> Answer {
     Ok(verdict)
 }
 
-fn refused_wait(input: &Input<'_>) -> Answer {
+fn refused_wait(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let wait_ms = *input.known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")?;
-    let mut verdict = Verdict::default();
+    let mut verdict = GateVerdict::default();
     if wait_ms == 0 {
         return Ok(verdict);
     }
@@ -194,15 +203,15 @@ fn refused_wait(input: &Input<'_>) -> Answer {
 }
 
 /// Every DolphinDB controller is restored before the gates after a host count (S10).
-pub(super) fn debts_paid(input: &Input<'_>) -> Answer {
+pub(super) fn debts_paid(input: &GateInput<'_>) -> GateResult {
     let waits = unrestored(input.state, input.view, input.cluster, None, input.now_ms);
-    Ok(Verdict { waits, ..Verdict::default() })
+    Ok(GateVerdict { waits, ..GateVerdict::default() })
 }
 
 /// Says why a canary that makes partitions would soon halt its own rollout: all replicas of a new
 /// one may come to lie on one host. Without an answer where a fact is unknown, because the gate of
 /// the partitions' capacity needs the same facts and holds for them.
-fn in_its_own_way(input: &Input<'_>) -> Option<Reason> {
+fn in_its_own_way(input: &GateInput<'_>) -> Option<Reason> {
     let facts = input.cluster_facts().ok()?;
     let (level, factor) = (*facts.reliability_level.known()?, *facts.replication_factor.known()?);
     if level != 0 && factor > 1 {
@@ -232,21 +241,21 @@ fn in_its_own_way(input: &Input<'_>) -> Option<Reason> {
 }
 
 /// Tells whether the canary's writer has yet to show that it writes at its full rate, in every storage engine.
-fn is_slow(input: &Input<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
+fn is_slow(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
     let enrolment = input.state.hosts.get(&live.host);
     let untold =
         enrolment.is_some_and(|it| it.awaits(input.cluster, &rollout.id, OrderKind::CanaryStart));
     rollout.canary.idle || untold || matches!(live.status.state.as_str(), "idle" | "starting")
 }
 
-pub(super) fn canary(input: &Input<'_>) -> Answer {
+pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
     let rate = match input.canary {
-        CanarySpec::Off => return Ok(Verdict::default()),
+        CanarySpec::Off => return Ok(GateVerdict::default()),
         CanarySpec::New { rows_per_second } | CanarySpec::Table { rows_per_second, .. } => {
             *rows_per_second
         }
     };
-    let mut verdict = Verdict::default();
+    let mut verdict = GateVerdict::default();
     let Some(rollout) = input.rollout else {
         if rate == 0 || rate > CANARY_RATE_MAX {
             verdict.block(Reason::new(
@@ -323,18 +332,18 @@ pub(super) fn canary(input: &Input<'_>) -> Answer {
 // ----
 // Gates about many clusters: their windows, partners and campaigns.
 
-fn pass_unless(against: Option<Reason>) -> Answer {
-    against.map_or_else(|| Ok(Verdict::default()), Err)
+fn pass_unless(against: Option<Reason>) -> GateResult {
+    against.map_or_else(|| Ok(GateVerdict::default()), Err)
 }
 
 /// A window is open, and what the next host is predicted to take fits into what is left of it.
-pub(super) fn window(input: &Input<'_>) -> Answer {
+pub(super) fn window(input: &GateInput<'_>) -> GateResult {
     if !input.state.fleet.is_bounded(input.cluster) {
         // Every rollout asks this all the time, and a prediction looks at all that went before.
-        return Ok(Verdict::default());
+        return Ok(GateVerdict::default());
     }
     // Once the host has its lock, only the window itself must still be open.
-    let begins = input.rollout.filter(|_| input.moment == Moment::Grant);
+    let begins = input.rollout.filter(|_| input.moment == GatePhase::Grant);
     let host_ms = begins.and_then(|rollout| {
         let host = rollout.plan.host(input.host()?)?;
         Some(Forecast::new(input.state, &rollout.plan, Some(rollout)).host_ms(host))
@@ -345,7 +354,7 @@ pub(super) fn window(input: &Input<'_>) -> Answer {
 
 /// No partner of the cluster is being upgraded, nor left with a host that may be down. Partners may have been declared
 /// when both were upgraded: then the one that began first goes on, as soon as the other one's host is up.
-pub(super) fn partners(input: &Input<'_>) -> Answer {
+pub(super) fn partners(input: &GateInput<'_>) -> GateResult {
     let place = |rollout: &Rollout| (rollout.started_ms, rollout.id.clone());
     let first = |other: &Rollout| input.rollout.is_none_or(|own| place(other) < place(own));
     let (state, cluster) = (input.state, input.cluster);
@@ -368,13 +377,14 @@ pub(super) fn partners(input: &Input<'_>) -> Answer {
 
 /// Says which host must be done first, because a partner is disturbed with it. A machine that serves several clusters
 /// counts for each of them (S1), whichever is upgraded there.
-fn beside_partner(input: &Input<'_>, first: impl Fn(&Rollout) -> bool) -> Option<Reason> {
+fn beside_partner(input: &GateInput<'_>, first: impl Fn(&Rollout) -> bool) -> Option<Reason> {
     let (state, cluster, host) = (input.state, input.cluster, input.host()?);
     let own = input.rollout.map(|rollout| &rollout.id);
     let is_ahead = |lock: &HostLock| {
         // Of two that ask for their locks at the same time, the one whose rollout began first goes first.
         let asks_first = || {
-            input.moment == Moment::Grant && state.rollouts.get(&lock.rollout).is_some_and(&first)
+            input.moment == GatePhase::Grant
+                && state.rollouts.get(&lock.rollout).is_some_and(&first)
         };
         own != Some(&lock.rollout) && (lock.stage != LockStage::Asking || asks_first())
     };
@@ -405,6 +415,6 @@ fn beside_partner(input: &Input<'_>, first: impl Fn(&Rollout) -> bool) -> Option
 }
 
 /// The campaign that the rollout belongs to goes on.
-pub(super) fn campaign(input: &Input<'_>) -> Answer {
+pub(super) fn campaign(input: &GateInput<'_>) -> GateResult {
     pass_unless(input.rollout.and_then(|rollout| held(input.state, rollout)))
 }

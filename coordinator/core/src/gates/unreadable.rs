@@ -3,21 +3,21 @@
 use grayfin_types::{
     HostId,
     host::{NodeFacts, ProcessState},
-    rule::rule,
+    reason::Reason,
+    rule::check_rule,
     vouch::VouchedFact,
-    why::Reason,
 };
 
-use crate::gates::Input;
+use crate::gates::GateInput;
 
-impl Input<'_> {
+impl GateInput<'_> {
     /// Tells whether every node of a host runs and answers. A silent node is known to be bad: nobody vouches for it.
     fn all_answer(&self, host: &HostId) -> bool {
         let (Ok(facts), Ok(alive)) = (self.host_facts(host), self.alive()) else { return false };
         let answers = |node: &NodeFacts| {
             matches!(node.process, ProcessState::Running(_)) && alive.contains(&node.spec.alias)
         };
-        rule("vouch-needs-answer", facts.nodes.iter().all(answers))
+        check_rule("vouch-needs-answer", facts.nodes.iter().all(answers))
     }
 
     /// Returns what a host's nodes have said instead of a fact; none if it is known, or if a node does not answer.

@@ -8,31 +8,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId, Code, Generation, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId,
     Term, Token,
-    cluster::{KeptList, UnsettledChunk},
+    cluster::{BaselineRef, UnsettledChunk},
     host_sequence::{Report, SequenceState},
     lost_state::{LedgerMark, Readmit},
+    reason::{Finding, Reason},
     rollout::CanaryStatus,
-    temporary_settings::{Effect, TemporarySettings},
+    temporary_settings::{TemporarySetting, TemporarySettings},
     vouch::Vouch,
-    why::{Finding, Reason},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::state::{
-    Watched,
+    StagingWatch,
     fleet::FleetCmd,
-    joining::{Admission, CoordinatorsWish},
-    proofs::TrialSeen,
-    rollout::Start,
+    joining::{Admission, GroupChangeRequest},
+    proofs::TrialObservation,
+    rollout::RolloutStart,
 };
 
 pub(crate) fn wrong(why: String) -> Response {
     Response::refused(Code::WrongState, why)
 }
 
-/// A command with the wall clock of the coordinator that proposes it.
+/// A command with the proposer's wall clock, so that applying it is deterministic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamped {
+pub struct StampedCmd {
     /// Milliseconds since 1970; for display only.
     pub at_ms: u64,
     /// Serial number of the certificate of the person who wishes it; empty if nobody does.
@@ -45,7 +45,7 @@ pub struct Stamped {
     pub cmd: Cmd,
 }
 
-impl Stamped {
+impl StampedCmd {
     /// Stamps a command that no person has wished.
     pub const fn new(at_ms: u64, cmd: Cmd) -> Self {
         Self { at_ms, signed_with: String::new(), request_digest: String::new(), cmd }
@@ -75,23 +75,23 @@ pub enum Cmd {
         term: Term,
     },
     /// An operator changes the group of coordinators; recorded before it is done.
-    Coordinators(CoordinatorsWish),
+    Coordinators(GroupChangeRequest),
     /// Something about who may join, or who leaves.
     Admission(Admission),
     /// An operator adds or removes a package.
-    Package(PackageWish),
+    Package(PackageRequest),
     /// The site is to be told of something, or was told.
-    Notice(NoticeAct),
+    Notice(NoticeAction),
     /// Something about many clusters.
     Fleet(FleetCmd),
     /// A host agent said hello.
     Enrol(Enrol),
     /// An operator starts a rollout.
-    Start(Box<Start>),
+    Start(Box<RolloutStart>),
     /// An operator acts on a rollout or a lock.
     Control(Control),
     /// Something was seen of an upgrade that may prove that two versions work side by side.
-    Trial(TrialSeen),
+    Trial(TrialObservation),
     /// The coordinators act on the turn of another tool.
     Turn {
         /// The turn.
@@ -107,14 +107,14 @@ pub enum Cmd {
         hosts: Vec<HostId>,
         /// What runs on the one that is prepared alone.
         #[serde(default)]
-        watched: Option<Watched>,
+        watched: Option<StagingWatch>,
     },
     /// Nodes were restarted where a host was prepared: a person has to look.
     StagingDisturbed {
         /// The rollout.
         rollout: RolloutId,
         /// What runs there now.
-        watched: Watched,
+        watched: StagingWatch,
         /// What was seen.
         reason: Reason,
     },
@@ -148,7 +148,7 @@ pub enum Cmd {
         findings: Vec<Finding>,
         /// The temporary settings that a DolphinDB controller cannot take.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        skipped: Vec<(NodeAlias, Effect)>,
+        skipped: Vec<(NodeAlias, TemporarySetting)>,
     },
     /// A host agent answered an order.
     OrderAnswered(OrderAnswered),
@@ -158,7 +158,7 @@ pub enum Cmd {
         report: Report,
     },
     /// A host agent asked for a permit to stop nodes, and this is the answer.
-    Go(GoDecided),
+    Go(PermitDecision),
     /// The gates passed after a host: its lock is to be closed.
     Close {
         /// The rollout.
@@ -192,7 +192,7 @@ pub enum Cmd {
         chunks: Vec<UnsettledChunk>,
         /// The hosts whose agents keep it, where it is too long.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        lists: BTreeMap<HostId, KeptList>,
+        lists: BTreeMap<HostId, BaselineRef>,
     },
     /// The canary's writer is to start on this host, or to change its rate there.
     CanaryStart {
@@ -351,10 +351,10 @@ pub enum TurnChange {
     Rebooted,
 }
 
-/// What an operator may do.
+/// An operator's action on a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "action")]
-pub enum Action {
+pub enum ControlAction {
     /// Grant nothing new.
     Pause,
     /// Go on.
@@ -409,7 +409,7 @@ pub enum Action {
     },
 }
 
-impl Action {
+impl ControlAction {
     /// Returns the word for the event log.
     pub const fn word(&self) -> &'static str {
         match self {
@@ -437,16 +437,16 @@ pub struct Control {
     /// The rollout.
     pub rollout: RolloutId,
     /// What the operator wants.
-    pub action: Action,
+    pub action: ControlAction,
     /// The operator's reason, for the event log.
     pub reason: String,
     /// The operator's name, by the certificate.
     pub by: String,
 }
 
-/// A decision about a permit.
+/// The recorded answer to a request to stop nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GoDecided {
+pub struct PermitDecision {
     /// The rollout.
     pub rollout: RolloutId,
     /// Who asked.
@@ -534,25 +534,24 @@ impl Response {
 // ----
 // What operators do with packages.
 
-/// An operator's wish about a package.
+/// An operator's request to add or remove a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PackageWish {
+pub struct PackageRequest {
     /// Unique per wish.
     pub request_id: String,
     /// The package's file name.
     pub file: String,
     /// What is to happen to it.
-    pub what: PackageAct,
+    pub what: PackageAction,
     /// The operator's reason.
     pub reason: String,
     /// The operator's name, by the certificate.
     pub by: String,
 }
 
-/// What can be done with a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "act")]
-pub enum PackageAct {
+pub enum PackageAction {
     /// It is there, checked, on the disk of the coordinator that proposes this.
     Add {
         /// SHA-256 in hex.
@@ -567,10 +566,10 @@ pub enum PackageAct {
 // ----
 // What becomes of notices to the site.
 
-/// What becomes of notices to the site.
+/// A change to the queue of notifications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "notice")]
-pub enum NoticeAct {
+pub enum NoticeAction {
     /// A rollout has waited for a person for too long.
     Overdue {
         /// The rollout.
@@ -607,12 +606,12 @@ pub struct Enrol {
     pub last_orders: BTreeMap<ClusterId, OrderNumber>,
     /// What S8 needs beyond id and position; none from a host agent that does not know of it.
     #[serde(default)]
-    pub ledger: Option<LedgerSaid>,
+    pub ledger: Option<LedgerClaims>,
 }
 
-/// What a hello says of the ledger beyond its id and its position (S8).
+/// What a host agent's hello claims about its ledger, beyond id and position (S8).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LedgerSaid {
+pub struct LedgerClaims {
     /// The running hash at its position.
     pub chain: String,
     /// What it holds at the position that it was asked for, which is that of the mark that was known

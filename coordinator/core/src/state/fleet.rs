@@ -7,13 +7,15 @@ use std::{
 
 use grayfin_types::{
     CampaignId, ClusterId, DdbVersion, RolloutId,
-    fleet::{Act, CampaignState, ClusterState, Settings, Strategy, Terms, Wave},
-    why::Reason,
+    fleet::{
+        ActionRecord, CampaignState, ClusterState, FleetConfig, RolloutOptions, Strategy, Wave,
+    },
+    reason::Reason,
     windows::{CalendarFacts, Freeze, Selector},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::state::{SharedMap, rollout::Start};
+use crate::state::{SharedMap, rollout::RolloutStart};
 
 /// How many campaigns are kept that have ended.
 pub const CAMPAIGNS_KEPT: usize = 20;
@@ -32,7 +34,7 @@ const PROBLEM_AGAIN_MS: u64 = 10 * 60 * 1_000;
 pub struct Fleet {
     /// What was applied last. It is shared, for each command that is applied copies the state.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "shared")]
-    pub declared: Option<Arc<Declared>>,
+    pub declared: Option<Arc<AppliedSettings>>,
     /// Freezes that were not ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub freezes: Vec<Freeze>,
@@ -47,11 +49,11 @@ pub struct Fleet {
     pub campaigns: SharedMap<CampaignId, Campaign>,
 }
 
-/// Settings, and who applied them.
+/// The fleet's configuration, and who applied it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Declared {
+pub struct AppliedSettings {
     /// All of them.
-    pub settings: Settings,
+    pub settings: FleetConfig,
     /// Who applied them.
     pub by: String,
     /// When, milliseconds since 1970.
@@ -81,10 +83,9 @@ impl MarketCalendar {
     }
 }
 
-/// How far a campaign has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "stage")]
-pub enum Stage {
+pub enum CampaignStage {
     /// Every cluster is checked, and packages are on their way.
     Checking,
     /// Clusters up to this wave may be upgraded.
@@ -113,7 +114,7 @@ pub struct Campaign {
     /// The strategy as it was.
     pub strategy: Strategy,
     /// How each cluster is upgraded.
-    pub terms: Terms,
+    pub terms: RolloutOptions,
     /// SHA-256 by file name: every cluster gets the same packages.
     pub packages: BTreeMap<String, String>,
     /// Who started it.
@@ -123,7 +124,7 @@ pub struct Campaign {
     /// When it ended.
     pub ended_ms: Option<u64>,
     /// How far it is.
-    pub stage: Stage,
+    pub stage: CampaignStage,
     /// Since when.
     pub stage_ms: u64,
     /// An operator paused it.
@@ -134,35 +135,35 @@ pub struct Campaign {
     pub stopped: bool,
     /// What speaks against the new version: no host of any cluster begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub against: Option<Against>,
+    pub against: Option<VersionFailure>,
     /// Waves that were approved.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub approved: BTreeSet<usize>,
     /// Its clusters.
-    pub members: BTreeMap<ClusterId, Member>,
+    pub members: BTreeMap<ClusterId, CampaignMember>,
     /// What operators did, oldest first.
-    pub acts: Vec<Act>,
+    pub acts: Vec<ActionRecord>,
 }
 
-/// What speaks against the new version.
+/// A failure that counts against the new version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Against {
+pub struct VersionFailure {
     /// Where it was seen.
     pub cluster: ClusterId,
     /// What was seen there.
     pub reason: Reason,
 }
 
-/// A cluster of a campaign.
+/// One cluster's state within a campaign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct CampaignMember {
     /// The number of its wave; the first is 0.
     pub wave: usize,
     /// How it stands.
     pub state: ClusterState,
     /// What came of its last check. Once its rollout has begun, the reason says why that halted or failed.
     #[serde(flatten)]
-    pub found: Found,
+    pub found: CheckOutcome,
     /// It is not looked at again before this time, milliseconds since 1970.
     #[serde(default)]
     pub again_ms: u64,
@@ -183,13 +184,13 @@ pub struct Member {
     pub skipped: Option<String>,
 }
 
-impl Member {
+impl CampaignMember {
     /// Makes one whose turn is to come.
     pub(crate) fn new(wave: usize) -> Self {
         Self {
             wave,
             state: ClusterState::Waiting,
-            found: Found::default(),
+            found: CheckOutcome::default(),
             again_ms: 0,
             rollout: None,
             started_ms: None,
@@ -225,7 +226,7 @@ impl Fleet {
     }
 
     /// Returns what was applied last.
-    pub fn settings(&self) -> Option<&Settings> {
+    pub fn settings(&self) -> Option<&FleetConfig> {
         self.declared.as_ref().map(|declared| &declared.settings)
     }
 
@@ -309,9 +310,9 @@ impl Campaign {
     /// Returns the number of the wave that is under way, or that was the last one.
     pub fn wave(&self) -> Option<usize> {
         match self.stage {
-            Stage::Checking => None,
-            Stage::Wave { wave } | Stage::Soaking { wave } => Some(wave),
-            Stage::Over => Some(self.strategy.waves.len().saturating_sub(1)),
+            CampaignStage::Checking => None,
+            CampaignStage::Wave { wave } | CampaignStage::Soaking { wave } => Some(wave),
+            CampaignStage::Over => Some(self.strategy.waves.len().saturating_sub(1)),
         }
     }
 
@@ -321,7 +322,7 @@ impl Campaign {
     }
 
     /// Returns the clusters of a wave.
-    pub fn of_wave(&self, wave: usize) -> impl Iterator<Item = (&ClusterId, &Member)> {
+    pub fn of_wave(&self, wave: usize) -> impl Iterator<Item = (&ClusterId, &CampaignMember)> {
         self.members.iter().filter(move |(_, member)| member.wave == wave)
     }
 
@@ -340,7 +341,8 @@ impl Campaign {
     /// Returns the wave whose clusters wait for a person's approval. It may be an earlier one: a cluster that was left
     /// out can be taken up again.
     pub(crate) fn to_approve(&self) -> Option<usize> {
-        let waits = |(_, member): (&ClusterId, &Member)| member.state == ClusterState::Waiting;
+        let waits =
+            |(_, member): (&ClusterId, &CampaignMember)| member.state == ClusterState::Waiting;
         let is_meant = |wave: &usize| !self.is_approved(*wave) && self.of_wave(*wave).any(waits);
         (0..=self.wave()?).find(is_meant)
     }
@@ -356,7 +358,7 @@ impl Campaign {
             CampaignState::Halted
         } else if self.paused {
             CampaignState::Paused
-        } else if self.stage == Stage::Checking {
+        } else if self.stage == CampaignStage::Checking {
             CampaignState::Checking
         } else if self.wave().is_some_and(|now| (0..=now).any(|wave| self.too_many_failed(wave))) {
             CampaignState::Halted
@@ -374,7 +376,7 @@ impl Campaign {
 #[serde(rename_all = "snake_case")]
 pub enum FleetCmd {
     /// An operator wishes something.
-    Wish(FleetWish),
+    Wish(FleetChangeRequest),
     /// A cluster was checked, and no rollout was started.
     Checked {
         /// The campaign.
@@ -382,14 +384,14 @@ pub enum FleetCmd {
         /// The cluster.
         cluster: ClusterId,
         /// What came of it.
-        found: Found,
+        found: CheckOutcome,
     },
     /// A cluster's turn has come: its rollout is to start.
     Begin {
         /// The campaign.
         campaign: CampaignId,
         /// The rollout.
-        start: Box<Start>,
+        start: Box<RolloutStart>,
         /// Predicted times of its hosts, in milliseconds.
         hosts_ms: Vec<u64>,
     },
@@ -407,17 +409,17 @@ pub enum FleetCmd {
         /// The campaign.
         campaign: CampaignId,
         /// Where it was.
-        from: Stage,
+        from: CampaignStage,
         /// Where it is now.
-        to: Stage,
+        to: CampaignStage,
     },
     /// The DolphinDB of a cluster was asked for its market's calendar.
     Calendar(CalendarFacts),
 }
 
-/// What came of a check.
+/// The preflight result of one cluster of a campaign.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct CheckOutcome {
     /// Every node runs the target already.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub done: bool,
@@ -435,13 +437,13 @@ pub struct Found {
     pub hosts_ms: Vec<u64>,
 }
 
-/// An operator's wish.
+/// An operator's request to change the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FleetWish {
+pub struct FleetChangeRequest {
     /// Unique per wish.
     pub request_id: String,
     /// What is to be done.
-    pub act: FleetAct,
+    pub act: FleetAction,
     /// The operator's reason, if one was given.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
@@ -449,14 +451,13 @@ pub struct FleetWish {
     pub by: String,
 }
 
-/// What an operator can do with a fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FleetAct {
+pub enum FleetAction {
     /// Takes the place of all settings before.
     Declare {
         /// All of them.
-        settings: Box<Settings>,
+        settings: Box<FleetConfig>,
     },
     /// No host of these clusters is taken down for a while.
     Freeze {
@@ -473,19 +474,19 @@ pub enum FleetAct {
         id: u64,
     },
     /// A campaign starts.
-    Launch(Box<Launch>),
+    Launch(Box<CampaignSpec>),
     /// Something is done with a campaign.
     Steer {
         /// Its id; none for the one that has not ended.
         campaign: Option<CampaignId>,
         /// What is done with it.
-        steer: Steer,
+        steer: CampaignAction,
     },
 }
 
-/// A campaign to start.
+/// The parameters of a new campaign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Launch {
+pub struct CampaignSpec {
     /// The id of the new campaign.
     pub campaign: CampaignId,
     /// The target.
@@ -493,13 +494,13 @@ pub struct Launch {
     /// The strategy's name; empty for the usual one.
     pub strategy: String,
     /// How each cluster is upgraded.
-    pub terms: Terms,
+    pub terms: RolloutOptions,
 }
 
-/// What can be done with a campaign.
+/// An operator's action on a running campaign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Steer {
+pub enum CampaignAction {
     /// No host of any cluster begins.
     Pause,
     /// It goes on, also after something spoke against the new version.
@@ -520,9 +521,9 @@ pub enum Steer {
     Stop,
 }
 
-impl Steer {
+impl CampaignAction {
     /// Returns it in words, for the record.
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Pause => "pause".to_owned(),
             Self::Resume => "resume".to_owned(),
@@ -540,10 +541,10 @@ mod shared {
 
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use crate::state::fleet::Declared;
+    use crate::state::fleet::AppliedSettings;
 
     pub(super) fn serialize<S: Serializer>(
-        declared: &Option<Arc<Declared>>,
+        declared: &Option<Arc<AppliedSettings>>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         declared.as_deref().serialize(serializer)
@@ -551,7 +552,7 @@ mod shared {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
-    ) -> Result<Option<Arc<Declared>>, D::Error> {
-        Ok(Option::<Declared>::deserialize(deserializer)?.map(Arc::new))
+    ) -> Result<Option<Arc<AppliedSettings>>, D::Error> {
+        Ok(Option::<AppliedSettings>::deserialize(deserializer)?.map(Arc::new))
     }
 }

@@ -51,7 +51,7 @@ pub struct Enrolment {
     #[serde(default)]
     pub own: Token,
     /// An operator declared the host dead (S2).
-    pub gone: Option<Gone>,
+    pub gone: Option<DeadHostRecord>,
     /// Version of the host agent.
     pub agent_version: String,
     /// Orders by cluster.
@@ -76,9 +76,9 @@ pub struct Readmission {
     pub readmit: Readmit,
 }
 
-/// An operator's word that a host is switched off for good.
+/// An operator's declaration that a host is permanently off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gone {
+pub struct DeadHostRecord {
     /// The operator's name, by the certificate.
     pub by: String,
     /// The operator's reason.

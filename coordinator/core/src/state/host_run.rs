@@ -22,15 +22,15 @@ use grayfin_types::{
     Code, HostId, Token,
     host_sequence::{Report, SequenceState, Step},
     rollout::HostPhase,
-    rule::broken,
+    rule::mutant_active,
     vouch::Vouch,
 };
 use serde::{Deserialize, Serialize};
 
-/// How far a host's package is.
+/// The progress of staging the package on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "staging")]
-pub enum Staging {
+pub enum StagingProgress {
     /// On the target already.
     NotNeeded,
     /// Not ordered yet.
@@ -72,10 +72,10 @@ pub struct PermitRecord {
     pub allowed: bool,
 }
 
-/// Where the turn of another tool stands with that tool.
+/// Whether a host that is lent to an external tool has been given back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Loan {
+pub enum TurnHandover {
     /// The host is not given back. Once it is lent, it stays so whatever its agent reports.
     Open,
     /// The same, but the host has rebooted, and its agent reports that the nodes are up again.
@@ -92,7 +92,7 @@ pub struct HostRun {
     /// Where it stands.
     phase: HostPhase,
     /// Its package.
-    pub staging: Staging,
+    pub staging: StagingProgress,
     /// What its agent said last.
     sequence: Option<SequenceState>,
     /// The token it works, or worked, under.
@@ -109,7 +109,7 @@ pub struct HostRun {
     retry_when_up: bool,
     /// Only in the turn of another tool, once that is tracked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    loan: Option<Loan>,
+    loan: Option<TurnHandover>,
     /// The last answer to a request for a permit.
     pub last_go: Option<PermitRecord>,
     /// When its lock took effect, milliseconds since 1970.
@@ -145,9 +145,9 @@ const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// What was wished for a host whose sequence has ended without an upgrade.
+/// The operator's choice for a host whose sequence ended without an upgrade: close, or retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wish {
+pub enum PendingHostAction {
     /// It was to be closed so, and the machine was restarted just then.
     Close(CloseAs),
     /// Its turn comes again when the cluster is whole.
@@ -157,7 +157,7 @@ pub enum Wish {
 // The transitions, in the order of a host's turn.
 impl HostRun {
     /// A host whose turn has not come.
-    pub const fn new(host: HostId, staging: Staging) -> Self {
+    pub const fn new(host: HostId, staging: StagingProgress) -> Self {
         Self {
             host,
             phase: HostPhase::Waiting,
@@ -183,7 +183,7 @@ impl HostRun {
 
     /// Its package is there and checked.
     pub fn prepared(&mut self) {
-        self.staging = Staging::Done;
+        self.staging = StagingProgress::Done;
         if self.phase == HostPhase::Waiting {
             self.phase = HostPhase::Staged;
         }
@@ -243,7 +243,7 @@ impl HostRun {
     }
 
     /// Its agent says how its sequence stands. If that was refused or undone, returns what was wished for this case.
-    pub fn reported(&mut self, state: &SequenceState) -> Option<Wish> {
+    pub fn reported(&mut self, state: &SequenceState) -> Option<PendingHostAction> {
         self.noted(state);
         match state {
             SequenceState::Running { step } => self.phase = HostPhase::Working { step: *step },
@@ -257,8 +257,9 @@ impl HostRun {
             }
             SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
                 self.phase = HostPhase::Failed;
-                let again = std::mem::take(&mut self.retry_when_up).then_some(Wish::Again);
-                return self.close_as.take().map(Wish::Close).or(again);
+                let again =
+                    std::mem::take(&mut self.retry_when_up).then_some(PendingHostAction::Again);
+                return self.close_as.take().map(PendingHostAction::Close).or(again);
             }
             SequenceState::Failed { .. } => {
                 self.phase = HostPhase::Failed;
@@ -278,12 +279,12 @@ impl HostRun {
     /// Its turn is tied to its tool from here on.
     pub fn tracked(&mut self) {
         let returned = self.disturbed && !self.is_lent();
-        self.loan.get_or_insert(if returned { Loan::Returned } else { Loan::Open });
+        self.loan.get_or_insert(if returned { TurnHandover::Returned } else { TurnHandover::Open });
     }
 
     /// Its agent has reported something that follows the loan, and the tool may still run.
     pub fn lent(&mut self, up: bool, locked: bool) {
-        self.loan = Some(if up { Loan::Rebooted } else { Loan::Open });
+        self.loan = Some(if up { TurnHandover::Rebooted } else { TurnHandover::Open });
         if locked {
             self.reported(&SequenceState::Lent);
         } else {
@@ -293,8 +294,9 @@ impl HostRun {
 
     /// The tool that it was lent to has ended. Tells whether its agent has reported already that the nodes are up.
     pub fn given_back(&mut self, locked: bool) -> bool {
-        let up = self.loan == Some(Loan::Rebooted) || self.sequence == Some(SequenceState::Up);
-        self.loan = self.loan.and(Some(Loan::Returned));
+        let up =
+            self.loan == Some(TurnHandover::Rebooted) || self.sequence == Some(SequenceState::Up);
+        self.loan = self.loan.and(Some(TurnHandover::Returned));
         if locked {
             self.ordered(Step::Join);
         }
@@ -426,18 +428,19 @@ impl HostRun {
     }
 
     /// Where it stands with the tool whose turn it is.
-    pub const fn loan(&self) -> Option<Loan> {
+    pub const fn loan(&self) -> Option<TurnHandover> {
         self.loan
     }
 
     /// Tells whether only the end of a tool gives it back, once it is lent.
     pub fn awaits_tool(&self) -> bool {
-        matches!(self.loan, Some(Loan::Open | Loan::Rebooted)) && !broken("turn-outlives-reboot")
+        matches!(self.loan, Some(TurnHandover::Open | TurnHandover::Rebooted))
+            && !mutant_active("turn-outlives-reboot")
     }
 
     /// Tells whether its lock is closed only after the checks and the soak, also in an abort: a tool has had it.
     pub fn must_soak(&self) -> bool {
-        self.loan.is_some() && self.disturbed && !broken("turn-ends-with-soak")
+        self.loan.is_some() && self.disturbed && !mutant_active("turn-ends-with-soak")
     }
 
     /// Tells whether its turn comes again when it is up.

@@ -22,15 +22,15 @@ pub struct Joining {
     /// Tokens by id.
     pub tokens: BTreeMap<String, JoinToken>,
     /// Hosts that joined with one, or that have left.
-    pub hosts: BTreeMap<HostId, Joined>,
+    pub hosts: BTreeMap<HostId, JoinRecord>,
     /// Numbers that were given to coordinators which joined.
     pub coordinators: BTreeSet<u64>,
 }
 
-/// What a token is good for.
+/// Whether a join token admits a host or a coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Admits {
+pub enum TokenScope {
     /// One host: this one, or any.
     Host(Option<HostId>),
     /// One coordinator.
@@ -43,18 +43,18 @@ pub struct JoinToken {
     /// SHA-256 of the secret.
     pub secret: String,
     /// What it is good for.
-    pub admits: Admits,
+    pub admits: TokenScope,
     /// Until when, in milliseconds since 1970.
     pub until_ms: u64,
     /// Who made it.
     pub by: String,
     /// Who used it.
-    pub used: Option<Used>,
+    pub used: Option<TokenUse>,
 }
 
-/// Who used a token.
+/// Who redeemed a join token, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Used {
+pub struct TokenUse {
     /// The host's name, or the coordinator's number.
     pub by: String,
     /// A hash of its key: the same one may ask again, for an answer may be lost.
@@ -65,7 +65,7 @@ pub struct Used {
 
 /// A host that joined with a token, or that has left.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Joined {
+pub struct JoinRecord {
     /// The generation of its newest certificate; an older one is refused.
     pub generation: Generation,
     /// A hash of what tells its machine from others; empty if nothing does.
@@ -84,7 +84,7 @@ pub struct Joined {
 /// What the name of a coordinator begins with. No host has a space in its name.
 const COORDINATOR: &str = "coordinator ";
 
-impl Used {
+impl TokenUse {
     pub(crate) fn by_coordinator(id: u64) -> String {
         format!("{COORDINATOR}{id}")
     }
@@ -140,7 +140,7 @@ pub enum Admission {
         /// SHA-256 of its secret.
         secret: String,
         /// What it is good for.
-        admits: Admits,
+        admits: TokenScope,
         /// Until when, in milliseconds since 1970.
         until_ms: u64,
         /// The operator, by the certificate.
@@ -176,13 +176,13 @@ pub struct Join {
     /// A hash of the key that the certificate is wanted for.
     pub key: String,
     /// The host or coordinator that joins.
-    pub party: Party,
+    pub party: Joiner,
 }
 
-/// Who joins.
+/// The host or coordinator that redeems a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Party {
+pub enum Joiner {
     /// A host.
     Host {
         /// Its name.
@@ -204,11 +204,11 @@ pub enum Party {
 /// Acts that are remembered; a group changes a few times in its life.
 const ACTS_KEPT: usize = 200;
 
-/// What operators did to the group.
+/// The audit trail of the coordinator group, with removed members and revoked certificates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Coordinators {
+pub struct GroupHistory {
     /// Oldest first.
-    pub acts: VecDeque<Act>,
+    pub acts: VecDeque<GroupChangeRecord>,
     /// Ids that are never given again: whoever had one may come back with an old folder.
     pub removed: BTreeSet<u64>,
     /// Serial numbers of certificates that are not accepted any more.
@@ -219,9 +219,9 @@ pub struct Coordinators {
     pub recovery_act: Option<SignedRecoveryAct>,
 }
 
-impl Coordinators {
+impl GroupHistory {
     /// Remembers an act.
-    pub fn record(&mut self, act: Act) {
+    pub fn record(&mut self, act: GroupChangeRecord) {
         self.acts.push_back(act);
         while self.acts.len() > ACTS_KEPT {
             self.acts.pop_front();
@@ -229,9 +229,9 @@ impl Coordinators {
     }
 }
 
-/// What an operator has done to the group.
+/// One entry of the [`GroupHistory`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Act {
+pub struct GroupChangeRecord {
     /// When, milliseconds since 1970.
     pub at_ms: u64,
     /// The operator's name, by the certificate.
@@ -240,7 +240,7 @@ pub struct Act {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub signed_with: String,
     /// What happened to the group.
-    pub what: GroupAct,
+    pub what: GroupAction,
     /// Which coordinator.
     pub id: u64,
     /// Where it listens, if it was added.
@@ -252,10 +252,10 @@ pub struct Act {
     pub reason: String,
 }
 
-/// What can be done to the group.
+/// An operator's action on the coordinator group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum GroupAct {
+pub enum GroupAction {
     /// It learns the log, then votes.
     Add,
     /// It is taken out, for ever.
@@ -270,7 +270,7 @@ pub enum GroupAct {
     ForceRecover,
 }
 
-impl GroupAct {
+impl GroupAction {
     /// Returns the word for logs and lists.
     pub const fn word(self) -> &'static str {
         match self {
@@ -284,7 +284,7 @@ impl GroupAct {
     }
 }
 
-impl fmt::Display for GroupAct {
+impl fmt::Display for GroupAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.word())
     }
@@ -293,13 +293,13 @@ impl fmt::Display for GroupAct {
 // ----
 // What an operator wishes of the group of coordinators.
 
-/// An operator's wish about the group of coordinators.
+/// An operator's request to change the coordinator group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CoordinatorsWish {
+pub struct GroupChangeRequest {
     /// Unique per wish.
     pub request_id: String,
     /// What is to happen to the group.
-    pub what: GroupAct,
+    pub what: GroupAction,
     /// Which coordinator; the one that led when the lead is transferred.
     pub id: u64,
     /// Where it listens; empty unless it is added.

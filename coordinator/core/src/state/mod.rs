@@ -20,26 +20,30 @@ use std::{
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
     notices::Notice,
-    plan::Turn,
-    temporary_settings::{Effect, TemporarySettings, add},
+    plan::MaintenanceTurn,
+    temporary_settings::{TemporarySetting, TemporarySettings, add},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use self::commands::Response;
 
 pub use fleet::{
-    Against, CAMPAIGNS_KEPT, Campaign, Declared, FREEZES_MAX, Fleet, MarketCalendar, Member, Stage,
+    AppliedSettings, CAMPAIGNS_KEPT, Campaign, CampaignMember, CampaignStage, FREEZES_MAX, Fleet,
+    MarketCalendar, VersionFailure,
 };
 pub use host_agents::{
-    Enrolment, Gone, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission, Witness,
+    DeadHostRecord, Enrolment, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission,
+    Witness,
 };
-pub use host_run::{CloseAs, HostRun, Loan, PermitRecord, Staging, Wish};
+pub use host_run::{
+    CloseAs, HostRun, PendingHostAction, PermitRecord, StagingProgress, TurnHandover,
+};
 pub use joining::{
-    Act, Admits, Coordinators, GroupAct, JoinToken, Joined, Joining, TOKEN_SHOWN_MS, TOKENS_KEPT,
-    Used,
+    GroupAction, GroupChangeRecord, GroupHistory, JoinRecord, JoinToken, Joining, TOKEN_SHOWN_MS,
+    TOKENS_KEPT, TokenScope, TokenUse,
 };
-pub use proofs::{PROVEN_MAX, Pair, Processes, Proofs, Proven, Trial, TrialStage};
-pub use rollout::{CanaryPhase, CanaryRun, Check, Rollout, Watched, WriterStatus};
+pub use proofs::{PROVEN_MAX, Processes, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
+pub use rollout::{CanaryPhase, CanaryRun, ReadBackRound, Rollout, StagingWatch, WriterStatus};
 
 /// The form of [`State`]; a reader refuses a larger one.
 pub const STATE_VERSION: u32 = 1;
@@ -65,7 +69,7 @@ pub struct State {
     pub incarnation: Incarnation,
     /// What operators did to the group itself.
     #[serde(default)]
-    pub coordinators: Coordinators,
+    pub coordinators: GroupHistory,
     /// Who may join, and who has.
     #[serde(default, skip_serializing_if = "Joining::is_empty")]
     pub joining: Joining,
@@ -85,15 +89,15 @@ pub struct State {
     pub broken: Vec<BrokenLock>,
     /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in their place.
     #[serde(default, rename = "debts", deserialize_with = "read_temporary")]
-    pub temporary: BTreeMap<ClusterId, Temporary>,
+    pub temporary: BTreeMap<ClusterId, DesiredTemporarySettings>,
     /// Rollouts by id.
     pub rollouts: SharedMap<RolloutId, Rollout>,
     /// Packages that operators added, by file name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub packages: BTreeMap<String, Added>,
+    pub packages: BTreeMap<String, PackageRecord>,
     /// What the site is to be told.
-    #[serde(default, skip_serializing_if = "Notices::is_empty")]
-    pub notices: Notices,
+    #[serde(default, skip_serializing_if = "NoticeQueue::is_empty")]
+    pub notices: NoticeQueue,
     /// What is declared of many clusters, and their campaigns.
     #[serde(default, skip_serializing_if = "Fleet::is_empty")]
     pub fleet: Fleet,
@@ -115,7 +119,7 @@ impl Default for State {
             version: STATE_VERSION,
             group: String::new(),
             incarnation: Incarnation(0),
-            coordinators: Coordinators::default(),
+            coordinators: GroupHistory::default(),
             joining: Joining::default(),
             lease: None,
             last_token: Token(0),
@@ -126,7 +130,7 @@ impl Default for State {
             temporary: BTreeMap::new(),
             rollouts: SharedMap::default(),
             packages: BTreeMap::new(),
-            notices: Notices::default(),
+            notices: NoticeQueue::default(),
             fleet: Fleet::default(),
             proofs: Proofs::default(),
             requests: BTreeMap::new(),
@@ -157,7 +161,7 @@ impl State {
     pub fn beside(
         &self,
         cluster: &ClusterId,
-        turn: Option<&Turn>,
+        turn: Option<&MaintenanceTurn>,
     ) -> impl Iterator<Item = &ClusterId> {
         let host = turn.and_then(|turn| self.hosts.get(&turn.host));
         host.into_iter().flat_map(|host| &host.clusters).filter(move |other| *other != cluster)
@@ -344,9 +348,10 @@ pub struct BrokenLock {
 // ----
 // The temporary settings of each cluster's DolphinDB controllers (S10).
 
-/// What the controllers of a cluster are to have set. Each host agent sets and restores the one on its own host.
+/// The temporary settings that a cluster's DolphinDB controllers should have. Each host agent applies and restores them
+/// locally.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Temporary {
+pub struct DesiredTemporarySettings {
     /// What every host agent is told.
     pub asked: TemporarySettings,
     /// The rollout that needed the last change.
@@ -358,27 +363,27 @@ pub struct Temporary {
 /// was changed before.
 fn read_temporary<'de, D: Deserializer<'de>>(
     stored: D,
-) -> Result<BTreeMap<ClusterId, Temporary>, D::Error> {
+) -> Result<BTreeMap<ClusterId, DesiredTemporarySettings>, D::Error> {
     #[derive(Deserialize)]
-    struct Debt {
+    struct LegacySettingChange {
         cluster: ClusterId,
         rollout: RolloutId,
         token: Token,
-        effect: Effect,
+        effect: TemporarySetting,
     }
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Stored {
-        Now(BTreeMap<ClusterId, Temporary>),
-        Before(Vec<Debt>),
+    enum StoredTemporarySettings {
+        Now(BTreeMap<ClusterId, DesiredTemporarySettings>),
+        Before(Vec<LegacySettingChange>),
     }
-    let debts = match Stored::deserialize(stored)? {
-        Stored::Now(temporary) => return Ok(temporary),
-        Stored::Before(debts) => debts,
+    let debts = match StoredTemporarySettings::deserialize(stored)? {
+        StoredTemporarySettings::Now(temporary) => return Ok(temporary),
+        StoredTemporarySettings::Before(debts) => debts,
     };
-    let mut out = BTreeMap::<ClusterId, Temporary>::new();
+    let mut out = BTreeMap::<ClusterId, DesiredTemporarySettings>::new();
     for debt in debts {
-        let Temporary { asked, rollout } = out.entry(debt.cluster).or_default();
+        let DesiredTemporarySettings { asked, rollout } = out.entry(debt.cluster).or_default();
         (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
         add(&mut asked.changes, [debt.effect]);
     }
@@ -388,9 +393,9 @@ fn read_temporary<'de, D: Deserializer<'de>>(
 // ----
 // Packages that operators added. The files lie on the coordinators' disks; here is only what they are.
 
-/// A package that was added; its file name is the key.
+/// An added package; its file name is the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Added {
+pub struct PackageRecord {
     /// SHA-256 in hex.
     pub sha256: String,
     /// Size in bytes.
@@ -407,9 +412,9 @@ pub struct Added {
 /// Notices that wait; a site that cannot be told for so long is told of the newest.
 pub const WAITING_MAX: usize = 100;
 
-/// Notices on their way.
+/// Notifications that are not delivered yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notices {
+pub struct NoticeQueue {
     /// To be told, oldest first.
     pub pending: VecDeque<Notice>,
     /// The beginning of the last wait that was told, by rollout.
@@ -417,7 +422,7 @@ pub struct Notices {
     pub waits: BTreeMap<RolloutId, u64>,
 }
 
-impl Notices {
+impl NoticeQueue {
     /// Tells whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.waits.is_empty()

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, proofs::Uses};
+use grayfin_types::{ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, proofs::FeaturesInUse};
 use serde::{Deserialize, Serialize};
 
 use crate::state::SharedMap;
@@ -19,26 +19,25 @@ pub struct Proofs {
     pub trials: SharedMap<ClusterId, Trial>,
     /// What was proven, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub proven: Vec<Proven>,
+    pub proven: Vec<ProofRecord>,
     /// Pairs for which an operator agreed to rely on a proof. Nobody is asked again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub agreed: Vec<Pair>,
+    pub agreed: Vec<VersionPair>,
 }
 
-/// From which version to which.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pair {
+pub struct VersionPair {
     /// The old one.
     pub from: DdbVersion,
     /// The new one.
     pub to: DdbVersion,
 }
 
-/// A cluster that went this way, with all that a proof needs.
+/// Evidence that a cluster ran a version pair side by side without harm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proven {
+pub struct ProofRecord {
     /// The versions.
-    pub pair: Pair,
+    pub pair: VersionPair,
     /// The cluster.
     pub cluster: ClusterId,
     /// Storage engines in use there, in each of which the canary's rows were read back.
@@ -68,7 +67,7 @@ pub enum TrialStage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
     /// The versions.
-    pub pair: Pair,
+    pub pair: VersionPair,
     /// The rollout.
     pub rollout: RolloutId,
     /// How far it is.
@@ -77,7 +76,7 @@ pub struct Trial {
     /// For how long nodes of both versions were seen to run at the same time.
     pub side_by_side_ms: u64,
     /// What the cluster used all that time; none until it was seen.
-    pub uses: Option<Uses>,
+    pub uses: Option<FeaturesInUse>,
     /// The nodes' processes once every host was upgraded.
     pub processes: BTreeMap<HostId, Processes>,
     /// For how long they have been watched since.
@@ -93,7 +92,7 @@ pub struct Processes {
     pub nodes: BTreeMap<NodeAlias, String>,
 }
 
-impl Pair {
+impl VersionPair {
     /// Names two versions.
     pub fn new(from: &DdbVersion, to: &DdbVersion) -> Self {
         Self { from: from.clone(), to: to.clone() }
@@ -126,9 +125,9 @@ impl Proofs {
 // ----
 // What is seen of an upgrade that may prove that two versions work side by side.
 
-/// Something was seen of a trial.
+/// An observation about an upgrade that may prove a version pair.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrialSeen {
+pub struct TrialObservation {
     /// Its rollout.
     pub rollout: RolloutId,
     /// What.
@@ -144,7 +143,7 @@ pub enum TrialFact {
         /// For so long since this was said last.
         ms: u64,
         /// What the cluster uses, if that is known.
-        uses: Option<Uses>,
+        uses: Option<FeaturesInUse>,
     },
     /// Every host is upgraded, and these processes run there. Said again for hosts that were rebooted since: their
     /// day begins anew.

@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
-    cluster::{KeptList, UnsettledChunk},
+    cluster::{BaselineRef, UnsettledChunk},
     plan::{CanaryOrder, Plan},
+    reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState},
-    rule::rule,
-    why::{Finding, Reason},
+    rule::check_rule,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::state::{
     OrderBody,
-    host_run::{HostRun, Staging},
+    host_run::{HostRun, StagingProgress},
 };
 
-/// A rollout to start.
+/// The parameters of a new rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct RolloutStart {
     /// Unique per wish.
     pub request_id: String,
     /// The id of the new rollout.
@@ -55,10 +55,10 @@ pub struct Rollout {
     pub baseline: Option<Vec<UnsettledChunk>>,
     /// The hosts whose agents keep the list of these chunks, where there are too many for the baseline: it is empty then.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub lists: BTreeMap<HostId, KeptList>,
+    pub lists: BTreeMap<HostId, BaselineRef>,
     /// The host that was prepared alone, before the others (S15).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watched: Option<Watched>,
+    pub watched: Option<StagingWatch>,
     /// The canary.
     pub canary: CanaryRun,
     /// What the canary found missing. Read it with [`Self::data_loss`].
@@ -104,7 +104,7 @@ impl Rollout {
     /// Returns the hosts that an operator left out; those that were on the target already do not count.
     pub fn left_out(&self) -> Vec<HostId> {
         let out = |h: &&HostRun| {
-            h.phase() == HostPhase::Skipped && !matches!(h.staging, Staging::NotNeeded)
+            h.phase() == HostPhase::Skipped && !matches!(h.staging, StagingProgress::NotNeeded)
         };
         self.hosts.iter().filter(out).map(|h| h.host.clone()).collect()
     }
@@ -138,15 +138,15 @@ impl Rollout {
     /// Tells whether every host has what it needs to begin.
     pub fn all_staged(&self) -> bool {
         self.hosts.iter().all(|h| {
-            let prepared = matches!(h.staging, Staging::Done | Staging::NotNeeded);
-            rule("prepared-before-lock", h.ended() || prepared)
+            let prepared = matches!(h.staging, StagingProgress::Done | StagingProgress::NotNeeded);
+            check_rule("prepared-before-lock", h.ended() || prepared)
         })
     }
 }
 
-/// A host that was prepared alone: preparing it must not disturb its nodes (S15).
+/// The processes of the first staged host: staging must not restart its nodes (S15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Watched {
+pub struct StagingWatch {
     /// The host.
     pub host: HostId,
     /// The processes of its nodes when that began, or when the rollout was halted because others took their
@@ -198,9 +198,9 @@ impl CanaryPhase {
     }
 }
 
-/// One round of reading back.
+/// One round of verifying the canary's rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Check {
+pub struct ReadBackRound {
     /// The order's number at that host.
     pub number: OrderNumber,
     /// The answer.
@@ -209,7 +209,7 @@ pub struct Check {
     pub before: Option<CanaryStatus>,
 }
 
-impl Check {
+impl ReadBackRound {
     /// Tells whether the answer is there and accounts for every acknowledged row.
     pub fn complete(&self) -> bool {
         self.result.as_ref().is_some_and(accounts_for_all)
@@ -226,7 +226,7 @@ impl Check {
 /// and unknown is never fine (S9).
 fn accounts_for_all(answer: &CanaryStatus) -> bool {
     let read = answer.verified.saturating_add(answer.lost);
-    rule("every-row-read", answer.problem.is_none() && read >= answer.acknowledged)
+    check_rule("every-row-read", answer.problem.is_none() && read >= answer.acknowledged)
 }
 
 /// What one writer said last.
@@ -252,7 +252,7 @@ pub struct CanaryRun {
     /// What each writer said last, in order of their epochs.
     pub writers: Vec<WriterStatus>,
     /// The present round of reading back, by host; empty before the first.
-    pub checks: BTreeMap<HostId, Check>,
+    pub checks: BTreeMap<HostId, ReadBackRound>,
     /// What the present round is for; empty before the first.
     pub purpose: String,
     /// Rounds so far.

@@ -7,16 +7,18 @@ use std::{
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId,
-    cluster::{ChunkFacts, ClusterFacts, Compared, KeptList, ListWanted, UnsettledChunk},
+    cluster::{
+        BaselineComparison, BaselineRef, BaselineRequest, ChunkFacts, ClusterFacts, UnsettledChunk,
+    },
     host::{HostFacts, NodeSpec, ProcessState},
     ids::NodeRole,
-    rule::{broken, rule},
-    why::{Probe, Reason},
+    reason::{Observed, Reason},
+    rule::{check_rule, mutant_active},
 };
 
 use crate::{
     state::{Enrolment, LockStage, Rollout, State},
-    view::{OBSERVER_SILENT_MS, Timed, View},
+    view::{OBSERVER_SILENT_MS, Timestamped, View},
 };
 
 /// The host agent that looks at a cluster as a whole (S9).
@@ -28,9 +30,9 @@ pub struct Observer {
     pub heard_ms: u64,
 }
 
-/// A wish to look that no rollout has.
+/// A demand for probes from outside a rollout, as for a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Demand {
+pub struct AdHocProbe {
     /// When it ends.
     pub until_ms: u64,
     /// Also check packages of this version and weigh backups.
@@ -44,7 +46,7 @@ const KEEPERS: usize = 3;
 
 /// The last scan of the chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenChunks {
+pub struct ChunkScan {
     /// Whose agent made it.
     pub seen_from: HostId,
     /// When the scan was made: the receipt less the age that came with it.
@@ -59,9 +61,9 @@ pub struct ClusterView {
     /// Who looks.
     pub observer: Option<Observer>,
     /// The last look. A scan of the chunks that came with it is in [`Self::chunks`].
-    pub facts: Option<Timed<ClusterFacts>>,
+    pub facts: Option<Timestamped<ClusterFacts>>,
     /// The last scan of the chunks; it may be older than the last look, for scans are rationed.
-    pub chunks: Option<SeenChunks>,
+    pub chunks: Option<ChunkScan>,
     /// Whom each DolphinDB controller names as leader, and since when without a break.
     pub votes: BTreeMap<NodeAlias, (NodeAlias, u64)>,
     /// Chunks in construction: id to version and the time of the first scan that saw that version.
@@ -69,9 +71,9 @@ pub struct ClusterView {
     /// Those of them that did not move between two scans far enough apart (S7).
     pub stuck: Vec<String>,
     /// Host agents that have listed the chunks with too few replicas, before which rollout, and the list.
-    pub lists: BTreeMap<HostId, (RolloutId, KeptList)>,
+    pub lists: BTreeMap<HostId, (RolloutId, BaselineRef)>,
     /// A wish to look.
-    pub demand: Option<Demand>,
+    pub demand: Option<AdHocProbe>,
 }
 
 impl ClusterView {
@@ -103,15 +105,15 @@ impl ClusterView {
             })
             .collect();
         if facts.chunks.known().is_some() {
-            let kept = Probe::Unknown("the next scan is not there yet".to_owned());
+            let kept = Observed::Unknown("the next scan is not there yet".to_owned());
             // What a controller says of the chunks that the others do not name as their leader is not taken.
-            if let Probe::Known(chunks) = std::mem::replace(&mut facts.chunks, kept)
+            if let Observed::Known(chunks) = std::mem::replace(&mut facts.chunks, kept)
                 && is_led(&facts)
             {
                 self.take_chunks(&facts.seen_from, chunks, now_ms, stuck_after_ms);
             }
         }
-        self.facts = Some(Timed { at_ms: now_ms, value: facts });
+        self.facts = Some(Timestamped { at_ms: now_ms, value: facts });
         true
     }
 
@@ -140,7 +142,7 @@ impl ClusterView {
             .iter()
             // The same scan sent twice has the same time, and so proves nothing.
             .filter(|(_, (_, first))| scanned_ms.saturating_sub(*first) >= stuck_after_ms)
-            .filter(|_| !broken("construction-ends"))
+            .filter(|_| !mutant_active("construction-ends"))
             .map(|(id, _)| id.clone())
             .collect();
         if let Some(compared) = compared(&chunks) {
@@ -149,7 +151,7 @@ impl ClusterView {
             self.lists.insert(seen_from.clone(), list);
         }
         let (seen_from, facts) = (seen_from.clone(), Arc::new(chunks));
-        self.chunks = Some(SeenChunks { seen_from, scanned_ms, facts });
+        self.chunks = Some(ChunkScan { seen_from, scanned_ms, facts });
     }
 
     /// Tells whether a rollout is still to have the chunks listed that lack replicas, and needs host agents for that.
@@ -184,11 +186,11 @@ impl ClusterView {
 
 impl View {
     /// Returns which list a host's agent is to compare the chunks with, or to make.
-    pub fn list_wanted(&self, rollout: &Rollout, host: &HostId) -> Option<ListWanted> {
+    pub fn list_wanted(&self, rollout: &Rollout, host: &HostId) -> Option<BaselineRequest> {
         let seen = self.clusters.get(&rollout.cluster);
         let list = rollout.lists.get(host).map(|list| list.digest.clone());
         let wanted = list.is_some() || seen.is_some_and(|seen| seen.is_to_be_listed(rollout));
-        wanted.then(|| ListWanted { rollout: rollout.id.clone(), digest: list })
+        wanted.then(|| BaselineRequest { rollout: rollout.id.clone(), digest: list })
     }
 
     /// Returns who keeps a list of the chunks that lack replicas, once enough host agents do.
@@ -196,11 +198,11 @@ impl View {
         &self,
         state: &State,
         rollout: &Rollout,
-    ) -> Result<BTreeMap<HostId, KeptList>, Reason> {
+    ) -> Result<BTreeMap<HostId, BaselineRef>, Reason> {
         let seen = self.clusters.get(&rollout.cluster);
         let lists = seen.into_iter().flat_map(|seen| &seen.lists);
         let own = lists.filter(|(_, (before, _))| *before == rollout.id);
-        let made: BTreeMap<HostId, KeptList> =
+        let made: BTreeMap<HostId, BaselineRef> =
             own.map(|(host, (_, list))| (host.clone(), list.clone())).collect();
         let can = |host: &&Enrolment| host.gone.is_none() && host.stale_ledger.is_none();
         let needed = state.hosts_of(&rollout.cluster).filter(can).count().min(KEEPERS);
@@ -224,7 +226,7 @@ impl View {
     pub(super) fn designate(&mut self, state: &State, cluster: &ClusterId, now_ms: u64) {
         let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
         let held: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
-        let held = |host: &HostId| held.contains(host) && !broken("observer-not-held");
+        let held = |host: &HostId| held.contains(host) && !mutant_active("observer-not-held");
         let fit: Vec<HostId> = state
             .hosts_of(cluster)
             .filter(|e| e.stale_ledger.is_none() && self.is_connected(&e.host) && !held(&e.host))
@@ -257,7 +259,7 @@ impl View {
 }
 
 /// Returns how chunks stand beside a list from before a rollout, if a host agent says it.
-fn compared(chunks: &ChunkFacts) -> Option<&Compared> {
+fn compared(chunks: &ChunkFacts) -> Option<&BaselineComparison> {
     chunks.short.as_ref()?.list.as_ref()?.known()
 }
 
@@ -274,7 +276,7 @@ pub(crate) fn votes_for(
 
 /// Tells whether so many of all configured controllers make a leader (S9).
 pub(crate) fn is_majority(votes: usize, of: usize) -> bool {
-    votes > 0 && rule("leader-has-majority", votes > of / 2)
+    votes > 0 && check_rule("leader-has-majority", votes > of / 2)
 }
 
 /// Tells whether a majority of the live configuration's controllers names the leader of this look.
@@ -417,5 +419,5 @@ pub(crate) fn are_too_many(chunks: &ChunkFacts, factor: u32, max: u32) -> bool {
         .short
         .as_ref()
         .map_or(listed == 0 || !chunks.truncated, |short| short.chunks <= listed);
-    !rule("baseline-bounded", listed <= u64::from(max) && all_listed)
+    !check_rule("baseline-bounded", listed <= u64::from(max) && all_listed)
 }

@@ -17,16 +17,16 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, LedgerId, NodeAlias, OrderNumber, RolloutId, Token,
     cluster::ClusterFacts,
     host::{HostFacts, ProcessIdentity, ProcessState},
-    host_sequence::{Happened, Report},
-    packages::{Arrival, PackageArrival},
+    host_sequence::{Report, ReportKind},
+    packages::{PackageTransfer, TransferState},
+    reason::Finding,
     rollout::{CanaryStatus, HostPhase, RolloutState},
-    why::Finding,
     windows::Span,
 };
 
-use crate::state::{CanaryPhase, HostRun, Staging, State};
+use crate::state::{CanaryPhase, HostRun, StagingProgress, State};
 
-pub use cluster::{ClusterView, Demand, Observer, SeenChunks};
+pub use cluster::{AdHocProbe, ChunkScan, ClusterView, Observer};
 pub(crate) use cluster::{are_too_many, is_majority, short_of_replicas, votes_for};
 
 /// How long an observer may be silent before another host is asked: three looks at the default
@@ -37,9 +37,9 @@ pub const OBSERVER_SILENT_MS: u64 = 15_000;
 /// and these are a minute apart at most.
 const TROUBLE_MS: u64 = 90_000;
 
-/// Something that was seen, and when it was received.
+/// An observation, with the time at which it was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Timed<T> {
+pub struct Timestamped<T> {
     /// When it was received, by this coordinator's monotonic clock.
     pub at_ms: u64,
     /// What was seen.
@@ -57,9 +57,8 @@ pub struct Fence {
     pub last_order: OrderNumber,
 }
 
-/// A host agent's connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Connection {
+pub struct AgentConnection {
     /// The session's number: unique in this coordinator's process, and higher for a later one. Not the
     /// host agent's word, for one that comes back before its old session has ended would end both.
     pub session: u64,
@@ -75,11 +74,11 @@ pub struct Connection {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostView {
     /// Its agent's connection.
-    pub connection: Option<Connection>,
+    pub connection: Option<AgentConnection>,
     /// When the last connection ended.
     pub lost_ms: Option<u64>,
     /// Its last facts, by cluster.
-    pub facts: BTreeMap<ClusterId, Arc<Timed<HostFacts>>>,
+    pub facts: BTreeMap<ClusterId, Arc<Timestamped<HostFacts>>>,
     /// The boot of its machine in which all nodes of a cluster were last seen to run.
     pub ran_in: BTreeMap<ClusterId, String>,
 }
@@ -95,9 +94,9 @@ pub struct LiveCanary {
     pub status: CanaryStatus,
 }
 
-/// What is done with a rollout's host in turn.
+/// The phase of the host that a rollout is working on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Turn {
+pub struct ActiveHost {
     /// Which host, and where it stands; none between two hosts.
     pub phase: Option<(HostId, HostPhase)>,
     /// Since when; none if it was so before this coordinator looked.
@@ -112,35 +111,35 @@ pub struct View {
     /// By cluster.
     pub clusters: BTreeMap<ClusterId, ClusterView>,
     /// Passing reports of canaries, by rollout.
-    pub canaries: BTreeMap<RolloutId, Timed<LiveCanary>>,
+    pub canaries: BTreeMap<RolloutId, Timestamped<LiveCanary>>,
     /// The last passing progress of each host's sequence.
     pub progress: BTreeMap<HostId, Report>,
     /// The last passing word of each host's sequence: its progress, or what became of a node.
     pub said: BTreeMap<HostId, Report>,
     /// What keeps a host's nodes from starting while its agent goes on trying.
-    pub troubles: BTreeMap<HostId, Timed<Report>>,
+    pub troubles: BTreeMap<HostId, Timestamped<Report>>,
     /// How long all has been well after a host, by rollout.
     pub soaks: BTreeMap<RolloutId, Soak>,
     /// Since when each rollout has been in its state.
-    pub stages: BTreeMap<RolloutId, Timed<RolloutState>>,
+    pub stages: BTreeMap<RolloutId, Timestamped<RolloutState>>,
     /// What is done with each rollout's host in turn.
-    pub turns: BTreeMap<RolloutId, Turn>,
+    pub turns: BTreeMap<RolloutId, ActiveHost>,
     /// When the client of each turn of another tool was last heard.
     pub renewals: BTreeMap<RolloutId, u64>,
     /// Since when each rollout has been in its state with so many hosts prepared.
-    pub staged: BTreeMap<RolloutId, Timed<(RolloutState, usize)>>,
+    pub staged: BTreeMap<RolloutId, Timestamped<(RolloutState, usize)>>,
     /// Since when each canary has been in its phase, with its epoch.
-    pub canary_phases: BTreeMap<RolloutId, Timed<(CanaryPhase, u64)>>,
+    pub canary_phases: BTreeMap<RolloutId, Timestamped<(CanaryPhase, u64)>>,
     /// Since when a canary's answer is awaited, or a complete one: rollout, host and order number.
     pub checks_since: BTreeMap<(RolloutId, HostId, OrderNumber), u64>,
     /// Since when each rollout waits for something else than what is recorded.
     pub waits_since: BTreeMap<RolloutId, u64>,
     /// Since when each rollout has had its lock without a change of its state.
-    pub held: BTreeMap<RolloutId, Timed<(Token, RolloutState)>>,
+    pub held: BTreeMap<RolloutId, Timestamped<(Token, RolloutState)>>,
     /// Since when time counts for upgrades that may prove something, with what is recorded, and whether it counts.
-    pub trials: BTreeMap<RolloutId, Timed<(u64, u64, bool)>>,
+    pub trials: BTreeMap<RolloutId, Timestamped<(u64, u64, bool)>>,
     /// How far packages are on their way to the hosts.
-    pub packages: Arrivals,
+    pub packages: PackageTransfers,
     /// What is seen of many clusters.
     pub fleet: FleetView,
 }
@@ -148,7 +147,7 @@ pub struct View {
 impl View {
     /// A host agent is connected. An older connection of the same host is replaced, and never takes the
     /// place of a newer one.
-    pub fn connected(&mut self, host: &HostId, connection: Connection) {
+    pub fn connected(&mut self, host: &HostId, connection: AgentConnection) {
         let entry = self.hosts.entry(host.clone()).or_default();
         if entry.connection.as_ref().is_some_and(|newer| newer.session > connection.session) {
             return;
@@ -192,7 +191,7 @@ impl View {
             if facts.nodes.iter().all(|node| matches!(node.process, ProcessState::Running(_))) {
                 entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
             }
-            entry.facts.insert(cluster, Arc::new(Timed { at_ms: now_ms, value: facts }));
+            entry.facts.insert(cluster, Arc::new(Timestamped { at_ms: now_ms, value: facts }));
         }
         newer
     }
@@ -244,10 +243,10 @@ impl View {
             return;
         }
         let value = LiveCanary { host: host.clone(), epoch, status };
-        self.canaries.insert(rollout.clone(), Timed { at_ms: now_ms, value });
+        self.canaries.insert(rollout.clone(), Timestamped { at_ms: now_ms, value });
     }
 
-    /// Takes a passing progress report (position 0, [`Happened::Progress`]);
+    /// Takes a passing progress report (position 0, [`ReportKind::Progress`]);
     /// `decide` has one recorded now and then. Other reports are proposed as they come.
     pub fn progress(&mut self, report: Report) {
         self.said(&report);
@@ -256,17 +255,17 @@ impl View {
 
     /// Remembers what a host agent said in passing, for people who watch.
     pub fn said(&mut self, report: &Report) {
-        if matches!(report.happened, Happened::Progress { .. } | Happened::Node { .. }) {
+        if matches!(report.happened, ReportKind::Progress { .. } | ReportKind::Node { .. }) {
             self.said.insert(report.host.clone(), report.clone());
         }
     }
 
     /// Remembers that a host agent cannot start a node yet. A failure that ends its step is durable, and no trouble.
     pub fn trouble(&mut self, report: &Report, now_ms: u64) {
-        if report.position == 0 && matches!(report.happened, Happened::Failed { .. }) {
-            let seen = Timed { at_ms: now_ms, value: report.clone() };
+        if report.position == 0 && matches!(report.happened, ReportKind::Failed { .. }) {
+            let seen = Timestamped { at_ms: now_ms, value: report.clone() };
             self.troubles.insert(report.host.clone(), seen);
-        } else if report.position > 0 || matches!(report.happened, Happened::Progress { .. }) {
+        } else if report.position > 0 || matches!(report.happened, ReportKind::Progress { .. }) {
             self.troubles.remove(&report.host);
         }
     }
@@ -278,7 +277,7 @@ impl View {
         let seen = self.troubles.get(&run.host)?;
         let said = &seen.value;
         let lasts = now_ms.saturating_sub(seen.at_ms) <= TROUBLE_MS;
-        let Happened::Failed { code, message } = &said.happened else { return None };
+        let ReportKind::Failed { code, message } = &said.happened else { return None };
         let is_now = lasts && run.token == Some(said.token) && (said.undo || said.step == step);
         is_now.then_some((*code, message))
     }
@@ -291,7 +290,7 @@ impl View {
             package.or_else(|| entry.demand.as_ref().and_then(|demand| demand.package.clone()));
         let until_ms = entry.demand.as_ref().map_or(until_ms, |d| d.until_ms.max(until_ms));
         let questions = entry.demand.as_ref().map_or(0, |d| d.questions).saturating_add(1);
-        entry.demand = Some(Demand { until_ms, package, questions });
+        entry.demand = Some(AdHocProbe { until_ms, package, questions });
     }
 
     /// Somebody who demanded looks has them, or waits no more. The cluster stays looked at, and after the last
@@ -365,7 +364,7 @@ impl View {
     }
 
     /// Returns a host's facts about a cluster.
-    pub fn facts(&self, host: &HostId, cluster: &ClusterId) -> Option<&Timed<HostFacts>> {
+    pub fn facts(&self, host: &HostId, cluster: &ClusterId) -> Option<&Timestamped<HostFacts>> {
         self.hosts.get(host)?.facts.get(cluster).map(AsRef::as_ref)
     }
 
@@ -414,9 +413,10 @@ impl View {
             let before = self.turns.get(id);
             if before.is_none_or(|turn| turn.phase != phase) {
                 let since_ms = before.map(|_| now_ms);
-                self.turns.insert(id.clone(), Turn { phase, since_ms });
+                self.turns.insert(id.clone(), ActiveHost { phase, since_ms });
             }
-            let done = rollout.hosts.iter().filter(|run| run.staging == Staging::Done).count();
+            let done =
+                rollout.hosts.iter().filter(|run| run.staging == StagingProgress::Done).count();
             note(&mut self.staged, id, (rollout.state, done), now_ms);
             let canary = (rollout.canary.phase.clone(), rollout.canary.epoch);
             note(&mut self.canary_phases, id, canary, now_ms);
@@ -427,7 +427,7 @@ impl View {
         let mut held = BTreeMap::new();
         for lock in state.locks.values() {
             let Some(rollout) = state.rollouts.get(&lock.rollout) else { continue };
-            let now = Timed { at_ms: now_ms, value: (lock.token, rollout.state) };
+            let now = Timestamped { at_ms: now_ms, value: (lock.token, rollout.state) };
             let before = self.held.remove(&rollout.id).filter(|seen| seen.value == now.value);
             held.insert(rollout.id.clone(), before.unwrap_or(now));
         }
@@ -449,29 +449,29 @@ impl View {
 
 /// Notes since when something of a rollout has been as it is.
 fn note<T: PartialEq>(
-    known: &mut BTreeMap<RolloutId, Timed<T>>,
+    known: &mut BTreeMap<RolloutId, Timestamped<T>>,
     id: &RolloutId,
     value: T,
     now_ms: u64,
 ) {
     if known.get(id).is_none_or(|seen| seen.value != value) {
-        known.insert(id.clone(), Timed { at_ms: now_ms, value });
+        known.insert(id.clone(), Timestamped { at_ms: now_ms, value });
     }
 }
 
 // ----
 // How far packages are on their way, as host agents say.
 
-/// What host agents said last.
+/// The latest download status that each host agent reported.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Arrivals {
-    by_host: BTreeMap<HostId, (u64, Vec<PackageArrival>)>,
+pub struct PackageTransfers {
+    by_host: BTreeMap<HostId, (u64, Vec<PackageTransfer>)>,
 }
 
-impl Arrivals {
+impl PackageTransfers {
     /// A host agent follows, in a stream with this number, and said this last. What an older stream still
     /// says does not count.
-    pub fn said(&mut self, host: &HostId, stream: u64, all: Vec<PackageArrival>) {
+    pub fn said(&mut self, host: &HostId, stream: u64, all: Vec<PackageTransfer>) {
         if self.by_host.get(host).is_none_or(|(known, _)| *known <= stream) {
             self.by_host.insert(host.clone(), (stream, all));
         }
@@ -485,19 +485,19 @@ impl Arrivals {
     }
 
     /// Returns how far a package is at a host. None if its agent does not follow, as an older one.
-    pub fn of(&self, host: &HostId, cluster: &ClusterId, file: &str) -> Option<&Arrival> {
+    pub fn of(&self, host: &HostId, cluster: &ClusterId, file: &str) -> Option<&TransferState> {
         let (_, all) = self.by_host.get(host)?;
         let found = all.iter().find(|one| &one.cluster == cluster && one.file == file);
-        Some(found.map_or(&Arrival::Unknown, |one| &one.arrival))
+        Some(found.map_or(&TransferState::Unknown, |one| &one.arrival))
     }
 }
 
 // ----
 // What a coordinator sees of a fleet beyond single clusters.
 
-/// A time in which hosts of a cluster may be taken down.
+/// A period in which a cluster's hosts may be taken down.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Opening {
+pub struct OpenWindow {
     /// From when until when.
     pub span: Span,
     /// Its beginning as people in its zone write it.
@@ -513,7 +513,7 @@ pub struct FleetView {
     pub since_ms: Option<u64>,
     /// The present and next openings of each cluster that is bounded by windows or freezes, in order. They
     /// do not overlap.
-    pub openings: BTreeMap<ClusterId, Arc<Vec<Opening>>>,
+    pub openings: BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>,
     /// In each cluster of a campaign one node that is down after its upgrade, since when by the view's clock.
     pub down: BTreeMap<ClusterId, (NodeAlias, u64)>,
 }

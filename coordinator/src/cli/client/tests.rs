@@ -21,7 +21,7 @@ fn a_follower_sends_us_to_the_leader() {
 
 #[test]
 fn whoever_reaches_no_coordinator_is_told_how_one_is_started() {
-    let lost = [("h:1".to_owned(), Loss::passing("h:1", "no answer in 2 s"))];
+    let lost = [("h:1".to_owned(), NoResponse::passing("h:1", "no answer in 2 s"))];
     let hints = unreachable(&lost).hints.concat();
     assert!(hints.contains(" start grayfin-coordinator`"), "{hints}");
 }
@@ -42,8 +42,8 @@ fn an_outcome_that_is_unknown_is_asked_for_again_and_a_refusal_is_not() {
     );
 }
 
-fn common() -> Common {
-    Common {
+fn common() -> ConnectionArgs {
+    ConnectionArgs {
         coordinators: Vec::new(),
         access: None,
         ca: None,
@@ -57,23 +57,23 @@ fn common() -> Common {
 #[test]
 fn what_is_kept_is_read_again_and_what_is_given_wins() {
     let home = tempfile::tempdir().unwrap();
-    let person = Person { home: home.path().to_owned(), ..Person::current() };
+    let person = UnixAccount { home: home.path().to_owned(), ..UnixAccount::current() };
     let folder = home.path().join("own/grayfin");
     let coordinators = ["db1:7430".to_owned()];
-    let made = Access::keep(&person, &folder, &coordinators, ("CA", "CERT", "KEY")).unwrap();
-    let kept = Access::read(&folder).unwrap().unwrap();
-    let named = Common { access: Some(folder), ..common() };
-    assert_eq!(Access::of(&named).unwrap().addresses, coordinators);
-    let empty = Common { access: Some(home.path().to_owned()), ..common() };
-    assert!(Access::of(&empty).unwrap_err().message.starts_with("there is no access in `"));
+    let made = ClientConfig::keep(&person, &folder, &coordinators, ("CA", "CERT", "KEY")).unwrap();
+    let kept = ClientConfig::read(&folder).unwrap().unwrap();
+    let named = ConnectionArgs { access: Some(folder), ..common() };
+    assert_eq!(ClientConfig::of(&named).unwrap().addresses, coordinators);
+    let empty = ConnectionArgs { access: Some(home.path().to_owned()), ..common() };
+    assert!(ClientConfig::of(&empty).unwrap_err().message.starts_with("there is no access in `"));
     assert_eq!((&kept.addresses, &kept.files.key), (&made.addresses, &made.files.key));
     assert_eq!(fs::read_to_string(&kept.files.key).unwrap(), "KEY");
     let mut missing = Vec::new();
-    let given = Common { ca: Some("/other.pem".into()), ..common() };
+    let given = ConnectionArgs { ca: Some("/other.pem".into()), ..common() };
     let both = files(&given, Some(&kept.files), &mut missing).unwrap();
     assert_eq!((both.ca, both.cert), (PathBuf::from("/other.pem"), kept.files.cert.clone()));
     // A certificate without its key is not completed by the key of another one.
-    let half = Common { cert: Some("/bob.pem".into()), ..common() };
+    let half = ConnectionArgs { cert: Some("/bob.pem".into()), ..common() };
     assert!(files(&half, Some(&kept.files), &mut missing).is_none());
     assert_eq!(missing, ["GRAYFIN_KEY"]);
 }
@@ -89,12 +89,12 @@ fn everything_that_is_missing_is_named_at_once() {
 
 #[test]
 fn accounts_are_found_by_name_and_by_number() {
-    let root = Person::find("root").unwrap();
+    let root = UnixAccount::find("root").unwrap();
     assert_eq!((root.uid, root.gid), (0, 0));
-    assert_eq!(Person::find("0"), Some(root));
-    assert_eq!(Person::find("nobody-has-this-name"), None);
-    assert_eq!(Person::read("broken"), None);
-    let own = Person::who_asks();
+    assert_eq!(UnixAccount::find("0"), Some(root));
+    assert_eq!(UnixAccount::find("nobody-has-this-name"), None);
+    assert_eq!(UnixAccount::read("broken"), None);
+    let own = UnixAccount::who_asks();
     assert!(own.folder().ends_with("grayfin") && own.folder().is_absolute(), "{own:?}");
     assert!(!is_closed(Path::new("/no-such-home")), "it can be made");
 }

@@ -1,6 +1,6 @@
 //! Options and exit codes of plans; assessments as people see them.
 
-use grayfin_types::{known_problems::Evidence, why::Reason};
+use grayfin_types::{known_problems::Evidence, reason::Reason};
 
 use super::*;
 use crate::cli::tests::{
@@ -34,7 +34,7 @@ fn the_question_names_cluster_version_and_hosts() {
 
 #[test]
 fn a_verdict_is_done_refused_or_held() {
-    let answer = |ready, findings| PlanAnswer {
+    let answer = |ready, findings| PlanResponse {
         plan: None,
         findings,
         ready,
@@ -47,7 +47,7 @@ fn a_verdict_is_done_refused_or_held() {
     let mut plan = sample_plan();
     plan.hosts.iter_mut().for_each(|host| host.already_done = true);
     let refused = answer(false, vec![finding(true, Code::PackageMissing)]);
-    let done = PlanAnswer { plan: Some(plan), ..refused };
+    let done = PlanResponse { plan: Some(plan), ..refused };
     assert_eq!(verdict(&done), Exit::Done, "there is nothing to do");
 }
 
@@ -143,11 +143,11 @@ fn nothing_speaks_against_it_only_if_all_is_known() {
 #[test]
 fn a_plan_and_a_preflight_fit_in_chinese() {
     let assessed = assessment(vec![risk(Severity::Unknown), risk(Severity::Note)]);
-    let answer = PlanAnswer { assessment: Some(assessed.clone()), ..answer(sample_plan()) };
+    let answer = PlanResponse { assessment: Some(assessed.clone()), ..answer(sample_plan()) };
     ensure_fits_in_chinese(|width| shown(&answer, false, width));
     ensure_fits_in_chinese(|width| shown(&answer, true, width));
     ensure_fits_in_chinese(|width| draw_assessment(&assessed, width));
     let findings = vec![finding(true, Code::NodeDown), finding(false, Code::FactStale)];
-    let refused = PlanAnswer { findings, ready: false, preflight: None, ..answer };
-    ensure_fits_in_chinese(|width| situation::draw_preflight(&refused, width));
+    let refused = PlanResponse { findings, ready: false, preflight: None, ..answer };
+    ensure_fits_in_chinese(|width| status_view::draw_preflight(&refused, width));
 }

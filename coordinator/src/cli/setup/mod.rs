@@ -3,7 +3,7 @@
 //! What is there is kept: run again it changes nothing and says how things stand. `coordinator.toml` is written
 //! last, so that a run that was cut off is simply run again.
 
-mod place;
+mod paths;
 
 use std::{
     fs, io,
@@ -13,12 +13,13 @@ use std::{
 
 use clap::Args;
 use grayfin_proto::{
-    WIRE, calling,
-    certificate_files::{Lifetime, day},
+    WIRE,
+    certificate_files::{Validity, day},
     certificates::{self, Identity},
+    client,
+    clock::system_ms,
     command_line,
     joining::{self, JoinToken},
-    running::system_ms,
     service,
     v1::{
         CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Greeting, JoinAnswer,
@@ -28,10 +29,10 @@ use grayfin_proto::{
 use grayfin_types::{Code, ids::MAX_ID_BYTES, text::typed};
 use serde_json::json;
 
-use self::place::{Place, program};
+use self::paths::{SetupPaths, program};
 use crate::{
     cli::{
-        client::{Access, Client, Person},
+        client::{Client, ClientConfig, UnixAccount},
         coordinators,
         output::{Error, Exit, Output},
         runtime,
@@ -39,7 +40,7 @@ use crate::{
     config::{Config, read_text},
 };
 
-pub(crate) use place::relied;
+pub(crate) use paths::relied;
 
 /// A coordinator that was just started answers within a second or two.
 const STARTS_WITHIN: Duration = Duration::from_secs(20);
@@ -48,7 +49,7 @@ const STARTS_WITHIN: Duration = Duration::from_secs(20);
 const VALID_MS: u64 = 60 * 60 * 1_000;
 
 #[derive(Debug, Args)]
-pub(crate) struct Setup {
+pub(crate) struct SetupArgs {
     /// The address at which other servers reach this machine; if not given, you are asked
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
@@ -64,17 +65,16 @@ pub(crate) struct Setup {
     dir: Option<PathBuf>,
 }
 
-/// What there is when it is done.
-struct Made {
-    access: Access,
+struct SetupResult {
+    access: ClientConfig,
     address: String,
     id: u64,
 }
 
 /// Runs it.
-pub(crate) fn run(asked: &Setup, output: Output) -> Result<Exit, Error> {
-    let place = Place::of(asked.dir.as_deref())?;
-    if let Some(home) = Person::closed_home() {
+pub(crate) fn run(asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
+    let place = SetupPaths::of(asked.dir.as_deref())?;
+    if let Some(home) = UnixAccount::closed_home() {
         output.note(&format!(
             "Root may not write into `{}`, so your access is kept in root's home: type `sudo grayfin` where the manual says `grayfin`.",
             home.display()
@@ -122,14 +122,14 @@ fn ensure_meant(agent: &Path) -> Result<(), Error> {
         .hint("`sudo grayfin setup --join HOST:PORT` makes this machine one more coordinator"))
 }
 
-/// What the configuration of this server's host agent says.
+/// The fields of this server's `agent.toml` that setup needs.
 #[derive(serde::Deserialize)]
-struct OwnAgent {
+struct LocalAgentConfig {
     host: Option<String>,
     coordinators: Vec<String>,
 }
 
-fn own_agent(file: &Path) -> Option<OwnAgent> {
+fn own_agent(file: &Path) -> Option<LocalAgentConfig> {
     toml::from_str(&read_text(file).ok()?).ok()
 }
 
@@ -139,8 +139,8 @@ fn followed(agent: &Path) -> Option<String> {
 }
 
 /// A CA, and a coordinator that is alone.
-fn begin(place: &Place, asked: &Setup, output: Output) -> Result<Made, Error> {
-    let address = place::choose(asked.address.as_deref(), place.access.is_some(), output)?;
+fn begin(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<SetupResult, Error> {
+    let address = paths::choose(asked.address.as_deref(), place.access.is_some(), output)?;
     let account = place.account()?;
     let owner = account.as_ref();
     place.ensure_ca(owner)?;
@@ -148,19 +148,24 @@ fn begin(place: &Place, asked: &Setup, output: Output) -> Result<Made, Error> {
     let access = give_access(place, std::slice::from_ref(&address), output)?;
     lay_out(place, owner, &certificate, &key)?;
     place.configure(1, false, &address)?;
-    Ok(Made { access, address, id: 1 })
+    Ok(SetupResult { access, address, id: 1 })
 }
 
 /// Makes a key and its certificate; returns the certificate first. The CA must be here.
-fn issue(place: &Place, identity: &Identity) -> Result<(String, String), Error> {
+fn issue(place: &SetupPaths, identity: &Identity) -> Result<(String, String), Error> {
     let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
     let asking = certificates::ask().map_err(failed)?;
-    let terms = certificates::Terms { identity, clusters: &[], life: certificates::YEAR };
+    let terms = certificates::CertParams { identity, clusters: &[], life: certificates::YEAR };
     Ok((certificates::grant(&place.ca, &terms, &asking.request).map_err(failed)?, asking.key))
 }
 
 /// Certificates from the coordinators that are there, and one more of them.
-fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Made, Error> {
+fn join(
+    place: &SetupPaths,
+    asked: &SetupArgs,
+    first: &str,
+    output: Output,
+) -> Result<SetupResult, Error> {
     let first = others(first)?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
@@ -184,9 +189,9 @@ fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Mad
     };
     // Before anybody is asked anything.
     send(true, CoordinatorJoins::default())?;
-    let address = place::choose(asked.address.as_deref(), place.access.is_some(), output)?;
+    let address = paths::choose(asked.address.as_deref(), place.access.is_some(), output)?;
     let account = place.account()?;
-    let person = Person::who_asks();
+    let person = UnixAccount::who_asks();
     let internal = |e: certificates::Error| Error::from_chain(Exit::Internal, &e);
     let (own, operator) =
         (certificates::ask().map_err(internal)?, certificates::ask().map_err(internal)?);
@@ -207,13 +212,13 @@ fn join(place: &Place, asked: &Setup, first: &str, output: Output) -> Result<Mad
     let access = keep(place, &person, &coordinators, given, output)?;
     lay_out(place, account.as_ref(), &answer.certificate, &own.key)?;
     place.configure(answer.id, true, &address)?;
-    Ok(Made { access, address, id: answer.id })
+    Ok(SetupResult { access, address, id: answer.id })
 }
 
 /// Reads where the others are.
 fn others(typed: &str) -> Result<String, Error> {
     ensure_no_token(typed)?;
-    calling::read_address(typed).map_err(|e| Error::usage(e.to_string()))
+    client::read_address(typed).map_err(|e| Error::usage(e.to_string()))
 }
 
 /// Somebody may have typed the token itself into the command line. Then it is no secret any more.
@@ -229,8 +234,8 @@ fn ensure_no_token(typed: &str) -> Result<(), Error> {
 
 /// Writes certificate and key, and makes the folders that the coordinator writes into.
 fn lay_out(
-    place: &Place,
-    owner: Option<&Person>,
+    place: &SetupPaths,
+    owner: Option<&UnixAccount>,
     certificate: &str,
     key: &str,
 ) -> Result<(), Error> {
@@ -248,8 +253,12 @@ fn read(file: &Path) -> Result<String, Error> {
 }
 
 /// Gives whoever typed the command the certificate of an operator. The CA must be here.
-fn give_access(place: &Place, coordinators: &[String], output: Output) -> Result<Access, Error> {
-    let person = Person::who_asks();
+fn give_access(
+    place: &SetupPaths,
+    coordinators: &[String],
+    output: Output,
+) -> Result<ClientConfig, Error> {
+    let person = UnixAccount::who_asks();
     let (certificate, key) = issue(place, &Identity::Operator(operator_name(&person)))?;
     let ca = read(&place.ca.join("ca.pem"))?;
     keep(place, &person, coordinators, (&ca, &certificate, &key), output)
@@ -257,24 +266,24 @@ fn give_access(place: &Place, coordinators: &[String], output: Output) -> Result
 
 /// Writes somebody's access. One to other coordinators is kept beside it.
 fn keep(
-    place: &Place,
-    person: &Person,
+    place: &SetupPaths,
+    person: &UnixAccount,
     coordinators: &[String],
     given: (&str, &str, &str),
     output: Output,
-) -> Result<Access, Error> {
+) -> Result<ClientConfig, Error> {
     let folder = place.access_of(person);
     let failed = |e: io::Error| {
         Error::from_chain(Exit::Refused, &e).cause(format!("write into `{}`", folder.display()))
     };
-    if let Some(aside) = Access::set_aside(&folder, given.0).map_err(failed)? {
+    if let Some(aside) = ClientConfig::set_aside(&folder, given.0).map_err(failed)? {
         output.note(&format!(
             "Your access to the other coordinators is now in `{}`. To use it in a shell: `{}`",
             aside.display(),
             uses(&aside)
         ));
     }
-    Access::keep(person, &folder, coordinators, given).map_err(failed)
+    ClientConfig::keep(person, &folder, coordinators, given).map_err(failed)
 }
 
 /// What somebody types to have `grayfin` use the access in a folder.
@@ -283,13 +292,18 @@ fn uses(folder: &Path) -> String {
 }
 
 /// An account's name as certificates may have it.
-fn operator_name(person: &Person) -> String {
+fn operator_name(person: &UnixAccount) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-@".contains(c) { c } else { '-' };
     person.name.chars().map(plain).take(MAX_ID_BYTES).collect()
 }
 
 /// Waits for the coordinator, and says what comes next.
-fn finish(place: &Place, asked: &Setup, made: &Made, output: Output) -> Result<Exit, Error> {
+fn finish(
+    place: &SetupPaths,
+    asked: &SetupArgs,
+    made: &SetupResult,
+    output: Output,
+) -> Result<Exit, Error> {
     let (address, config) = (&made.address, place.config.display());
     if place.service.is_none() {
         let (then, start) = (next(asked, made), place.by_hand());
@@ -314,7 +328,7 @@ fn finish(place: &Place, asked: &Setup, made: &Made, output: Output) -> Result<E
     runtime.block_on(async {
         let log = place.service.map(|service| service.log()).unwrap_or_default();
         answers(&client, address, &log).await?;
-        if let Some(shut) = place::firewall(address) {
+        if let Some(shut) = paths::firewall(address) {
             output.note(&shut);
         }
         if asked.join.is_some() {
@@ -326,7 +340,7 @@ fn finish(place: &Place, asked: &Setup, made: &Made, output: Output) -> Result<E
             "token": token.token, "until_ms": token.until_ms,
         });
         let line = crate::cli::joining::line(&token, false);
-        let grayfin = if Person::closed_home().is_some() { "sudo grayfin" } else { "grayfin" };
+        let grayfin = if UnixAccount::closed_home().is_some() { "sudo grayfin" } else { "grayfin" };
         output.either(&document, || {
             format!(
                 "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} hosts`.\n\n\
@@ -340,7 +354,7 @@ fn finish(place: &Place, asked: &Setup, made: &Made, output: Output) -> Result<E
     })
 }
 
-fn next(asked: &Setup, made: &Made) -> String {
+fn next(asked: &SetupArgs, made: &SetupResult) -> String {
     if asked.join.is_some() {
         return format!("grayfin coordinator add {} {}", made.id, made.address);
     }
@@ -372,8 +386,8 @@ async fn answers(client: &Client, address: &str, log: &str) -> Result<(), Error>
 /// Has the group take the newcomer in, and says so.
 async fn take_in(
     client: &Client,
-    place: &Place,
-    made: &Made,
+    place: &SetupPaths,
+    made: &SetupResult,
     output: Output,
 ) -> Result<Exit, Error> {
     let (id, address) = (made.id, &made.address);
@@ -404,14 +418,14 @@ async fn take_in(
 
 /// Reports. It makes only what may be missing: the caller's own access, and the service, if an earlier run was cut off
 /// before that.
-fn report(place: &Place, asked: &Setup, output: Output) -> Result<Exit, Error> {
+fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
     let config = Config::read(&place.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-    let person = Person::who_asks();
+    let person = UnixAccount::who_asks();
     let folder = place.access_of(&person);
     let (access, new, none) = match own_access(place, &config, &person, output)? {
-        Own::Kept(access) => (Some(access), false, None),
-        Own::Made(access) => (Some(access), true, None),
-        Own::None(why) => (None, false, Some(why)),
+        CallerCredentials::Kept(access) => (Some(access), false, None),
+        CallerCredentials::Made(access) => (Some(access), true, None),
+        CallerCredentials::None(why) => (None, false, Some(why)),
     };
     let active = place.service.map(|service| service.is_active());
     let served = active == Some(false) && make_service(place)?;
@@ -428,11 +442,11 @@ fn report(place: &Place, asked: &Setup, output: Output) -> Result<Exit, Error> {
     if let Some(access) = access.clone().filter(|_| waits.is_some() && asked.join.is_some()) {
         // The first run was cut off, or the others did not reach this machine then.
         let client = Client::with(access.clone(), output)?;
-        let made = Made { access, address: config.advertise.clone(), id: config.id };
+        let made = SetupResult { access, address: config.advertise.clone(), id: config.id };
         return runtime()?.block_on(take_in(&client, place, &made, output));
     }
     let shown = folder.display();
-    let own = |access: &Access| good_until(access.files.lifetime().ok());
+    let own = |access: &ClientConfig| good_until(access.files.lifetime().ok());
     let mut lines = vec![
         format!("Coordinator {} at {}: {}", config.id, config.advertise, place.config.display()),
         format!("Its certificate is {}.", good_until(config.tls.lifetime().ok())),
@@ -478,7 +492,7 @@ fn report(place: &Place, asked: &Setup, output: Output) -> Result<Exit, Error> {
 }
 
 /// Makes the service, unless it is there. Tells whether it was made.
-fn make_service(place: &Place) -> Result<bool, Error> {
+fn make_service(place: &SetupPaths) -> Result<bool, Error> {
     let missing = place.service.filter(|service| service.file().is_none());
     let Some(service) = missing else { return Ok(false) };
     service.install(&program(place)?).map_err(|e| not_served(&e))?;
@@ -497,7 +511,7 @@ fn waits(config: &Config, greeting: Option<&Result<Greeting, String>>) -> Option
 }
 
 /// Says what was asked for, and is not done where there is a coordinator already.
-fn not_done(asked: &Setup, config: &Config, answers: bool) -> Option<String> {
+fn not_done(asked: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
     if let Some(others) = asked.join.as_ref().filter(|_| !config.join) {
         return Some(format!(
             "It did not join the coordinators at {others}: it is a group of its own. `grayfin help coordinators.md` says more."
@@ -509,7 +523,7 @@ fn not_done(asked: &Setup, config: &Config, answers: bool) -> Option<String> {
                 .to_owned(),
         );
     }
-    let wanted = calling::read_address(asked.address.as_deref()?).ok()?;
+    let wanted = client::read_address(asked.address.as_deref()?).ok()?;
     (wanted != config.advertise).then(|| {
         format!(
             "Its address is not {wanted}. To change that, correct `advertise` in {}, restart the coordinator, then type `grayfin setup` again.",
@@ -519,7 +533,7 @@ fn not_done(asked: &Setup, config: &Config, answers: bool) -> Option<String> {
 }
 
 fn greet(
-    access: &Access,
+    access: &ClientConfig,
     config: &Config,
     output: Output,
 ) -> Result<Result<Greeting, String>, Error> {
@@ -530,12 +544,12 @@ fn greet(
 /// Puts the coordinator's address into an access that knows others only, if none of them answers: somebody has corrected
 /// `advertise`.
 fn follow(
-    place: &Place,
-    access: Access,
+    place: &SetupPaths,
+    access: ClientConfig,
     config: &Config,
-    person: &Person,
+    person: &UnixAccount,
     output: Output,
-) -> Result<(Access, bool), Error> {
+) -> Result<(ClientConfig, bool), Error> {
     if access.addresses.contains(&config.advertise) {
         return Ok((access, false));
     }
@@ -549,12 +563,12 @@ fn follow(
     Ok((keep(place, person, &coordinators, (&ca, &cert, &key), output)?, true))
 }
 
-fn somebody_answers(access: &Access, output: Output) -> Result<bool, Error> {
+fn somebody_answers(access: &ClientConfig, output: Output) -> Result<bool, Error> {
     let (client, runtime) = (Client::with(access.clone(), output)?, runtime()?);
     Ok(access.addresses.iter().any(|known| runtime.block_on(client.greet(known)).is_ok()))
 }
 
-fn good_until(life: Option<Lifetime>) -> String {
+fn good_until(life: Option<Validity>) -> String {
     match life {
         Some(life) if life.until_ms <= system_ms() => {
             format!("expired on {}", day(life.until_ms))
@@ -564,12 +578,12 @@ fn good_until(life: Option<Lifetime>) -> String {
     }
 }
 
-/// The caller's access to this coordinator.
-enum Own {
+/// Whether setup kept or created the caller's client certificate.
+enum CallerCredentials {
     /// It was there.
-    Kept(Access),
+    Kept(ClientConfig),
     /// It was made now.
-    Made(Access),
+    Made(ClientConfig),
     /// There is none, and this says why and what helps.
     None(String),
 }
@@ -577,17 +591,18 @@ enum Own {
 /// Finds the caller's access, and makes one if it was lost. An access to other coordinators gives way only if it is of
 /// no use: it is damaged, or none of them answers.
 fn own_access(
-    place: &Place,
+    place: &SetupPaths,
     config: &Config,
-    person: &Person,
+    person: &UnixAccount,
     output: Output,
-) -> Result<Own, Error> {
+) -> Result<CallerCredentials, Error> {
     let (ca, folder) = (read(&config.tls.ca)?, place.access_of(person));
-    let kept = Access::read(&folder).ok().flatten().filter(|kept| kept.files.check().is_ok());
-    let is_ours = |kept: &Access| read(&kept.files.ca).is_ok_and(|known| known == ca);
-    let lasts = |access: &Access| access.files.lifetime().is_ok_and(|it| !it.is_late(system_ms()));
+    let kept = ClientConfig::read(&folder).ok().flatten().filter(|kept| kept.files.check().is_ok());
+    let is_ours = |kept: &ClientConfig| read(&kept.files.ca).is_ok_and(|known| known == ca);
+    let lasts =
+        |access: &ClientConfig| access.files.lifetime().is_ok_and(|it| !it.is_late(system_ms()));
     let made_here = config.issuer_dir.as_deref() == Some(&*place.ca);
-    let is_revoked = |access: &Access| {
+    let is_revoked = |access: &ClientConfig| {
         let client = Client::with(access.clone(), output);
         let asked =
             client.and_then(|client| Ok(runtime()?.block_on(client.is_revoked(&config.advertise))));
@@ -595,30 +610,30 @@ fn own_access(
     };
     let known = match kept {
         Some(ours) if is_ours(&ours) && (!made_here || lasts(&ours) && !is_revoked(&ours)) => {
-            return Ok(Own::Kept(ours));
+            return Ok(CallerCredentials::Kept(ours));
         }
         // A new certificate changes nothing about where the coordinators are.
         Some(ours) if is_ours(&ours) => ours.addresses,
         Some(others) if made_here && somebody_answers(&others, output).unwrap_or(false) => {
-            return Ok(Own::None(in_use(&others, &folder)));
+            return Ok(CallerCredentials::None(in_use(&others, &folder)));
         }
         Some(_) | None => Vec::new(),
     };
     if !made_here {
-        return Ok(Own::None(
+        return Ok(CallerCredentials::None(
             "You have no access to this coordinator, and the key of its CA is not here. Where the key is, \
              `grayfin pki issue --dir FOLDER --out NAME operator NAME` makes a certificate."
                 .to_owned(),
         ));
     }
     let coordinators = if known.is_empty() { vec![config.advertise.clone()] } else { known };
-    give_access(place, &coordinators, output).map(Own::Made)
+    give_access(place, &coordinators, output).map(CallerCredentials::Made)
 }
 
 /// Says how somebody changes over who works with other coordinators.
-fn in_use(others: &Access, folder: &Path) -> String {
+fn in_use(others: &ClientConfig, folder: &Path) -> String {
     let word = |folder: &Path| typed(&folder.display().to_string());
-    let beside = Access::free_beside(folder);
+    let beside = ClientConfig::free_beside(folder);
     format!(
         "Your access is for other coordinators, at {}, and stays as it is. To work with this one instead: \
          `mv {} {}`, then `sudo grayfin setup`.",

@@ -104,7 +104,7 @@ fn a_server_that_has_joined_is_known_by_its_host_agents_configuration() {
 #[test]
 fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place::of(Some(dir.path())).unwrap();
+    let place = SetupPaths::of(Some(dir.path())).unwrap();
     let said = |join: bool, group: &str| {
         place.configure(2, join, "db2:7430").unwrap();
         let config = Config::read(&place.config).unwrap();
@@ -120,12 +120,12 @@ fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
 #[test]
 fn what_is_asked_for_and_not_done_is_told() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place::of(Some(dir.path())).unwrap();
+    let place = SetupPaths::of(Some(dir.path())).unwrap();
     place.configure(1, false, "db1:7430").unwrap();
     let config = Config::read(&place.config).unwrap();
     let said = |address: Option<&str>, join: Option<&str>| {
         let (address, join) = (address.map(str::to_owned), join.map(str::to_owned));
-        not_done(&Setup { address, join, token_file: None, dir: None }, &config, false)
+        not_done(&SetupArgs { address, join, token_file: None, dir: None }, &config, false)
     };
     assert_eq!(said(None, None), None);
     assert_eq!(said(Some("db1"), None), None);
@@ -135,7 +135,8 @@ fn what_is_asked_for_and_not_done_is_told() {
     assert!(joined.contains("did not join the coordinators at db3:7430"), "{joined}");
     place.configure(2, true, "db2:7430").unwrap();
     let config = Config::read(&place.config).unwrap();
-    let again = Setup { address: None, join: Some("db1".to_owned()), token_file: None, dir: None };
+    let again =
+        SetupArgs { address: None, join: Some("db1".to_owned()), token_file: None, dir: None };
     assert!(not_done(&again, &config, false).unwrap().contains("joins again"));
     assert_eq!(not_done(&again, &config, true), None);
 }

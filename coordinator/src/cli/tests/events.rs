@@ -2,13 +2,13 @@
 
 use grayfin_types::{
     Code, RolloutId, Seq, Token,
-    events::{Body, Event},
+    events::{Event, EventBody},
     host::Problem,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
+    reason::Reason,
     rollout::{
         CanaryStatus, Explanation, HostLine, HostPhase, LockStatus, RolloutState, RolloutStatus,
     },
-    why::Reason,
 };
 use jiff::tz::TimeZone;
 
@@ -16,14 +16,14 @@ use super::{
     START_MS, ensure_fits_in_chinese, halted as halted_in_words, running, status as halted, waiting,
 };
 use crate::cli::{
-    show, situation,
+    show, status_view,
     tests::plans::sample_plan,
     text::{clock, day},
     watch,
 };
 
 fn events() -> Vec<Event> {
-    let report = |step, happened, seen: &str| Body::Reported {
+    let report = |step, happened, seen: &str| EventBody::Reported {
         report: Report {
             host: "db2".parse().unwrap(),
             token: Token(7),
@@ -45,15 +45,18 @@ fn events() -> Vec<Event> {
         "it is waited for",
     );
     let bodies = vec![
-        (0, Body::Started { plan: Box::new(sample_plan()) }),
-        (100, Body::State { state: RolloutState::Running }),
-        (1_000, Body::TokenAllotted { host: db2(), token: Token(7) }),
-        (1_100, Body::Promised { host: "db1".parse().unwrap(), token: Token(7) }),
-        (1_200, Body::Granted { host: db2(), token: Token(7), reason: "db2 is first".to_owned() }),
-        (2_000, report(Step::Stop, Happened::Started, "")),
+        (0, EventBody::Started { plan: Box::new(sample_plan()) }),
+        (100, EventBody::State { state: RolloutState::Running }),
+        (1_000, EventBody::TokenAllotted { host: db2(), token: Token(7) }),
+        (1_100, EventBody::Promised { host: "db1".parse().unwrap(), token: Token(7) }),
+        (
+            1_200,
+            EventBody::Granted { host: db2(), token: Token(7), reason: "db2 is first".to_owned() },
+        ),
+        (2_000, report(Step::Stop, ReportKind::Started, "")),
         (
             2_500,
-            Body::Go {
+            EventBody::Go {
                 host: db2(),
                 token: Token(7),
                 action: "controller ctl2".to_owned(),
@@ -61,21 +64,21 @@ fn events() -> Vec<Event> {
                 reasons: Vec::new(),
             },
         ),
-        (3_000, report(Step::Stop, Happened::finished(1_000), "3 of 3 gone")),
+        (3_000, report(Step::Stop, ReportKind::finished(1_000), "3 of 3 gone")),
         (
             4_000,
             report(
                 Step::Backup,
-                Happened::Progress { done: 1 << 20, total: 3 << 20, unit: "bytes".to_owned() },
+                ReportKind::Progress { done: 1 << 20, total: 3 << 20, unit: "bytes".to_owned() },
                 "",
             ),
         ),
-        (9_000, report(Step::Join, Happened::State { state: SequenceState::Up }, "")),
-        (9_500, Body::Waiting { reasons: vec![reason] }),
-        (10_000, Body::LeaderChanged { from: Some("ctl1".to_owned()), to: "ctl3".to_owned() }),
+        (9_000, report(Step::Join, ReportKind::State { state: SequenceState::Up }, "")),
+        (9_500, EventBody::Waiting { reasons: vec![reason] }),
+        (10_000, EventBody::LeaderChanged { from: Some("ctl1".to_owned()), to: "ctl3".to_owned() }),
         (
             10_500,
-            Body::Canary {
+            EventBody::Canary {
                 canary: CanaryStatus {
                     state: "writing".to_owned(),
                     host: Some("db1".parse().unwrap()),
@@ -128,7 +131,7 @@ fn events_as_plain_lines() {
 fn a_wait_is_told_again_in_the_same_words() {
     let still = |status: RolloutStatus, since_ms| {
         let status = RolloutStatus { waiting_since_ms: since_ms, ..status };
-        watch::still(&status, &situation::of(&status), &TimeZone::UTC)
+        watch::still(&status, &status_view::of(&status), &TimeZone::UTC)
     };
     let wait = "Waiting for a stable DolphinDB leader: 6 of 16 s (GF0409)";
     // The step has lasted for longer.

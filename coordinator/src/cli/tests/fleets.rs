@@ -3,20 +3,20 @@
 use grayfin_types::{
     Code,
     fleet::{
-        Act, CampaignState, CampaignStatus, ClusterPlan, ClusterState, ClusterStatus, FleetPlan,
-        Readiness, WavePlan, WaveState, WaveStatus,
+        ActionRecord, CampaignState, CampaignStatus, ClusterPlan, ClusterState, ClusterStatus,
+        FleetPlan, Readiness, WavePlan, WaveState, WaveStatus,
     },
-    why::Who,
+    reason::Responsible,
 };
 use jiff::tz::TimeZone;
 
 use super::{START_MS, ensure_colours_say_nothing, ensure_fits};
-use crate::cli::fleet_drawn::{self, Frame, ROWS_EACH, campaign};
+use crate::cli::fleet_view::{self, FleetLayout, ROWS_EACH, campaign};
 
 const MINUTE_MS: u64 = 60_000;
 
-fn frame(width: usize) -> Frame {
-    Frame { width, rows_each: ROWS_EACH, later_ms: 0, zone: TimeZone::UTC }
+fn frame(width: usize) -> FleetLayout {
+    FleetLayout { width, rows_each: ROWS_EACH, later_ms: 0, zone: TimeZone::UTC }
 }
 
 fn drawn(status: &CampaignStatus, width: usize) -> String {
@@ -42,7 +42,7 @@ fn cluster(name: &str, state: ClusterState, text: &str) -> ClusterStatus {
     }
 }
 
-fn stands((code, who): (Code, Who), remedy: &str, cluster: ClusterStatus) -> ClusterStatus {
+fn stands((code, who): (Code, Responsible), remedy: &str, cluster: ClusterStatus) -> ClusterStatus {
     ClusterStatus { code: Some(code), who: Some(who), remedy: remedy.to_owned(), ..cluster }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn fleet() -> CampaignStatus {
     };
     let waits = "no maintenance window is open; the next one that fits opens Sat 2023-11-18 22:00 (Asia/Shanghai)";
     let second = stands(
-        (Code::WindowClosed, Who::Itself),
+        (Code::WindowClosed, Responsible::Itself),
         "it goes on when one opens",
         cluster("risk", ClusterState::Waiting, waits),
     );
@@ -84,14 +84,14 @@ pub(crate) fn fleet() -> CampaignStatus {
             wave("others", WaveState::Running, "0 of 2 clusters done", vec![second, third]),
         ],
         acts: vec![
-            Act {
+            ActionRecord {
                 at_ms: START_MS,
                 by: "ann".to_owned(),
                 signed_with: String::new(),
                 what: "start".to_owned(),
                 reason: String::new(),
             },
-            Act {
+            ActionRecord {
                 at_ms: START_MS + 15 * MINUTE_MS,
                 by: "bob".to_owned(),
                 signed_with: String::new(),
@@ -106,17 +106,24 @@ pub(crate) fn fleet() -> CampaignStatus {
 pub(crate) fn halted() -> CampaignStatus {
     let fix = "fix the cause, then `grayfin rollout retry 4f1c`";
     let text = "`node43` has ended after its start: <ERROR> :The license has expired.";
-    let halted =
-        stands((Code::JoinFailed, Who::You), fix, cluster("trade", ClusterState::Halted, text));
+    let halted = stands(
+        (Code::JoinFailed, Responsible::You),
+        fix,
+        cluster("trade", ClusterState::Halted, text),
+    );
     let held = format!("trade speaks against 2.00.8.12: {text}");
     let others = ["risk", "research"].map(|name| {
-        stands((Code::CampaignHeld, Who::You), "x", cluster(name, ClusterState::Waiting, &held))
+        stands(
+            (Code::CampaignHeld, Responsible::You),
+            "x",
+            cluster(name, ClusterState::Waiting, &held),
+        )
     });
     CampaignStatus {
         state: CampaignState::Halted,
         text: held,
         code: Some(Code::CampaignHeld),
-        who: Some(Who::You),
+        who: Some(Responsible::You),
         remedy: format!("{fix}; then `grayfin fleet resume`, or `grayfin fleet stop`"),
         ends_ms: None,
         waves: vec![
@@ -142,7 +149,7 @@ pub(crate) fn large() -> CampaignStatus {
                     "not every host agent is connected: the cluster waits, and nobody waits for it";
                 let remedy = "start its host agents; `grayfin hosts` names them";
                 stands(
-                    (Code::AgentMissing, Who::HostAdmin),
+                    (Code::AgentMissing, Responsible::HostAdmin),
                     remedy,
                     cluster(&name, ClusterState::Waiting, text),
                 )
@@ -151,7 +158,7 @@ pub(crate) fn large() -> CampaignStatus {
                 let text = "room: 3 GiB are free and 7 GiB are needed";
                 let remedy = "make room, then `grayfin fleet retry c187`";
                 stands(
-                    (Code::DiskTooSmall, Who::HostAdmin),
+                    (Code::DiskTooSmall, Responsible::HostAdmin),
                     remedy,
                     cluster(&name, ClusterState::Halted, text),
                 )
@@ -160,7 +167,7 @@ pub(crate) fn large() -> CampaignStatus {
             _ => {
                 let text = format!("the next window that fits opens on day {}", number % 30);
                 stands(
-                    (Code::WindowClosed, Who::Itself),
+                    (Code::WindowClosed, Responsible::Itself),
                     "",
                     cluster(&name, ClusterState::Waiting, &text),
                 )
@@ -266,7 +273,7 @@ others                running  159 of 480 clusters done
         4 clusters    running  c180, c181, c182, c183
         313 clusters  waiting  c188, c189, c190, c191, c192, 308 more
 ";
-    assert_eq!(campaign(&large(), &Frame { rows_each: 1, ..frame(80) }).paint(false), short);
+    assert_eq!(campaign(&large(), &FleetLayout { rows_each: 1, ..frame(80) }).paint(false), short);
 }
 
 #[test]
@@ -290,7 +297,7 @@ WHEN         WHO  DID         WHY
 11-14 22:13  ann  start
 11-14 22:28  bob  freeze add  end of the quarter
 ";
-    assert_eq!(fleet_drawn::report(&fleet(), &TimeZone::UTC, 80).paint(false), expected);
+    assert_eq!(fleet_view::report(&fleet(), &TimeZone::UTC, 80).paint(false), expected);
 }
 
 fn planned(name: &str, readiness: Readiness, text: &str) -> ClusterPlan {
@@ -318,7 +325,7 @@ fn three() -> FleetPlan {
     };
     let blocked = ClusterPlan {
         code: Some(Code::CompatRisk),
-        who: Some(Who::You),
+        who: Some(Responsible::You),
         remedy: "ask the vendor; then `--accept-compat-risk REASON` accepts it".to_owned(),
         ..planned(
             "research",
@@ -383,7 +390,7 @@ not done before freeze 3: risk
 
 in no wave, left as they are: lab
 ";
-    let drawn = |width| fleet_drawn::plan(&three(), &TimeZone::UTC, width).paint(false);
+    let drawn = |width| fleet_view::plan(&three(), &TimeZone::UTC, width).paint(false);
     assert_eq!(drawn(80), expected);
     ensure_fits(drawn);
 }

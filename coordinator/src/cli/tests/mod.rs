@@ -9,11 +9,11 @@ use grayfin_language::Language;
 use grayfin_types::{
     Code, Seq,
     host_sequence::{SequenceState, Step},
+    reason::{Reason, Responsible},
     rollout::{CanaryStatus, HostPhase, HostStatus, RolloutState, RolloutStatus},
-    situation::{
-        Estimate, HostGroup, HostNow, OperatorAction, Progress, Situation, Standing, Wait,
+    status_view::{
+        Estimate, HostGroup, HostSummary, OperatorAction, Progress, RolloutHealth, StatusView, Wait,
     },
-    why::{Reason, Who},
 };
 use unicode_width::UnicodeWidthStr;
 
@@ -111,8 +111,8 @@ pub(crate) fn status() -> RolloutStatus {
     }
 }
 
-fn host_now(host: &str, group: HostGroup, step: &str) -> HostNow {
-    HostNow {
+fn host_now(host: &str, group: HostGroup, step: &str) -> HostSummary {
+    HostSummary {
         host: host.parse().unwrap(),
         group,
         step: step.to_owned(),
@@ -132,9 +132,9 @@ pub(crate) fn running() -> RolloutStatus {
     (turn.started_ms, turn.left_ms) = (Some(START_MS + 330_000), Some(130_000));
     let mut last = host_now("db1", HostGroup::ToCome, "prepared, waits for its turn");
     (last.left_ms, last.leads) = (Some(250_000), true);
-    let now = Situation {
+    let now = StatusView {
         at_ms: START_MS + 450_000,
-        standing: Standing::Works,
+        standing: RolloutHealth::Works,
         now: "upgrading db3, host 2 of 3".to_owned(),
         since_ms: Some(START_MS + 388_000),
         limit_ms: Some(1_860_000),
@@ -155,7 +155,7 @@ pub(crate) fn running() -> RolloutStatus {
     }
 }
 
-fn changed(status: RolloutStatus, change: impl FnOnce(&mut Situation)) -> RolloutStatus {
+fn changed(status: RolloutStatus, change: impl FnOnce(&mut StatusView)) -> RolloutStatus {
     let mut now = status.situation.clone().unwrap();
     change(&mut now);
     RolloutStatus { situation: Some(now), ..status }
@@ -165,14 +165,14 @@ fn changed(status: RolloutStatus, change: impl FnOnce(&mut Situation)) -> Rollou
 fn waiting() -> RolloutStatus {
     changed(running(), |now| {
         "checking the cluster after db3, host 2 of 3".clone_into(&mut now.now);
-        now.standing = Standing::Waits;
+        now.standing = RolloutHealth::Waits;
         (now.since_ms, now.limit_ms) = (Some(START_MS + 440_000), Some(3_600_000));
         "up, being checked".clone_into(&mut now.hosts[1].step);
         now.waits.push(Wait {
             code: Code::NotCaughtUp,
             text: "Waiting for a stable DolphinDB leader: 6 of 16 s".to_owned(),
             progress: Some(Progress { done: 6_000, total: 16_000, unit: "ms".to_owned() }),
-            who: Who::Itself,
+            who: Responsible::Itself,
             remedy: "it catches up by itself".to_owned(),
         });
     })
@@ -186,7 +186,7 @@ fn halted() -> RolloutStatus {
     };
     let halted = changed(running(), |now| {
         "halted, db3 failed while starting".clone_into(&mut now.now);
-        now.standing = Standing::Halted;
+        now.standing = RolloutHealth::Halted;
         (now.since_ms, now.limit_ms, now.left) = (Some(START_MS + 430_000), None, None);
         now.hosts[1].group = HostGroup::Failed;
         "failed while starting".clone_into(&mut now.hosts[1].step);
@@ -195,7 +195,7 @@ fn halted() -> RolloutStatus {
             code: Code::StartFailed,
             text: "db3: `node3` did not start in 3 attempts; its log node3.log says: <ERROR> :The license has expired.".to_owned(),
             progress: None,
-            who: Who::You,
+            who: Responsible::You,
             remedy: "fix the cause, then `grayfin rollout retry 4f1c`; if that does not help, see `grayfin explain 4f1c`".to_owned(),
         });
         now.actions = vec![

@@ -5,15 +5,15 @@ use grayfin_types::{
     host::{BackupClass, BackupPart, MemoryObject, NodeSpec},
     ids::NodeRole,
     plan::{
-        CanarySpec, HostPlan, Override, Package, PauseAfter, Plan, PlanAnswer, Policy, StaysAlive,
-        UpgradeMode,
+        CanarySpec, HostPlan, Override, Package, PauseAfter, Plan, PlanResponse, Policy,
+        RemainingCapacity, UpgradeMode,
     },
     proofs::Compatibility,
-    situation::{Estimate, HostTime},
-    why::{Decision, Finding, Probe, Reason},
+    reason::{Decision, Finding, Observed, Reason},
+    status_view::{Estimate, HostTime},
 };
 
-use crate::cli::{plan, situation};
+use crate::cli::{plan, status_view};
 
 fn host_plan(host: &str, number: u8, leads: bool) -> HostPlan {
     let node = |name: &str, role| NodeSpec {
@@ -42,7 +42,7 @@ fn host_plan(host: &str, number: u8, leads: bool) -> HostPlan {
         already_done: false,
         nodes: vec![node("ctl", NodeRole::Controller), node("node", NodeRole::DataNode)],
         has_leader: leads,
-        stays: StaysAlive {
+        stays: RemainingCapacity {
             controllers: 2,
             controllers_of: 3,
             data_nodes: 2,
@@ -51,9 +51,9 @@ fn host_plan(host: &str, number: u8, leads: bool) -> HostPlan {
             groups: vec![("streaming 2".to_owned(), 2, 3)],
         },
         backup: vec![
-            part("ctl1", BackupClass::Must, "Raft log", "/d/raft", Probe::Known(Some(3 << 20))),
-            part("", BackupClass::Should, "web folder", "/d/web", Probe::Known(Some(512))),
-            part("node1", BackupClass::Must, "PKEY metadata", "/d/pkey", Probe::Known(None)),
+            part("ctl1", BackupClass::Must, "Raft log", "/d/raft", Observed::Known(Some(3 << 20))),
+            part("", BackupClass::Should, "web folder", "/d/web", Observed::Known(Some(512))),
+            part("node1", BackupClass::Must, "PKEY metadata", "/d/pkey", Observed::Known(None)),
         ],
         backup_dir: "/backup".to_owned(),
         memory: Vec::new(),
@@ -101,16 +101,16 @@ fn finding(gate: &str, decision: Decision) -> Finding {
 }
 
 /// What a coordinator answers that says how long it takes.
-pub(crate) fn answer(plan: Plan) -> PlanAnswer {
+pub(crate) fn answer(plan: Plan) -> PlanResponse {
     let findings = vec![finding("agents-connected", Decision::Pass)];
     let answer =
-        PlanAnswer { plan: Some(plan), findings, ready: true, assessment: None, preflight: None };
-    let mut said = situation::preflight_of(&answer);
+        PlanResponse { plan: Some(plan), findings, ready: true, assessment: None, preflight: None };
+    let mut said = status_view::preflight_of(&answer);
     let basis = "estimated from the size of the backups and the waits in between".to_owned();
     said.time = Some(Estimate { ms: 510_000, basis });
     let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
     said.hosts = hosts.map(|host| HostTime { host: host.host.clone(), ms: 150_000 }).collect();
-    PlanAnswer { preflight: Some(said), ..answer }
+    PlanResponse { preflight: Some(said), ..answer }
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_plan_names_every_folder_if_asked() {
         class: BackupClass::Optional,
         what: "folder that Grayfin does not know".to_owned(),
         path: "/d/graphs".to_owned(),
-        bytes: Probe::Unknown("it is not backed up".to_owned()),
+        bytes: Observed::Unknown("it is not backed up".to_owned()),
     });
     let answer = answer(sample);
     assert!(!plan::draw_plan(&answer, false, 80).paint(false).contains("/d/"));
@@ -239,8 +239,8 @@ fn alike_hosts_of_a_large_cluster_share_a_row() {
 
 fn preflight_of(findings: Vec<Finding>) -> String {
     let answer =
-        PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    situation::draw_preflight(&answer, 80).paint(false)
+        PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
+    status_view::draw_preflight(&answer, 80).paint(false)
 }
 
 #[test]

@@ -3,17 +3,17 @@
 use grayfin_language::Language;
 use grayfin_types::{
     rollout::RolloutStatus,
-    situation::{HostGroup, OperatorAction, Standing},
+    status_view::{HostGroup, OperatorAction, RolloutHealth},
 };
 use unicode_width::UnicodeWidthStr;
 
 use super::{
     START_MS, ensure_colours_say_nothing, ensure_fits, halted, hundred, running, status, waiting,
 };
-use crate::cli::situation::{Frame, rollout};
+use crate::cli::status_view::{StatusLayout, rollout};
 
-fn live(width: usize) -> Frame {
-    Frame { full: false, ..Frame::full(width) }
+fn live(width: usize) -> StatusLayout {
+    StatusLayout { full: false, ..StatusLayout::full(width) }
 }
 
 fn drawn(status: &RolloutStatus, width: usize) -> String {
@@ -110,7 +110,7 @@ db64  prepared, waits for its turn            about 5 min
 
 canary: 0 lost of 12,000 rows read back, longest gap 0.3 s
 ";
-    let frame = Frame { hosts_max: 5, ..live(60) };
+    let frame = StatusLayout { hosts_max: 5, ..live(60) };
     assert_eq!(rollout(&many, frame).paint(false), expected);
     assert_eq!(rollout(&many, live(60)).height(), 107);
 }
@@ -121,7 +121,7 @@ fn a_pause_and_a_long_wait_are_told_as_such() {
     let mut paused = waiting();
     let now = paused.situation.as_mut().unwrap();
     "paused, 1 of 3 hosts done".clone_into(&mut now.now);
-    (now.standing, now.limit_ms) = (Standing::NeedsPerson, None);
+    (now.standing, now.limit_ms) = (RolloutHealth::NeedsPerson, None);
     now.hosts[1].group = HostGroup::ToCome;
     let text = drawn(&paused, 60);
     assert!(text.contains("\nhas waited for 10 s\n"), "{text}");
@@ -137,20 +137,20 @@ fn a_leader_without_a_row_is_named_and_nobody_is_told_to_watch_who_watches() {
     let mut many = hundred();
     let now = many.situation.as_mut().unwrap();
     (now.leader, now.hosts[99].leads) = (Some("ctl1".to_owned()), true);
-    now.standing = Standing::NeedsPerson;
+    now.standing = RolloutHealth::NeedsPerson;
     let action = |command: &str| OperatorAction {
         command: format!("grayfin rollout {command} 4f1c"),
         effect: "do it".to_owned(),
     };
     now.actions = vec![action("watch"), action("pause")];
-    let text = rollout(&many, Frame { hosts_max: 5, ..live(60) }).paint(false);
+    let text = rollout(&many, StatusLayout { hosts_max: 5, ..live(60) }).paint(false);
     assert!(text.contains("\ndb100 has the leading DolphinDB controller, ctl1\n"), "{text}");
     assert!(text.contains("rollout pause") && !text.contains("rollout watch"), "{text}");
 }
 
 #[test]
 fn times_go_on_between_two_answers() {
-    let later = Frame { later_ms: 65_000, ..live(80) };
+    let later = StatusLayout { later_ms: 65_000, ..live(80) };
     let text = rollout(&running(), later).paint(false);
     for part in ["8m 35s, about 6 min left", "this step: 2m 07s", "3m 05s  about 2 min"] {
         assert!(text.contains(part), "no `{part}` in {text}");

@@ -6,12 +6,12 @@ use grayfin_coordinator::windows::{ms_of, of_cluster};
 use grayfin_coordinator_core::{
     Cmd, Response,
     fleet::{Candidate, plan, shown, strategy},
-    state::fleet::{FleetCmd, Found},
+    state::fleet::{CheckOutcome, FleetCmd},
 };
 use grayfin_types::{
     Code,
-    fleet::{Readiness, Terms},
-    why::{Probe, Who},
+    fleet::{Readiness, RolloutOptions},
+    reason::{Observed, Responsible},
     windows::CalendarFacts,
 };
 use jiff::{
@@ -46,14 +46,14 @@ fn trading_days(first: &str, last: &str, holidays: &[&str]) -> BTreeSet<String> 
 }
 
 /// What a host agent says of the calendar.
-fn tell(world: &mut World, trading_days: Probe<BTreeSet<String>>) -> Response {
+fn tell(world: &mut World, trading_days: Observed<BTreeSet<String>>) -> Response {
     let (cluster, market) = (cluster("a"), "XSHG".to_owned());
     let said = CalendarFacts { cluster, market, trading_days };
     world.apply(Cmd::Fleet(FleetCmd::Calendar(said)))
 }
 
-fn no_rights() -> Probe<BTreeSet<String>> {
-    Probe::Unknown("no permission".to_owned())
+fn no_rights() -> Observed<BTreeSet<String>> {
+    Observed::Unknown("no permission".to_owned())
 }
 
 /// The days on which windows begin.
@@ -69,10 +69,10 @@ fn holidays_and_weekends_count_as_closed_as_far_as_the_calendar_goes() {
     assert_eq!(opens(&world, NOW), Vec::<String>::new(), "nobody knows when the market is closed");
     let new_year = ["2027-01-01", "2027-01-04"];
     let days = trading_days("2026-12-01", "2026-12-31", &[]);
-    assert_eq!(tell(&mut world, Probe::Known(days)), Response::Done);
+    assert_eq!(tell(&mut world, Observed::Known(days)), Response::Done);
     assert_eq!(opens(&world, NOW), ["12-26", "12-27"], "the next year is missing");
     let days = trading_days("2026-12-01", "2027-01-08", &new_year);
-    assert_eq!(tell(&mut world, Probe::Known(days)), Response::Done);
+    assert_eq!(tell(&mut world, Observed::Known(days)), Response::Done);
     assert_eq!(opens(&world, NOW), ["12-26", "12-27", "01-01", "01-02", "01-03", "01-04"]);
 }
 
@@ -80,11 +80,11 @@ fn holidays_and_weekends_count_as_closed_as_far_as_the_calendar_goes() {
 fn a_calendar_that_was_told_stays_good_while_the_cluster_cannot_be_asked() {
     let mut world = world();
     let days = trading_days("2026-12-01", "2026-12-31", &[]);
-    tell(&mut world, Probe::Known(days.clone()));
+    tell(&mut world, Observed::Known(days.clone()));
     let changes = world.state.fleet.changes;
     assert_eq!(tell(&mut world, no_rights()), Response::Done);
     assert_eq!(opens(&world, NOW), ["12-26", "12-27"]);
-    tell(&mut world, Probe::Known(days));
+    tell(&mut world, Observed::Known(days));
     assert_eq!(world.state.fleet.changes, changes, "no window has to be worked out again");
     // As another coordinator finds it.
     world.take_over();
@@ -103,7 +103,7 @@ fn dolphindb_is_asked_once_a_day_and_when_the_setting_is_new() {
     assert_eq!(wanted(&world, 0), market);
     tell(&mut world, no_rights());
     assert_eq!((wanted(&world, 9), wanted(&world, 10)), (None, market.clone()));
-    tell(&mut world, Probe::Known(trading_days("2026-12-01", "2026-12-31", &[])));
+    tell(&mut world, Observed::Known(trading_days("2026-12-01", "2026-12-31", &[])));
     assert_eq!((wanted(&world, 1_439), wanted(&world, 1_440)), (None, market.clone()));
     world.declare(SETTINGS);
     assert_eq!((wanted(&world, 0), opens(&world, NOW).len()), (market, 2));
@@ -126,24 +126,25 @@ fn a_missing_calendar_keeps_hosts_up_and_everybody_is_told_why() {
     let status = world.status();
     let a = &status.waves[0].clusters[0];
     let why = "its DolphinDB does not tell calendar `XSHG`: no permission";
-    assert_eq!((a.code, a.who), (Some(Code::WindowClosed), Some(Who::You)));
+    assert_eq!((a.code, a.who), (Some(Code::WindowClosed), Some(Responsible::You)));
     assert!(a.text.ends_with(why) && a.remedy.contains("list the trading days"), "{a:?}");
     assert!(world.begun.is_empty());
 
     let line = &shown(&world.state, &world.view).clusters[0];
     assert!(!line.window.open && line.window.text.ends_with(why), "{line:?}");
     assert!(line.calendar.starts_with(why), "{line:?}");
-    let found = Found { supplied: true, hosts_ms: vec![21 * MINUTE; 3], ..Found::default() };
+    let found =
+        CheckOutcome { supplied: true, hosts_ms: vec![21 * MINUTE; 3], ..CheckOutcome::default() };
     let candidates = [(cluster("a"), Candidate::Checked(found))].into();
     let usual = strategy(None, "").unwrap();
-    let wished = (&target(), &Terms::default());
+    let wished = (&target(), &RolloutOptions::default());
     let planned = plan(&world.state, &world.view, ("", &usual), wished, &candidates);
     let a = &planned.waves[0].clusters[0];
-    assert_eq!((a.readiness, a.who, a.ends_ms), (Readiness::Blocked, Some(Who::You), None));
+    assert_eq!((a.readiness, a.who, a.ends_ms), (Readiness::Blocked, Some(Responsible::You), None));
     assert!(a.text.ends_with(why), "{a:?}");
 
     // It goes on by itself when the calendar is there: on the Saturday that follows.
-    tell(&mut world, Probe::Known(trading_days("2026-12-01", "2026-12-31", &[])));
+    tell(&mut world, Observed::Known(trading_days("2026-12-01", "2026-12-31", &[])));
     world.pass(3 * 24 * 60 * MINUTE);
     world.until("the first host", |it| !it.begun.is_empty());
     assert_eq!(world.begun[0].0, ms_of("2026-12-26T10:00:00Z".parse().unwrap()));

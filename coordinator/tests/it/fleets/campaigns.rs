@@ -4,18 +4,18 @@ use grayfin_coordinator_core::{
     Cmd, Response,
     fleet::{self, Candidate, found},
     gates::Gate,
-    notices::Waits,
-    situation::lists,
+    notices::WaitTracker,
     state::{
-        fleet::{FleetAct, FleetCmd, Found, Launch, Steer},
-        rollout::Start,
+        fleet::{CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetCmd},
+        rollout::RolloutStart,
     },
+    status_view::lists,
 };
 use grayfin_types::{
     CampaignId, Code, RolloutId,
-    fleet::{CampaignState, ClusterState, Terms, WaveState},
-    plan::{Plan, PlanAnswer},
-    why::{Decision, Finding},
+    fleet::{CampaignState, ClusterState, RolloutOptions, WaveState},
+    plan::{Plan, PlanResponse},
+    reason::{Decision, Finding},
     windows::Selector,
 };
 
@@ -82,7 +82,7 @@ fn the_next_wave_waits_for_the_soak_and_for_a_person() {
     let status = world.status();
     assert_eq!((status.code, running(&world).len()), (Some(Code::ApprovalMissing), 0));
     assert_eq!(status.waves[1].state, WaveState::Approval);
-    world.steer(Steer::Approve);
+    world.steer(CampaignAction::Approve);
     world.until("the next wave", |it| running(it) == ["c", "d"]);
     world.until("the end", |it| it.status().state == CampaignState::Succeeded);
 }
@@ -93,10 +93,10 @@ fn a_campaign_that_needs_a_person_is_told_and_every_leader_gives_it_the_same_id(
     world.declare(WAVES);
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
-    let late = |waits: &mut Waits, world: &World| {
+    let late = |waits: &mut WaitTracker, world: &World| {
         waits.of_campaign(&world.state, world.now_ms, 15 * MINUTE)
     };
-    let (mut first, mut next) = (Waits::default(), Waits::default());
+    let (mut first, mut next) = (WaitTracker::default(), WaitTracker::default());
     assert_eq!(late(&mut first, &world), None);
     world.pass(15 * MINUTE);
     let notice = late(&mut first, &world).unwrap();
@@ -104,7 +104,7 @@ fn a_campaign_that_needs_a_person_is_told_and_every_leader_gives_it_the_same_id(
     assert_eq!(late(&mut next, &world), None);
     world.pass(15 * MINUTE);
     assert_eq!(late(&mut next, &world).map(|it| it.id), Some(notice.id));
-    world.steer(Steer::Approve);
+    world.steer(CampaignAction::Approve);
     assert_eq!(late(&mut first, &world), None);
     world.until("the next wave", |it| running(it) == ["c"]);
     world.sites.get_mut(&cluster("c")).unwrap().halts = Some(Code::JoinFailed);
@@ -146,10 +146,10 @@ fn what_speaks_against_the_version_stops_every_cluster_between_two_hosts() {
     let status = world.status();
     assert!(status.text.starts_with("a speaks against 2.00.16.2: it is GF0506"), "{status:?}");
     // A person has looked into it.
-    world.steer(Steer::Retry { cluster: cluster("a") });
+    world.steer(CampaignAction::Retry { cluster: cluster("a") });
     world.pass(HOUR);
     assert_eq!(world.begun.len(), begun);
-    world.steer(Steer::Resume);
+    world.steer(CampaignAction::Resume);
     world.until("the first wave", |it| it.of("b") == ClusterState::Succeeded);
 }
 
@@ -159,7 +159,7 @@ fn a_fault_of_a_site_counts_against_its_wave() {
     world.declare(WAVES);
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
-    world.steer(Steer::Approve);
+    world.steer(CampaignAction::Approve);
     for name in ["c", "d"] {
         world.sites.get_mut(&cluster(name)).unwrap().halts = Some(Code::DiskTooSmall);
     }
@@ -170,10 +170,10 @@ fn a_fault_of_a_site_counts_against_its_wave() {
         (world.of("e"), world.status().state),
         (ClusterState::Waiting, CampaignState::Halted)
     );
-    world.steer(Steer::Retry { cluster: cluster("c") });
+    world.steer(CampaignAction::Retry { cluster: cluster("c") });
     world.until("the last one", |it| it.of("e") == ClusterState::Succeeded);
     assert_eq!(world.of("d"), ClusterState::Halted);
-    world.steer(Steer::Retry { cluster: cluster("d") });
+    world.steer(CampaignAction::Retry { cluster: cluster("d") });
     world.until("the end", |it| it.status().state == CampaignState::Succeeded);
 }
 
@@ -206,7 +206,7 @@ fn a_cluster_without_hosts_blocks_nobody_and_can_be_left_out() {
     world.until("the others", |it| it.of("c") == ClusterState::Succeeded);
     let b = &world.status().waves[1].clusters[0];
     assert_eq!(b.remedy, "`grayfin fleet skip b` leaves it out");
-    assert_eq!(world.steer(Steer::Skip { cluster: cluster("b") }), Response::Done);
+    assert_eq!(world.steer(CampaignAction::Skip { cluster: cluster("b") }), Response::Done);
     world.until("the end", |it| it.status().state == CampaignState::Incomplete);
 }
 
@@ -280,19 +280,20 @@ fn a_plan_says_who_runs_both_versions_between_windows_and_whose_partner_is_unkno
     let mut world = World::new(NOW, &[("a", 3)]);
     world.declare(&format!("{WINDOWS}never_with = [\"old-name\"]"));
     world.pass(MINUTE);
-    let found = Found { supplied: true, hosts_ms: vec![21 * MINUTE; 3], ..Found::default() };
+    let found =
+        CheckOutcome { supplied: true, hosts_ms: vec![21 * MINUTE; 3], ..CheckOutcome::default() };
     let candidates = [(cluster("a"), Candidate::Checked(found))].into();
     let usual = fleet::strategy(None, "").unwrap();
-    let text = |terms: &Terms| {
+    let text = |terms: &RolloutOptions| {
         let wished = (&target(), terms);
         let planned = fleet::plan(&world.state, &world.view, ("", &usual), wished, &candidates);
         (planned.waves[0].clusters[0].text.clone(), planned.text)
     };
-    let (a, all) = text(&Terms::default());
+    let (a, all) = text(&RolloutOptions::default());
     assert_eq!(a, "ready; it needs more than one window, and runs both versions in between");
     assert!(all.ends_with("no host of `old-name` has joined: is the name in `never_with` right?"));
     let overrides = vec![(Gate::Window.name().to_owned(), "an urgent fix".to_owned())];
-    assert_eq!(text(&Terms { overrides, ..Terms::default() }).0, "ready");
+    assert_eq!(text(&RolloutOptions { overrides, ..RolloutOptions::default() }).0, "ready");
 }
 
 #[test]
@@ -300,13 +301,13 @@ fn a_campaign_that_sets_windows_aside_does_not_wait_for_them() {
     let mut world = World::new(NOW, &[("a", 3)]);
     world.declare(WINDOWS);
     let overrides = vec![(Gate::Window.name().to_owned(), "an urgent fix".to_owned())];
-    let launch = Launch {
+    let launch = CampaignSpec {
         campaign: CampaignId::new("urgent").unwrap(),
         target: target(),
         strategy: String::new(),
-        terms: Terms { overrides, ..Terms::default() },
+        terms: RolloutOptions { overrides, ..RolloutOptions::default() },
     };
-    assert_eq!(world.wish(FleetAct::Launch(Box::new(launch))), Response::Done);
+    assert_eq!(world.wish(FleetAction::Launch(Box::new(launch))), Response::Done);
     world.pass(MINUTE);
     world.pass(MINUTE);
     assert_eq!(running(&world), ["a"]);
@@ -362,7 +363,7 @@ fn a_freeze_keeps_hosts_from_their_turn_and_says_so() {
     world.until("the first host", |it| it.begun.len() == 1);
     let (from_ms, until_ms) = (world.now_ms, world.now_ms + 48 * HOUR);
     let select = Selector::default();
-    world.wish(FleetAct::Freeze { from_ms, until_ms, select });
+    world.wish(FleetAction::Freeze { from_ms, until_ms, select });
     world.pass(5 * HOUR);
     world.pass(MINUTE);
     assert_eq!(world.begun.len(), 1, "the host under way was finished, and no other one began");
@@ -404,7 +405,7 @@ fn every_cluster_gets_the_same_package() {
     let of_a = world.state.rollouts.values().next().unwrap().plan.clone();
     let mut plan = Plan::bare(cluster("b"), target(), of_a.hosts);
     plan.package.sha256 = "another".to_owned();
-    let start = Box::new(Start {
+    let start = Box::new(RolloutStart {
         request_id: "other package".to_owned(),
         rollout: RolloutId::new("other").unwrap(),
         plan,
@@ -434,8 +435,8 @@ fn a_check_names_what_keeps_a_rollout_from_starting() {
         waits(Gate::Package, Code::PackageTravels),
     ];
     let answer =
-        PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let answer = PlanAnswer { preflight: Some(lists::bare_preflight(&answer)), ..answer };
+        PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
+    let answer = PlanResponse { preflight: Some(lists::bare_preflight(&answer)), ..answer };
     let found = found(&answer);
     assert!(!found.supplied && !found.blocked, "{found:?}");
     assert_eq!(found.reason.map(|why| why.code), Some(Code::PackageTravels));

@@ -2,8 +2,8 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{Speaks, speaks},
-    state::rollout::Start,
+    fleet::{FailureBlame, speaks},
+    state::rollout::RolloutStart,
 };
 use grayfin_types::{
     Code, RolloutId,
@@ -38,12 +38,12 @@ fn only_what_the_new_version_did_stops_every_cluster() {
         Code::PoweredOff,
     ];
     for started in [false, true] {
-        assert!(version.iter().all(|code| speaks(*code, started) == Speaks::AgainstVersion));
-        assert!(site.iter().all(|code| speaks(*code, started) == Speaks::AgainstSite));
+        assert!(version.iter().all(|code| speaks(*code, started) == FailureBlame::AgainstVersion));
+        assert!(site.iter().all(|code| speaks(*code, started) == FailureBlame::AgainstSite));
     }
     // Before the new version has run, something strange is hardly its fault.
-    assert_eq!(speaks(Code::NodeDown, false), Speaks::AgainstSite);
-    assert_eq!(speaks(Code::NodeDown, true), Speaks::AgainstVersion);
+    assert_eq!(speaks(Code::NodeDown, false), FailureBlame::AgainstSite);
+    assert_eq!(speaks(Code::NodeDown, true), FailureBlame::AgainstVersion);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_cluster_that_waits_for_a_rollout_names_the_command_that_shows_it() {
     // Somebody upgrades it without the campaign.
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
     let hosts = world.sites[&cluster("b")].hosts.iter().cloned().map(HostPlan::bare).collect();
-    let start = Start {
+    let start = RolloutStart {
         request_id: "own".to_owned(),
         rollout: RolloutId::new("own").unwrap(),
         plan: Plan::bare(cluster("b"), target(), hosts),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use grayfin_coordinator::{config::Error, fleet::file};
-use grayfin_types::{ClusterId, fleet::Settings};
+use grayfin_types::{ClusterId, fleet::FleetConfig};
 
 const WHOLE: &str = r#"
 [cluster.trade]
@@ -27,7 +27,7 @@ waves = [
 ]
 "#;
 
-fn parse(text: &str) -> Result<Settings, Error> {
+fn parse(text: &str) -> Result<FleetConfig, Error> {
     file::parse(Path::new("/etc/fleet.toml"), text)
 }
 

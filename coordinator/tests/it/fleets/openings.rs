@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
-    state::{Declared, Fleet},
-    windows::{Fit, fit, with_margin},
+    state::{AppliedSettings, Fleet},
+    windows::{WindowFit, fit, with_margin},
 };
 use grayfin_types::{
     ClusterId,
-    fleet::{Calendar, ClusterSettings, Settings},
+    fleet::{Calendar, ClusterSettings, FleetConfig},
     windows::{Day, Freeze, MaintenanceWindow, Selector, Span},
 };
 
@@ -36,12 +36,12 @@ fn fleet(zone: &str, days: &[Day], start: &str, hours: u64, trading: &[&str]) ->
         ..ClusterSettings::default()
     };
     let trading_days = trading.iter().map(|&day| day.to_owned()).collect();
-    let settings = Settings {
+    let settings = FleetConfig {
         clusters: BTreeMap::from([(trade(), declared)]),
         calendars: BTreeMap::from([("market".to_owned(), Calendar { trading_days })]),
-        ..Settings::default()
+        ..FleetConfig::default()
     };
-    let declared = Declared { settings, by: "lab".to_owned(), at_ms: 0 };
+    let declared = AppliedSettings { settings, by: "lab".to_owned(), at_ms: 0 };
     Fleet { declared: Some(declared.into()), ..Fleet::default() }
 }
 
@@ -115,17 +115,17 @@ fn a_host_begins_only_where_it_is_done_before_the_end() {
         Span { from_ms: 400, until_ms: u64::MAX },
     ];
     for (now_ms, needs_ms, expected) in [
-        (99, 100, Fit::From(100)),
-        (100, 100, Fit::Now),
-        (101, 100, Fit::From(400)),
-        (101, 50, Fit::Now),
-        (151, 50, Fit::From(300)),
-        (200, 0, Fit::From(300)),
-        (500, u64::MAX, Fit::Now),
+        (99, 100, WindowFit::From(100)),
+        (100, 100, WindowFit::Now),
+        (101, 100, WindowFit::From(400)),
+        (101, 50, WindowFit::Now),
+        (151, 50, WindowFit::From(300)),
+        (200, 0, WindowFit::From(300)),
+        (500, u64::MAX, WindowFit::Now),
     ] {
         assert_eq!(fit(spans, now_ms, needs_ms), expected, "{now_ms} {needs_ms}");
     }
-    assert_eq!(fit(spans.into_iter().take(2), 0, 101), Fit::Never);
-    assert_eq!(fit([], 0, 0), Fit::Never);
+    assert_eq!(fit(spans.into_iter().take(2), 0, 101), WindowFit::Never);
+    assert_eq!(fit([], 0, 0), WindowFit::Never);
     assert_eq!(with_margin(100), 125);
 }

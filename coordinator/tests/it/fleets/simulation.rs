@@ -6,7 +6,7 @@ use std::{
     fmt::Write,
 };
 
-use grayfin_coordinator_core::state::fleet::{FleetAct, Steer};
+use grayfin_coordinator_core::state::fleet::{CampaignAction, FleetAction};
 use grayfin_types::{
     ClusterId, Code,
     fleet::{CampaignState, ClusterState},
@@ -114,7 +114,7 @@ impl Simulation {
         world.declare(&settings());
         let freeze = (world.now_ms + 60 * HOUR, world.now_ms + 90 * HOUR);
         let (from_ms, until_ms) = freeze;
-        world.wish(FleetAct::Freeze { from_ms, until_ms, select: Selector::default() });
+        world.wish(FleetAction::Freeze { from_ms, until_ms, select: Selector::default() });
         world.launch("careful");
         let numbers = (0..CLUSTERS).map(|number| (cluster(&name(number)), number)).collect();
         Self { world, dice, numbers, away: BTreeSet::new(), freeze, seen: 0, deaths: 0, halts: 0 }
@@ -156,10 +156,10 @@ impl Simulation {
         let resume = campaign.against.is_some();
         for cluster in halted {
             self.halts += 1;
-            self.world.steer(Steer::Retry { cluster });
+            self.world.steer(CampaignAction::Retry { cluster });
         }
         if resume {
-            self.world.steer(Steer::Resume);
+            self.world.steer(CampaignAction::Resume);
         }
     }
 

@@ -3,8 +3,8 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     state::{
-        commands::{Action, Control},
-        fleet::{FleetAct, FleetCmd, FleetWish, Steer},
+        commands::{Control, ControlAction},
+        fleet::{CampaignAction, FleetAction, FleetChangeRequest, FleetCmd},
     },
 };
 use grayfin_types::{
@@ -25,17 +25,17 @@ fn refused(answer: &Response) -> Option<Code> {
 #[test]
 fn a_pause_acts_between_two_hosts_of_every_cluster() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
-    assert_eq!(refused(&world.steer(Steer::Pause)), Some(Code::WrongState));
+    assert_eq!(refused(&world.steer(CampaignAction::Pause)), Some(Code::WrongState));
     world.launch("");
     assert_eq!(refused(&world.launch("")), Some(Code::WrongState));
-    assert_eq!(refused(&world.steer(Steer::Resume)), Some(Code::WrongState));
-    assert_eq!(refused(&world.steer(Steer::Approve)), Some(Code::WrongState));
+    assert_eq!(refused(&world.steer(CampaignAction::Resume)), Some(Code::WrongState));
+    assert_eq!(refused(&world.steer(CampaignAction::Approve)), Some(Code::WrongState));
     world.until("the first host", |it| it.begun.len() == 1);
-    assert_eq!(world.steer(Steer::Pause), Response::Done);
+    assert_eq!(world.steer(CampaignAction::Pause), Response::Done);
     world.pass(10 * HOUR);
     world.pass(MINUTE);
     assert_eq!((world.begun.len(), world.status().state), (1, CampaignState::Paused));
-    assert_eq!(world.steer(Steer::Resume), Response::Done);
+    assert_eq!(world.steer(CampaignAction::Resume), Response::Done);
     world.until("the end", |it| it.status().state == CampaignState::Succeeded);
     let acts: Vec<String> = world.status().acts.into_iter().map(|act| act.what).collect();
     assert_eq!(acts, ["start", "pause", "resume"]);
@@ -46,16 +46,16 @@ fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
-    let skip = |name| Steer::Skip { cluster: cluster(name) };
+    let skip = |name| CampaignAction::Skip { cluster: cluster(name) };
     assert_eq!(refused(&world.steer(skip("a"))), Some(Code::WrongState));
     assert_eq!(refused(&world.steer(skip("z"))), Some(Code::NoSuchObject));
     assert_eq!(world.steer(skip("b")), Response::Done);
     assert_eq!(world.status().waves[1].clusters[0].text, "left out by lab: because");
-    assert_eq!(world.steer(Steer::Retry { cluster: cluster("b") }), Response::Done);
+    assert_eq!(world.steer(CampaignAction::Retry { cluster: cluster("b") }), Response::Done);
     assert_eq!(world.of("b"), ClusterState::Waiting);
-    let wish = FleetWish {
+    let wish = FleetChangeRequest {
         request_id: "without a reason".to_owned(),
-        act: FleetAct::Steer { campaign: None, steer: skip("b") },
+        act: FleetAction::Steer { campaign: None, steer: skip("b") },
         reason: String::new(),
         by: "ann".to_owned(),
     };
@@ -74,7 +74,7 @@ fn a_cluster_whose_rollout_was_aborted_says_so_and_can_be_left_out() {
     let abort = Control {
         request_id: "abort".to_owned(),
         rollout: rollout.clone(),
-        action: Action::Abort,
+        action: ControlAction::Abort,
         reason: String::new(),
         by: "ann".to_owned(),
     };
@@ -83,7 +83,7 @@ fn a_cluster_whose_rollout_was_aborted_says_so_and_can_be_left_out() {
     let a = &world.status().waves[0].clusters[0];
     let text = "its rollout was aborted; 0 of 3 hosts on 2.00.16.2";
     assert_eq!((a.state, a.text.as_str()), (ClusterState::Failed, text));
-    assert_eq!(world.steer(Steer::Skip { cluster: cluster("a") }), Response::Done);
+    assert_eq!(world.steer(CampaignAction::Skip { cluster: cluster("a") }), Response::Done);
     world.until("the other one", |it| it.of("b") == ClusterState::Succeeded);
 }
 
@@ -92,7 +92,7 @@ fn a_stop_leaves_the_rollouts_paused_in_peoples_hands() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
-    assert_eq!(world.steer(Steer::Stop), Response::Done);
+    assert_eq!(world.steer(CampaignAction::Stop), Response::Done);
     let states: Vec<RolloutState> = world.state.rollouts.values().map(|it| it.state).collect();
     assert_eq!(
         (states, world.status().state),
@@ -108,11 +108,12 @@ fn wishes_that_make_no_sense_are_refused() {
     let mut world = World::new(NOW, &[("a", 3)]);
     assert_eq!(refused(&world.launch("careful")), Some(Code::NoSuchObject));
     let (now_ms, select) = (world.now_ms, Selector::default());
-    let freeze = |from_ms, until_ms| FleetAct::Freeze { from_ms, until_ms, select: select.clone() };
+    let freeze =
+        |from_ms, until_ms| FleetAction::Freeze { from_ms, until_ms, select: select.clone() };
     assert_eq!(refused(&world.wish(freeze(now_ms, now_ms))), Some(Code::BadRequest));
     assert_eq!(refused(&world.wish(freeze(0, now_ms))), Some(Code::BadRequest));
-    assert_eq!(refused(&world.wish(FleetAct::Unfreeze { id: 7 })), Some(Code::NoSuchObject));
+    assert_eq!(refused(&world.wish(FleetAction::Unfreeze { id: 7 })), Some(Code::NoSuchObject));
     assert_eq!(world.wish(freeze(now_ms, now_ms + 1)), Response::Done);
     let id = world.state.fleet.freezes[0].id;
-    assert_eq!(world.wish(FleetAct::Unfreeze { id }), Response::Done);
+    assert_eq!(world.wish(FleetAction::Unfreeze { id }), Response::Done);
 }

@@ -1,6 +1,6 @@
 //! Clusters after their upgrade: they are watched, and a node that goes down there stops all others.
 
-use grayfin_coordinator_core::state::fleet::Steer;
+use grayfin_coordinator_core::state::fleet::CampaignAction;
 use grayfin_types::{
     Code, HostId, NodeAlias,
     fleet::{CampaignState, ClusterState},
@@ -105,7 +105,7 @@ fn a_cluster_that_comes_after_its_wave_is_watched_before_the_campaign_ends() {
     world.disconnect(&cluster("b"));
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
-    world.steer(Steer::Approve);
+    world.steer(CampaignAction::Approve);
     world.until("the next wave", |it| it.of("c") == ClusterState::Running);
     world.connect(&cluster("b"));
     world.until("the late one", |it| it.of("b") == ClusterState::Soaking);

@@ -4,24 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator::windows::openings;
 use grayfin_coordinator_core::{
-    Cmd, Response, Stamped, State, View, apply,
-    fleet::{FleetDecision, PlanToMake, decide, status},
-    gates::{Gate, Input, Moment, against, ask},
+    Cmd, Response, StampedCmd, State, View, apply,
+    fleet::{FleetDecision, PendingPlan, decide, status},
+    gates::{Gate, GateInput, GatePhase, against, ask},
     state::{
-        CloseAs, Rollout, Staging,
+        CloseAs, Rollout, StagingProgress,
         commands::Enrol,
-        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
-        rollout::Start,
+        fleet::{
+            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+        },
+        rollout::RolloutStart,
     },
-    view::Connection,
+    view::AgentConnection,
 };
 use grayfin_types::{
     CampaignId, ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, RolloutId,
-    fleet::{CampaignStatus, ClusterState, Settings, Terms},
+    fleet::{CampaignStatus, ClusterState, FleetConfig, RolloutOptions},
     host::{BackupClass, BackupPart},
     plan::{HostPlan, Plan},
+    reason::{Observed, Reason},
     rollout::RolloutState,
-    why::{Probe, Reason},
 };
 use jiff::Timestamp;
 
@@ -119,7 +121,7 @@ impl World {
 
     pub(crate) fn connect(&mut self, cluster: &ClusterId) {
         for host in &self.sites[cluster].hosts {
-            let connection = Connection {
+            let connection = AgentConnection {
                 session: self.now_ms,
                 since_ms: self.now_ms,
                 ledger_id: LedgerId::new(host.as_str()).unwrap(),
@@ -154,38 +156,38 @@ impl World {
 
     pub(crate) fn apply(&mut self, cmd: Cmd) -> Response {
         // As it comes from the log.
-        let stored = serde_json::to_string(&Stamped::new(self.now_ms, cmd)).unwrap();
+        let stored = serde_json::to_string(&StampedCmd::new(self.now_ms, cmd)).unwrap();
         let applied =
             apply(&mut self.state, &serde_json::from_slice(stored.as_bytes()).unwrap(), &hasher);
         assert_eq!(applied.violations, []);
         applied.response
     }
 
-    pub(crate) fn wish(&mut self, act: FleetAct) -> Response {
+    pub(crate) fn wish(&mut self, act: FleetAction) -> Response {
         self.wishes += 1;
         let (request_id, by) = (self.wishes.to_string(), "lab".to_owned());
-        let wish = FleetWish { request_id, act, reason: "because".to_owned(), by };
+        let wish = FleetChangeRequest { request_id, act, reason: "because".to_owned(), by };
         self.apply(Cmd::Fleet(FleetCmd::Wish(wish)))
     }
 
-    pub(crate) fn steer(&mut self, steer: Steer) -> Response {
-        self.wish(FleetAct::Steer { campaign: None, steer })
+    pub(crate) fn steer(&mut self, steer: CampaignAction) -> Response {
+        self.wish(FleetAction::Steer { campaign: None, steer })
     }
 
     /// Applies settings as somebody writes them.
     pub(crate) fn declare(&mut self, text: &str) {
         let file = std::path::Path::new("fleet.toml");
-        let settings: Settings = grayfin_coordinator::fleet::file::parse(file, text).unwrap();
-        let act = FleetAct::Declare { settings: Box::new(settings) };
+        let settings: FleetConfig = grayfin_coordinator::fleet::file::parse(file, text).unwrap();
+        let act = FleetAction::Declare { settings: Box::new(settings) };
         assert_eq!(self.wish(act), Response::Done);
     }
 
     pub(crate) fn launch(&mut self, strategy: &str) -> Response {
-        self.wish(FleetAct::Launch(Box::new(Launch {
+        self.wish(FleetAction::Launch(Box::new(CampaignSpec {
             campaign: CampaignId::new(format!("c{}", self.wishes)).unwrap(),
             target: target(),
             strategy: strategy.to_owned(),
-            terms: Terms::default(),
+            terms: RolloutOptions::default(),
         })))
     }
 
@@ -234,13 +236,13 @@ impl World {
     }
 
     /// What the driver does: a plan, and then a rollout or a note of what stands against it.
-    fn attend(&mut self, wanted: PlanToMake) {
+    fn attend(&mut self, wanted: PendingPlan) {
         let campaign = self.state.fleet.active().unwrap().id.clone();
         let cluster = wanted.request.cluster.clone();
         let site = &self.sites[&cluster];
         let (reason, blocked) = site.against.clone().map_or((None, false), |(it, b)| (Some(it), b));
         let hosts_ms = vec![21 * MINUTE; site.hosts.len()];
-        let found = Found { done: false, reason, blocked, supplied: true, hosts_ms };
+        let found = CheckOutcome { done: false, reason, blocked, supplied: true, hosts_ms };
         if !wanted.start || found.reason.is_some() {
             self.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster, found }));
             return;
@@ -251,12 +253,12 @@ impl World {
             class: BackupClass::Must,
             what: "metadata".to_owned(),
             path: "/ddb".to_owned(),
-            bytes: Probe::Known(Some(BACKUP_BYTES)),
+            bytes: Observed::Known(Some(BACKUP_BYTES)),
         };
         let hosts = site.hosts.iter().cloned();
         let hosts = hosts.map(|host| HostPlan { backup: vec![part()], ..HostPlan::bare(host) });
         let plan = Plan::bare(cluster.clone(), target(), hosts.collect());
-        let start = Box::new(Start {
+        let start = Box::new(RolloutStart {
             request_id: self.wishes.to_string(),
             rollout: RolloutId::new(format!("r{}", self.wishes)).unwrap(),
             plan,
@@ -289,7 +291,7 @@ impl World {
         if rollout.state == RolloutState::Staging {
             rollout.state = RolloutState::Running;
             rollout.baseline = Some(Vec::new());
-            rollout.hosts.iter_mut().for_each(|run| run.staging = Staging::Done);
+            rollout.hosts.iter_mut().for_each(|run| run.staging = StagingProgress::Done);
         }
         if rollout.state != RolloutState::Running || self.is_cut_off(id, cluster) {
             return;
@@ -359,7 +361,8 @@ impl World {
     fn may_begin(&self, rollout: &Rollout, next: usize) -> bool {
         let host = Some(&rollout.hosts[next].host);
         let (state, view) = (&self.state, &self.view);
-        let input = Input::of_rollout(state, view, rollout, Moment::Grant, host, self.now_ms);
+        let input =
+            GateInput::of_rollout(state, view, rollout, GatePhase::Grant, host, self.now_ms);
         let gates = [Gate::Window, Gate::Partners, Gate::Campaign];
         against(&ask(gates, &input)).is_empty()
     }

@@ -164,7 +164,7 @@ impl Site {
 
     /// Reads state and events of a coordinator from its files.
     fn contents(&self, id: u64) -> (Arc<State>, Vec<String>) {
-        let (state, _) = recover::look(&self.folder(id)).unwrap();
+        let (state, _) = recover::read_offline_state(&self.folder(id)).unwrap();
         let file = self.folder(id).join(FILE_NAME);
         let raw = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
         let mut rows = raw.prepare("SELECT body FROM events ORDER BY rollout, seq").unwrap();

@@ -6,10 +6,12 @@ use std::{
     path::PathBuf,
 };
 
-use grayfin_coordinator::raft::{Batch, Entry, FILE_NAME, LogId, NodeInfo, Replicated, recover};
+use grayfin_coordinator::raft::{
+    Batch, Entry, FILE_NAME, LogId, NodeInfo, ReplicatedStore, recover,
+};
 use grayfin_coordinator_core::{
-    Cmd, Stamped,
-    state::{GroupAct, joining::CoordinatorsWish},
+    Cmd, StampedCmd,
+    state::{GroupAction, joining::GroupChangeRequest},
 };
 use grayfin_proto::v1::RolloutName;
 use grayfin_types::{Incarnation, Term};
@@ -42,14 +44,14 @@ fn log_id((term, leader): (u64, u64), index: u64) -> LogId {
 }
 
 fn commands(leader: (u64, u64), index: u64, commands: Vec<Cmd>) -> Entry {
-    let commands = commands.into_iter().map(|cmd| Stamped::new(1, cmd)).collect();
+    let commands = commands.into_iter().map(|cmd| StampedCmd::new(1, cmd)).collect();
     Entry { log_id: log_id(leader, index), payload: EntryPayload::Normal(Batch { commands }) }
 }
 
 fn revocation(serial: &str) -> Cmd {
-    Cmd::Coordinators(CoordinatorsWish {
+    Cmd::Coordinators(GroupChangeRequest {
         request_id: serial.to_owned(),
-        what: GroupAct::Revoke,
+        what: GroupAction::Revoke,
         id: 0,
         address: String::new(),
         certificate: serial.to_owned(),
@@ -74,7 +76,7 @@ fn left_behind(history: History) -> Site {
         vec![1, site.configure(), site.configure()]
     };
     let stores: Vec<_> =
-        ids.iter().map(|id| Replicated::open_files(&site.folder(*id)).unwrap()).collect();
+        ids.iter().map(|id| ReplicatedStore::open_files(&site.folder(*id)).unwrap()).collect();
     let members = |leader, index, count| {
         let all = ids.iter().zip(&stores).take(count);
         let nodes: BTreeMap<u64, NodeInfo> = all
@@ -146,7 +148,7 @@ fn saved_group(site: &Site, id: u64) -> String {
     let [saved] = saved_copies(site, id).try_into().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
     fs::copy(saved, elsewhere.path().join(FILE_NAME)).unwrap();
-    recover::Stopped::open(elsewhere.path()).unwrap().group()
+    recover::OfflineStore::open(elsewhere.path()).unwrap().group()
 }
 
 /// Repairs the group as `coordinator status` says, then lets a repaired one lead and pass the state on.

@@ -2,9 +2,9 @@
 
 use crate::common::{CLUSTER, Driver, authority, order, plan};
 use grayfin_agent_core::{
-    Body,
+    EntryBody,
     entries::Task,
-    fence::{self, AuthorityRank, Promise, Verdict},
+    fence::{self, AuthorityRank, OrderVerdict, PromiseVerdict},
 };
 use grayfin_types::{
     Code, Incarnation, Token,
@@ -15,12 +15,12 @@ use grayfin_types::{
 fn promise(driver: &mut Driver, token: u64) -> Result<(), Code> {
     let cluster = CLUSTER.parse().unwrap();
     match fence::promise(&driver.state, &authority(1, 1), &cluster, Token(token), None) {
-        Promise::Record(body) => {
+        PromiseVerdict::Record(body) => {
             driver.write(body);
             Ok(())
         }
-        Promise::Already => Ok(()),
-        Promise::Refuse(refusal) => Err(refusal.code),
+        PromiseVerdict::Already => Ok(()),
+        PromiseVerdict::Refuse(refusal) => Err(refusal.code),
     }
 }
 
@@ -52,9 +52,9 @@ fn a_promise_says_for_which_host_it_was_given() {
     let ask = |driver: &mut Driver, token, held: &str| {
         let held = held.parse().unwrap();
         match fence::promise(&driver.state, &authority(1, 1), &cluster, Token(token), Some(&held)) {
-            Promise::Record(body) => driver.write(body),
-            Promise::Already => {}
-            Promise::Refuse(refusal) => panic!("{refusal:?}"),
+            PromiseVerdict::Record(body) => driver.write(body),
+            PromiseVerdict::Already => {}
+            PromiseVerdict::Refuse(refusal) => panic!("{refusal:?}"),
         }
         driver.entries.len()
     };
@@ -83,12 +83,12 @@ fn a_ledger_accounts_for_what_was_opened_closed_or_readmitted_here() {
         forget,
     };
     let authority = authority(1, 1);
-    driver.write(Body::Readmitted {
+    driver.write(EntryBody::Readmitted {
         readmit: readmit("enrolment 2", 8, false),
         authority: authority.clone(),
     });
     assert_eq!((driver.state.floor, driver.state.own), (Token(8), Token(5)), "it proves nothing");
-    driver.write(Body::Readmitted { readmit: readmit("act", 9, true), authority });
+    driver.write(EntryBody::Readmitted { readmit: readmit("act", 9, true), authority });
     assert_eq!(driver.state.own, Token(9));
 }
 
@@ -99,8 +99,10 @@ fn one_lock_covers_the_whole_machine() {
     plan.cluster = "risk".parse().unwrap();
     let mut other = order(1, 6, Task::Run { plan });
     other.cluster = "risk".parse().unwrap();
-    let Verdict::Record(body, _) = fence::order(&driver.state, &other, "b") else { unreachable!() };
-    let Body::Ordered { answer, .. } = &*body else { unreachable!() };
+    let OrderVerdict::Record(body, _) = fence::order(&driver.state, &other, "b") else {
+        unreachable!()
+    };
+    let EntryBody::Ordered { answer, .. } = &*body else { unreachable!() };
     assert_eq!(answer.code, Some(Code::LockOpen));
     driver.write(*body);
     assert_eq!(driver.state.open_lock(), Some(Token(5)));
@@ -110,7 +112,7 @@ fn one_lock_covers_the_whole_machine() {
 fn authorities_only_ever_grow() {
     let mut driver = Driver::default();
     assert_eq!(fence::authority(&driver.state, &authority(1, 1)), Ok(AuthorityRank::Higher));
-    driver.write(Body::Raised { authority: authority(2, 7) });
+    driver.write(EntryBody::Raised { authority: authority(2, 7) });
     assert_eq!(fence::authority(&driver.state, &authority(2, 7)), Ok(AuthorityRank::Known));
     assert_eq!(fence::authority(&driver.state, &authority(2, 8)), Ok(AuthorityRank::Higher));
     let unproven = fence::authority(&driver.state, &authority(3, 1)).unwrap_err();
@@ -123,11 +125,11 @@ fn authorities_only_ever_grow() {
         assert_eq!(fence::authority(&driver.state, &old).unwrap_err().code, Code::TokenStale);
         let mut late = order(1, 5, Task::Run { plan: plan() });
         late.authority = old.clone();
-        assert!(matches!(fence::order(&driver.state, &late, "b"), Verdict::Refuse(_)));
+        assert!(matches!(fence::order(&driver.state, &late, "b"), OrderVerdict::Refuse(_)));
         let cluster = CLUSTER.parse().unwrap();
         let asked = fence::promise(&driver.state, &old, &cluster, Token(9), None);
-        assert!(matches!(asked, Promise::Refuse(_)));
-        assert!(!driver.try_write(Body::Raised { authority: old }));
+        assert!(matches!(asked, PromiseVerdict::Refuse(_)));
+        assert!(!driver.try_write(EntryBody::Raised { authority: old }));
     }
 }
 
@@ -135,34 +137,39 @@ fn authorities_only_ever_grow() {
 fn an_order_runs_once_and_is_answered_alike_for_ever() {
     let mut driver = Driver::default();
     let run = order(4, 5, Task::Run { plan: plan() });
-    let Verdict::Record(body, _) = fence::order(&driver.state, &run, "b") else { unreachable!() };
-    let Body::Ordered { answer: first, .. } = (*body).clone() else { unreachable!() };
+    let OrderVerdict::Record(body, _) = fence::order(&driver.state, &run, "b") else {
+        unreachable!()
+    };
+    let EntryBody::Ordered { answer: first, .. } = (*body).clone() else { unreachable!() };
     driver.write(*body.clone());
     assert!(!driver.try_write(*body), "the ledger itself refuses a repeat");
     for term in [1, 2] {
         let mut again = run.clone();
         again.authority = authority(1, term);
-        assert_eq!(fence::order(&driver.state, &again, "b"), Verdict::Repeat(first.clone()));
+        assert_eq!(fence::order(&driver.state, &again, "b"), OrderVerdict::Repeat(first.clone()));
     }
     for older in [0, 1, 3] {
         let late = order(older, 5, Task::Abort);
-        assert!(matches!(fence::order(&driver.state, &late, "b"), Verdict::Refuse(_)), "{older}");
+        assert!(
+            matches!(fence::order(&driver.state, &late, "b"), OrderVerdict::Refuse(_)),
+            "{older}"
+        );
     }
     // Another installation counts its own orders.
     let mut other = order(1, 0, Task::Stage { plan: plan() });
     other.cluster = "risk".parse().unwrap();
-    assert!(matches!(fence::order(&driver.state, &other, "b"), Verdict::Record(..)));
+    assert!(matches!(fence::order(&driver.state, &other, "b"), OrderVerdict::Record(..)));
 }
 
 #[test]
 fn another_order_under_a_number_that_was_used_gets_no_answer_of_the_first() {
     let mut driver = Driver::default();
     let stage = order(4, 0, Task::Stage { plan: plan() });
-    let Verdict::Record(body, first) = fence::order(&driver.state, &stage, "b") else {
+    let OrderVerdict::Record(body, first) = fence::order(&driver.state, &stage, "b") else {
         unreachable!()
     };
     driver.write(*body);
-    assert_eq!(fence::order(&driver.state, &stage, "b"), Verdict::Repeat(first));
+    assert_eq!(fence::order(&driver.state, &stage, "b"), OrderVerdict::Repeat(first));
     let mut of_another = stage.clone();
     of_another.rollout = "other".parse().unwrap();
     let mut later_plan = plan();
@@ -175,13 +182,13 @@ fn another_order_under_a_number_that_was_used_gets_no_answer_of_the_first() {
     ];
     for other in others {
         let verdict = fence::order(&driver.state, &other, "b");
-        assert!(matches!(verdict, Verdict::Refuse(_)), "{verdict:?}");
+        assert!(matches!(verdict, OrderVerdict::Refuse(_)), "{verdict:?}");
     }
     // Numbers count anew after the coordinators were restored: it is not known to be the same.
-    driver.write(Body::Welcomed { authority: authority(2, 1), membership: 0 });
+    driver.write(EntryBody::Welcomed { authority: authority(2, 1), membership: 0 });
     let mut restored = stage;
     restored.authority = authority(2, 1);
-    assert!(matches!(fence::order(&driver.state, &restored, "b"), Verdict::Refuse(_)));
+    assert!(matches!(fence::order(&driver.state, &restored, "b"), OrderVerdict::Refuse(_)));
 }
 
 #[test]
@@ -191,7 +198,9 @@ fn a_refused_order_uses_its_number_up() {
     let number = driver.number;
     driver.finish_well();
     let again = order(number, 5, Task::Close);
-    let Verdict::Repeat(answer) = fence::order(&driver.state, &again, "b") else { unreachable!() };
+    let OrderVerdict::Repeat(answer) = fence::order(&driver.state, &again, "b") else {
+        unreachable!()
+    };
     assert!(!answer.accepted, "what was refused once stays refused under its number");
 }
 
@@ -219,8 +228,10 @@ fn orders_that_do_not_fit_are_refused_with_their_reason() {
     for (token, task, code) in rows {
         let order = order(1, token, task.clone());
         let state = Driver::default().state;
-        let Verdict::Record(body, _) = fence::order(&state, &order, "b") else { unreachable!() };
-        let Body::Ordered { answer, .. } = *body else { unreachable!() };
+        let OrderVerdict::Record(body, _) = fence::order(&state, &order, "b") else {
+            unreachable!()
+        };
+        let EntryBody::Ordered { answer, .. } = *body else { unreachable!() };
         assert_eq!(answer.code, Some(code), "{task:?}");
     }
     let mut running = Driver::running();
@@ -254,7 +265,7 @@ fn canary_orders_are_owed_until_they_are_answered() {
     let owed: Vec<_> = known.canary_owed.keys().copied().collect();
     assert_eq!(owed.len(), 2);
     for number in owed {
-        let body = Body::CanaryAnswered { cluster: cluster.clone(), number };
+        let body = EntryBody::CanaryAnswered { cluster: cluster.clone(), number };
         driver.write(body.clone());
         assert!(!driver.try_write(body));
     }

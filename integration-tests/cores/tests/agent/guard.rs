@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_agent_core::guard::{Question, judge};
+use grayfin_agent_core::guard::{GuardInput, judge};
 use grayfin_types::{
     Code, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, RaftGroup, ZoneFacts},
     host::NodeSpec,
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 
 fn alias(text: &str) -> NodeAlias {
@@ -26,8 +26,8 @@ fn facts() -> ClusterFacts {
             compute_group: String::new(),
         },
         up: true,
-        answers: Probe::Known(true),
-        version: Probe::Unknown("not asked".to_owned()),
+        answers: Observed::Known(true),
+        version: Observed::Unknown("not asked".to_owned()),
     };
     let nodes = (1..=3).flat_map(|host| {
         let (controller, data) = (format!("c{host}"), format!("d{host}"));
@@ -42,9 +42,9 @@ fn facts() -> ClusterFacts {
         example: format!("/db/{}", on.join("-")),
     };
     ClusterFacts {
-        leader: Probe::Known(alias("c2")),
-        nodes: Probe::Known(nodes.collect()),
-        chunks: Probe::Known(ChunkFacts {
+        leader: Observed::Known(alias("c2")),
+        nodes: Observed::Known(nodes.collect()),
+        chunks: Observed::Known(ChunkFacts {
             total: 15,
             placements: vec![
                 placement(&["d1", "d2"]),
@@ -57,12 +57,12 @@ fn facts() -> ClusterFacts {
             age_ms: 100,
             ..ChunkFacts::default()
         }),
-        raft_groups: Probe::Known(vec![RaftGroup {
+        raft_groups: Observed::Known(vec![RaftGroup {
             kind: "streaming".to_owned(),
             id: "7".to_owned(),
             members: ["d1", "d2", "d3"].map(alias).to_vec(),
         }]),
-        ..played::cluster(&"trade".parse().unwrap(), &"host1".parse().unwrap())
+        ..fakes::cluster(&"trade".parse().unwrap(), &"host1".parse().unwrap())
     }
 }
 
@@ -80,7 +80,7 @@ fn ask_with(
     hosts: &BTreeMap<NodeAlias, HostId>,
 ) -> Result<String, Code> {
     let gone: BTreeSet<NodeAlias> = gone.iter().map(|name| alias(name)).collect();
-    let question = Question {
+    let question = GuardInput {
         facts,
         gone: &gone,
         runs: true,
@@ -96,12 +96,12 @@ fn ask(facts: &ClusterFacts, gone: &[&str]) -> Result<String, Code> {
 }
 
 fn node<'a>(facts: &'a mut ClusterFacts, name: &str) -> &'a mut ClusterNode {
-    let Probe::Known(nodes) = &mut facts.nodes else { unreachable!() };
+    let Observed::Known(nodes) = &mut facts.nodes else { unreachable!() };
     nodes.iter_mut().find(|node| node.spec.alias.as_str() == name).unwrap()
 }
 
 fn chunks(facts: &mut ClusterFacts) -> &mut ChunkFacts {
-    let Probe::Known(chunks) = &mut facts.chunks else { unreachable!() };
+    let Observed::Known(chunks) = &mut facts.chunks else { unreachable!() };
     chunks
 }
 
@@ -122,21 +122,21 @@ type Case = (&'static str, fn(&mut ClusterFacts), Code);
 #[test]
 fn each_thing_that_is_wrong_refuses_alone() {
     let cases: [Case; 14] = [
-        ("leader", |f| f.leader = Probe::Unknown("x".to_owned()), Code::FactUnknown),
-        ("nodes", |f| f.nodes = Probe::Unknown("x".to_owned()), Code::FactUnknown),
-        ("chunks", |f| f.chunks = Probe::Unknown("x".to_owned()), Code::FactUnknown),
-        ("groups", |f| f.raft_groups = Probe::Unknown("x".to_owned()), Code::FactUnknown),
-        ("factor", |f| f.replication_factor = Probe::Unknown("x".to_owned()), Code::FactUnknown),
-        ("level", |f| f.reliability_level = Probe::Unknown("x".to_owned()), Code::FactUnknown),
+        ("leader", |f| f.leader = Observed::Unknown("x".to_owned()), Code::FactUnknown),
+        ("nodes", |f| f.nodes = Observed::Unknown("x".to_owned()), Code::FactUnknown),
+        ("chunks", |f| f.chunks = Observed::Unknown("x".to_owned()), Code::FactUnknown),
+        ("groups", |f| f.raft_groups = Observed::Unknown("x".to_owned()), Code::FactUnknown),
+        ("factor", |f| f.replication_factor = Observed::Unknown("x".to_owned()), Code::FactUnknown),
+        ("level", |f| f.reliability_level = Observed::Unknown("x".to_owned()), Code::FactUnknown),
         ("a controller is down", |f| node(f, "c3").up = false, Code::QuorumAtRisk),
         (
             "a controller does not answer us",
-            |f| node(f, "c3").answers = Probe::Known(false),
+            |f| node(f, "c3").answers = Observed::Known(false),
             Code::QuorumAtRisk,
         ),
         (
             "it is unknown whether a controller answers",
-            |f| node(f, "c3").answers = Probe::Unknown("x".to_owned()),
+            |f| node(f, "c3").answers = Observed::Unknown("x".to_owned()),
             Code::QuorumAtRisk,
         ),
         (
@@ -153,7 +153,7 @@ fn each_thing_that_is_wrong_refuses_alone() {
         ("an old scan", |f| chunks(f).age_ms = 60_000, Code::FactStale),
         (
             "three replicas are wanted",
-            |f| f.replication_factor = Probe::Known(3),
+            |f| f.replication_factor = Observed::Known(3),
             Code::PartitionCapacity,
         ),
     ];
@@ -169,7 +169,7 @@ fn a_dead_data_node_elsewhere_risks_chunks_groups_and_room() {
     let mut facts = facts();
     node(&mut facts, "d2").up = false;
     assert_eq!(ask(&facts, &HOST), Err(Code::GroupAtRisk));
-    facts.raft_groups = Probe::Known(Vec::new());
+    facts.raft_groups = Observed::Known(Vec::new());
     assert_eq!(ask(&facts, &HOST), Err(Code::ReplicaAtRisk));
     chunks(&mut facts).placements[0].current_on = vec![alias("d3")];
     assert_eq!(ask(&facts, &HOST), Err(Code::PartitionCapacity));
@@ -185,7 +185,7 @@ fn a_host_of_which_nothing_runs_takes_no_replica_away() {
     let gone: BTreeSet<NodeAlias> = HOST.map(alias).into();
     let hosts = hosts();
     let judged = |facts: &ClusterFacts| {
-        let question = Question {
+        let question = GuardInput {
             facts,
             gone: &gone,
             runs: false,
@@ -204,7 +204,7 @@ fn a_host_of_which_nothing_runs_takes_no_replica_away() {
 #[test]
 fn only_the_room_for_new_partitions_can_be_set_aside() {
     let mut facts = facts();
-    facts.replication_factor = Probe::Known(3);
+    facts.replication_factor = Observed::Known(3);
     assert!(ask_with(&facts, &HOST, true, &hosts()).is_ok());
     assert_eq!(ask(&facts, &HOST), Err(Code::PartitionCapacity));
     node(&mut facts, "c3").up = false;
@@ -217,10 +217,10 @@ fn hosts_count_at_reliability_level_1_and_nodes_otherwise() {
     one.insert(alias("d3"), "host2".parse().unwrap());
     let mut facts = facts();
     assert_eq!(ask_with(&facts, &HOST, false, &one), Err(Code::PartitionCapacity));
-    facts.reliability_level = Probe::Known(0);
+    facts.reliability_level = Observed::Known(0);
     assert!(ask_with(&facts, &HOST, false, &one).is_ok());
     // Nodes that the plan does not know count by their addresses.
-    facts.reliability_level = Probe::Known(1);
+    facts.reliability_level = Observed::Known(1);
     assert!(ask_with(&facts, &HOST, false, &BTreeMap::new()).is_ok());
     node(&mut facts, "d3").spec.address = "db2".to_owned();
     assert_eq!(ask_with(&facts, &HOST, false, &BTreeMap::new()), Err(Code::PartitionCapacity));
@@ -233,7 +233,7 @@ fn a_host_without_a_controller_takes_none_down() {
     assert!(ask(&facts, &["d1"]).is_ok());
     // And one with controllers only needs no room for partitions.
     let mut facts = facts_with_controllers_only();
-    facts.replication_factor = Probe::Unknown("x".to_owned());
+    facts.replication_factor = Observed::Unknown("x".to_owned());
     assert!(ask(&facts, &["c1"]).is_ok());
 }
 
@@ -257,7 +257,7 @@ fn one_zone_may_be_short_of_data_nodes() {
 
 fn facts_with_controllers_only() -> ClusterFacts {
     let mut facts = facts();
-    facts.raft_groups = Probe::Known(Vec::new());
+    facts.raft_groups = Observed::Known(Vec::new());
     facts
 }
 

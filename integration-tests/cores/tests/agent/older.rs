@@ -2,7 +2,7 @@
 
 use crate::common::{Driver, kind, refuses};
 use grayfin_agent_core::{
-    Body,
+    EntryBody,
     entries::{Event, VERSION},
 };
 use grayfin_types::{
@@ -13,7 +13,7 @@ use grayfin_types::{
 /// Reads a ledger as if the build that wrote it had not known a step.
 fn read_without(driver: &mut Driver, step: Step) {
     driver.entries.retain(|entry| match &entry.body {
-        Body::Sequence {
+        EntryBody::Sequence {
             event: Event::Started { step: of, .. } | Event::Finished { step: of, .. },
             ..
         } => *of != step,
@@ -50,7 +50,7 @@ fn no_step_is_left_out_of_what_is_written() {
         Event::Started { step: Step::Guard, attempt: 1 },
         Event::Started { step: Step::Upgrade, attempt: 1 },
     ] {
-        assert!(!driver.try_write(Body::Sequence { token, event }));
+        assert!(!driver.try_write(EntryBody::Sequence { token, event }));
     }
 }
 
@@ -58,7 +58,7 @@ fn no_step_is_left_out_of_what_is_written() {
 fn a_step_that_was_added_has_a_form_that_older_builds_refuse() {
     let form = |step: Step| {
         let event = Event::Started { step, attempt: 1 };
-        Body::Sequence { token: Token(5), event }.version()
+        EntryBody::Sequence { token: Token(5), event }.version()
     };
     let first = Step::ALL.into_iter().filter(|step| form(*step) == 1).map(Step::name);
     assert_eq!(

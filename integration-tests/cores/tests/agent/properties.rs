@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use crate::common::{self, Driver, authority, failure, kind, order, plan};
 use grayfin_agent_core::{
-    Body, Entry, State,
+    EntryBody, LedgerEntry, State,
     entries::{self, Event, Task},
-    fence::{self, Promise, Verdict},
+    fence::{self, OrderVerdict, PromiseVerdict},
     fold,
-    host_sequence::{Action, Checked, Outcome},
+    host_sequence::{ActionOutcome, NextAction, PrecheckResult},
 };
 use grayfin_types::{OrderNumber, Token, host_sequence::Step};
 use proptest::prelude::*;
@@ -50,12 +50,14 @@ fn task(n: u8) -> Task {
     }
 }
 
-fn fail(action: &Action) -> Option<Outcome> {
+fn fail(action: &NextAction) -> Option<ActionOutcome> {
     match action {
-        Action::Check(step) => Some(Outcome::Checked(*step, Checked::Refused(failure(*step)))),
-        Action::Run { step, .. } => Some(Outcome::Ran(*step, Err(failure(*step)))),
-        Action::Undo { step, .. } => Some(Outcome::Undid(*step, Err(failure(*step)))),
-        Action::Rest | Action::Write(_) => None,
+        NextAction::Check(step) => {
+            Some(ActionOutcome::Checked(*step, PrecheckResult::Refused(failure(*step))))
+        }
+        NextAction::Run { step, .. } => Some(ActionOutcome::Ran(*step, Err(failure(*step)))),
+        NextAction::Undo { step, .. } => Some(ActionOutcome::Undid(*step, Err(failure(*step)))),
+        NextAction::Rest | NextAction::Write(_) => None,
     }
 }
 
@@ -63,18 +65,18 @@ fn fail(action: &Action) -> Option<Outcome> {
 fn send(driver: &mut Driver, order: &entries::Order) -> bool {
     let boot_id = driver.boot_id();
     match fence::order(&driver.state, order, &boot_id) {
-        Verdict::Record(body, _) => {
-            let Body::Ordered { answer, .. } = &*body else { unreachable!() };
+        OrderVerdict::Record(body, _) => {
+            let EntryBody::Ordered { answer, .. } = &*body else { unreachable!() };
             let taken = answer.accepted;
             driver.write(*body);
             taken
         }
-        Verdict::Repeat(_) | Verdict::Refuse(_) => false,
+        OrderVerdict::Repeat(_) | OrderVerdict::Refuse(_) => false,
     }
 }
 
 /// What must hold after every entry.
-fn check(before: &State, entry: &Entry, after: &State) {
+fn check(before: &State, entry: &LedgerEntry, after: &State) {
     assert!(after.floor >= before.floor, "the floor only grows");
     if let Some(lock) = &after.lock {
         assert!(lock.token > after.floor, "an open token is above the floor");
@@ -94,7 +96,9 @@ fn check(before: &State, entry: &Entry, after: &State) {
         (Some(old), Some(new)) => assert_eq!(old.token, new.token, "one lock at a time"),
         (None, _) => {}
     }
-    if let Body::Sequence { event: Event::Started { step: Step::Upgrade, .. }, .. } = &entry.body {
+    if let EntryBody::Sequence { event: Event::Started { step: Step::Upgrade, .. }, .. } =
+        &entry.body
+    {
         assert!(before.lock.as_ref().unwrap().done(Step::Backup), "backup before upgrade");
     }
 }
@@ -116,7 +120,9 @@ fn live(script: &[Happens]) -> Driver {
             Happens::Well => drop(driver.turn(&mut |_| None)),
             Happens::Fails => drop(driver.turn(&mut fail)),
             Happens::AlreadyDone => drop(driver.turn(&mut |action| match action {
-                Action::Check(step) => Some(Outcome::Checked(*step, Checked::AlreadyDone)),
+                NextAction::Check(step) => {
+                    Some(ActionOutcome::Checked(*step, PrecheckResult::AlreadyDone))
+                }
                 _ => None,
             })),
             Happens::Crash => driver.crash(),
@@ -144,7 +150,7 @@ fn live(script: &[Happens]) -> Driver {
                 let cluster = common::CLUSTER.parse().unwrap();
                 let asked =
                     fence::promise(&driver.state, &authority(1, 1), &cluster, Token(*token), None);
-                if let Promise::Record(body) = asked {
+                if let PromiseVerdict::Record(body) = asked {
                     assert!(driver.state.lock.is_none(), "a promise with an open lock");
                     driver.write(body);
                 }
@@ -199,10 +205,10 @@ proptest! {
         let host = common::HOST.parse().unwrap();
         for (position, entry) in (1u64..).zip(&driver.entries) {
             let text = serde_json::to_vec(entry).unwrap();
-            prop_assert_eq!(&serde_json::from_slice::<Entry>(&text).unwrap(), entry);
+            prop_assert_eq!(&serde_json::from_slice::<LedgerEntry>(&text).unwrap(), entry);
             if let Some(report) = entries::report_of(&host, position, "", entry) {
                 prop_assert_eq!(report.position, position);
-                let tells = matches!(entry.body, Body::Sequence { .. } | Body::Ordered { .. });
+                let tells = matches!(entry.body, EntryBody::Sequence { .. } | EntryBody::Ordered { .. });
                 prop_assert!(tells, "{:?}", entry.body);
             }
         }

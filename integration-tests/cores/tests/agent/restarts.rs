@@ -2,9 +2,9 @@
 
 use crate::common::{Driver, authority, fails, kind, order, refuses};
 use grayfin_agent_core::{
-    Body, Entry,
-    entries::{Answer, Event, Task},
-    fence::{self, Readmission},
+    EntryBody, LedgerEntry,
+    entries::{Event, OrderResponse, Task},
+    fence::{self, ReadmissionVerdict},
 };
 use grayfin_types::{
     Token,
@@ -94,9 +94,9 @@ fn a_ledger_in_which_it_was_closed_at_once_is_read() {
     driver.event(Event::HostRestarted { boot_id: "boot-2".to_owned() });
     let mut close = order(7, 5, Task::Close);
     close.authority = authority(1, 1);
-    let answer = Answer::yes(Some(SequenceState::Closed));
-    let body = Body::Ordered { order: Box::new(close), answer, boot_id: "boot-2".to_owned() };
-    driver.entries.push(Entry { at_ms: 7, body });
+    let answer = OrderResponse::yes(Some(SequenceState::Closed));
+    let body = EntryBody::Ordered { order: Box::new(close), answer, boot_id: "boot-2".to_owned() };
+    driver.entries.push(LedgerEntry { at_ms: 7, body });
     driver.crash();
     assert!(driver.state.lock.is_none());
 }
@@ -119,7 +119,7 @@ fn an_operators_close_waits_until_the_host_is_at_an_end() {
             stale_ledger,
             &driver.boot_id(),
         );
-        matches!(judged, Readmission::Record(_))
+        matches!(judged, ReadmissionVerdict::Record(_))
     };
     let mut driver = Driver::running();
     driver.turn(&mut |_| None);

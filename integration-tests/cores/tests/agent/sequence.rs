@@ -2,13 +2,13 @@
 
 use crate::common::{self, Driver, fails, failure, kind, refuses};
 use grayfin_agent_core::{
-    Body,
+    EntryBody,
     entries::{self, BACKUP_TAKEN, Event, Task},
-    host_sequence::{ATTEMPTS_MAX, Action, Checked, Outcome, Phase},
+    host_sequence::{ATTEMPTS_MAX, ActionOutcome, NextAction, Phase, PrecheckResult},
 };
 use grayfin_types::{
     Code,
-    host_sequence::{Happened, SequenceState, Step, TakenBackup},
+    host_sequence::{ReportKind, SequenceState, Step, VerifiedBackup},
 };
 
 /// A driver that ended as `failed`, before or after the first start.
@@ -16,30 +16,30 @@ fn failed(first_start: bool) -> Driver {
     let mut driver = Driver::running();
     let state = if first_start {
         driver.finish(|action| match action {
-            Action::Run { step: Step::Start, .. } => {
-                Some(Outcome::Ran(Step::Start, Err(failure(Step::Start))))
+            NextAction::Run { step: Step::Start, .. } => {
+                Some(ActionOutcome::Ran(Step::Start, Err(failure(Step::Start))))
             }
             // It has changed something.
-            Action::Undo { step: Step::Start, .. } => {
-                Some(Outcome::Undid(Step::Start, Err(failure(Step::Start))))
+            NextAction::Undo { step: Step::Start, .. } => {
+                Some(ActionOutcome::Undid(Step::Start, Err(failure(Step::Start))))
             }
-            Action::Run { .. }
-            | Action::Rest
-            | Action::Write(_)
-            | Action::Check(_)
-            | Action::Undo { .. } => None,
+            NextAction::Run { .. }
+            | NextAction::Rest
+            | NextAction::Write(_)
+            | NextAction::Check(_)
+            | NextAction::Undo { .. } => None,
         })
     } else {
         let mut broken = fails(Step::Upgrade);
         driver.finish(|action| match action {
-            Action::Undo { step: Step::Stop, .. } => {
-                Some(Outcome::Undid(Step::Stop, Err(failure(Step::Stop))))
+            NextAction::Undo { step: Step::Stop, .. } => {
+                Some(ActionOutcome::Undid(Step::Stop, Err(failure(Step::Stop))))
             }
-            Action::Undo { .. }
-            | Action::Rest
-            | Action::Write(_)
-            | Action::Check(_)
-            | Action::Run { .. } => broken(action),
+            NextAction::Undo { .. }
+            | NextAction::Rest
+            | NextAction::Write(_)
+            | NextAction::Check(_)
+            | NextAction::Run { .. } => broken(action),
         })
     };
     assert_eq!(state.as_ref().map(kind), Some("failed"));
@@ -97,7 +97,7 @@ fn a_failed_step_is_undone_in_reverse_before_the_first_start_and_never_after() {
             .entries
             .iter()
             .filter_map(|entry| match &entry.body {
-                Body::Sequence { event: Event::Undone { step, .. }, .. } => Some(*step),
+                EntryBody::Sequence { event: Event::Undone { step, .. }, .. } => Some(*step),
                 _ => None,
             })
             .collect();
@@ -121,8 +121,9 @@ fn a_look_that_refuses_is_a_failure_and_a_step_found_done_still_gets_its_intent(
         let mut already_run = false;
         let state = driver.finish(|action| {
             already_run |=
-                matches!(action, Action::Run { step: now, already: true, .. } if *now == step);
-            (*action == Action::Check(step)).then_some(Outcome::Checked(step, Checked::AlreadyDone))
+                matches!(action, NextAction::Run { step: now, already: true, .. } if *now == step);
+            (*action == NextAction::Check(step))
+                .then_some(ActionOutcome::Checked(step, PrecheckResult::AlreadyDone))
         });
         assert_eq!(state, Some(SequenceState::Up), "{step}");
         assert!(already_run, "{step}");
@@ -152,14 +153,14 @@ fn a_start_of_which_nothing_came_leaves_both_ways_open() {
     let unstarted = || {
         let mut driver = Driver::running();
         let state = driver.finish(|action| match action {
-            Action::Run { step: Step::Start, .. } => {
-                Some(Outcome::Ran(Step::Start, Err(failure(Step::Start))))
+            NextAction::Run { step: Step::Start, .. } => {
+                Some(ActionOutcome::Ran(Step::Start, Err(failure(Step::Start))))
             }
-            Action::Run { .. }
-            | Action::Rest
-            | Action::Write(_)
-            | Action::Check(_)
-            | Action::Undo { .. } => None,
+            NextAction::Run { .. }
+            | NextAction::Rest
+            | NextAction::Write(_)
+            | NextAction::Check(_)
+            | NextAction::Undo { .. } => None,
         });
         let Some(SequenceState::Failed { step: Step::Start, first_start: false, message, .. }) =
             state
@@ -192,18 +193,18 @@ fn a_start_of_which_nothing_came_leaves_both_ways_open() {
 fn whether_a_start_changed_anything_is_asked_until_it_is_answered_but_not_for_ever() {
     for deaths in [1, ATTEMPTS_MAX] {
         let mut driver = Driver::at(Step::Start);
-        let mut starts = |action: &Action| match action {
-            Action::Run { step: Step::Start, .. } => {
-                Some(Outcome::Ran(Step::Start, Err(failure(Step::Start))))
+        let mut starts = |action: &NextAction| match action {
+            NextAction::Run { step: Step::Start, .. } => {
+                Some(ActionOutcome::Ran(Step::Start, Err(failure(Step::Start))))
             }
-            Action::Run { .. }
-            | Action::Rest
-            | Action::Write(_)
-            | Action::Check(_)
-            | Action::Undo { .. } => None,
+            NextAction::Run { .. }
+            | NextAction::Rest
+            | NextAction::Write(_)
+            | NextAction::Check(_)
+            | NextAction::Undo { .. } => None,
         };
         for _ in 0..deaths {
-            while !matches!(driver.next(), Action::Undo { step: Step::Start, .. }) {
+            while !matches!(driver.next(), NextAction::Undo { step: Step::Start, .. }) {
                 driver.turn(&mut starts);
             }
             driver.turn(&mut starts);
@@ -223,7 +224,7 @@ fn a_crash_in_a_step_repeats_it_and_one_that_always_crashes_ends() {
     for step in Step::ALL {
         let mut driver = Driver::at(step);
         for _ in 0..3 {
-            while !matches!(driver.next(), Action::Run { .. }) {
+            while !matches!(driver.next(), NextAction::Run { .. }) {
                 driver.turn(&mut |_| None);
             }
             driver.turn(&mut |_| None);
@@ -234,7 +235,7 @@ fn a_crash_in_a_step_repeats_it_and_one_that_always_crashes_ends() {
     }
     let mut driver = Driver::at(Step::Backup);
     for _ in 0..ATTEMPTS_MAX {
-        while !matches!(driver.next(), Action::Run { .. }) {
+        while !matches!(driver.next(), NextAction::Run { .. }) {
             driver.turn(&mut |_| None);
         }
         driver.turn(&mut |_| None);
@@ -252,7 +253,7 @@ fn an_undo_that_always_crashes_ends_too() {
     let mut driver = Driver::at(Step::Upgrade);
     assert!(driver.order(5, Task::Abort));
     for _ in 0..ATTEMPTS_MAX {
-        while !matches!(driver.next(), Action::Undo { .. }) {
+        while !matches!(driver.next(), NextAction::Undo { .. }) {
             driver.turn(&mut |_| None);
         }
         driver.turn(&mut |_| None);
@@ -333,11 +334,11 @@ fn abort_and_undo_turn_round_where_they_may_at_every_step() {
 fn an_order_that_comes_between_intent_and_act_wins() {
     let mut driver = Driver::at(Step::Start);
     driver.turn(&mut |_| None);
-    let Action::Run { intents, .. } = driver.next() else { unreachable!() };
+    let NextAction::Run { intents, .. } = driver.next() else { unreachable!() };
     assert!(driver.order(5, Task::Undo));
     let token = driver.state.open_lock().unwrap();
     for event in intents {
-        assert!(!driver.try_write(Body::Sequence { token, event }));
+        assert!(!driver.try_write(EntryBody::Sequence { token, event }));
     }
     assert_eq!(driver.finish_well().as_ref().map(kind), Some("undone"));
 }
@@ -396,7 +397,7 @@ fn each_order_in_each_ended_state_is_answered_as_the_table_says() {
         let mut driver = ended(state);
         assert_eq!(driver.order(5, task), taken, "{name} when {state}");
         let told = driver.entries.last().map(|entry| match &entry.body {
-            Body::Ordered { answer, .. } => answer.state.clone(),
+            EntryBody::Ordered { answer, .. } => answer.state.clone(),
             _ => None,
         });
         let now = driver.state.lock.as_ref().map_or(SequenceState::Closed, |lock| lock.state());
@@ -416,8 +417,8 @@ fn retried_in_the_middle_of_an_upgrade() -> (Driver, usize) {
     let mut driver = Driver::running();
     let mut broken = fails(Step::Upgrade);
     driver.finish(|action| match action {
-        Action::Undo { step: Step::Upgrade, .. } => {
-            Some(Outcome::Undid(Step::Upgrade, Err(failure(Step::Upgrade))))
+        NextAction::Undo { step: Step::Upgrade, .. } => {
+            Some(ActionOutcome::Undid(Step::Upgrade, Err(failure(Step::Upgrade))))
         }
         _ => broken(action),
     });
@@ -503,7 +504,7 @@ fn a_host_that_cannot_be_brought_back_again_is_never_called_undone() {
     let (mut driver, _) = retried_after_an_undo_and_a_reboot();
     let mut refused = fails(Step::Guard);
     let end = driver.finish(|action| match action {
-        Action::Undo { step, .. } => Some(Outcome::Undid(*step, Err(failure(*step)))),
+        NextAction::Undo { step, .. } => Some(ActionOutcome::Undid(*step, Err(failure(*step)))),
         _ => refused(action),
     });
     assert_eq!(end.as_ref().map(kind), Some("failed"));
@@ -523,7 +524,7 @@ fn a_host_that_cannot_be_brought_back_again_is_never_called_undone() {
 fn only_an_undo_that_older_builds_cannot_follow_has_the_newest_form() {
     let (mut driver, from) = retried_after_an_undo_and_a_reboot();
     driver.finish(fails(Step::Guard));
-    let newest = |entries: &[grayfin_agent_core::Entry]| {
+    let newest = |entries: &[grayfin_agent_core::LedgerEntry]| {
         entries.iter().filter(|entry| entry.body.version() == 4).count()
     };
     // Once for the restart, once for the retry that was refused.
@@ -543,11 +544,11 @@ fn a_backup_is_reported_with_its_name_and_size() {
     driver.finish_well();
     let host = common::HOST.parse().unwrap();
     let reports = driver.entries.iter().filter_map(|entry| entries::report_of(&host, 1, "", entry));
-    let taken: Vec<(Step, TakenBackup)> = reports
+    let taken: Vec<(Step, VerifiedBackup)> = reports
         .filter_map(|report| {
-            let Happened::Finished { backup, .. } = report.happened else { return None };
+            let ReportKind::Finished { backup, .. } = report.happened else { return None };
             Some((report.step, backup?))
         })
         .collect();
-    assert_eq!(taken, [(Step::Backup, TakenBackup { name: "trade-1".to_owned(), bytes: 7 })]);
+    assert_eq!(taken, [(Step::Backup, VerifiedBackup { name: "trade-1".to_owned(), bytes: 7 })]);
 }

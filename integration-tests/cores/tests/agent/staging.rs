@@ -2,10 +2,10 @@
 
 use crate::common::{self, CLUSTER, Driver, failure, plan, success};
 use grayfin_agent_core::{
-    Body,
+    EntryBody,
     entries::{self, StagingEvent, Task},
     host_sequence::ATTEMPTS_MAX,
-    staging::{self, Action},
+    staging::{self, StagingAction},
     state::{Staging, StagingState},
 };
 use grayfin_types::{Code, OrderNumber, Token, host_sequence::Step};
@@ -15,8 +15,8 @@ fn staged(driver: &Driver) -> &Staging {
     driver.state.cluster(&cluster).unwrap().staging.as_ref().unwrap()
 }
 
-fn body(number: u64, event: StagingEvent) -> Body {
-    Body::Staging { cluster: CLUSTER.parse().unwrap(), number: OrderNumber(number), event }
+fn body(number: u64, event: StagingEvent) -> EntryBody {
+    EntryBody::Staging { cluster: CLUSTER.parse().unwrap(), number: OrderNumber(number), event }
 }
 
 #[test]
@@ -24,18 +24,18 @@ fn staging_is_begun_again_after_a_crash_and_ends_once() {
     let mut driver = Driver::default();
     assert!(driver.order(0, Task::Stage { plan: plan() }));
     for attempt in 1..=2 {
-        let Action::Run { intent, .. } = staging::next(staged(&driver), None) else {
+        let StagingAction::Run { intent, .. } = staging::next(staged(&driver), None) else {
             unreachable!()
         };
         assert_eq!(intent, StagingEvent::Started { attempt });
         driver.write(body(1, intent));
         driver.crash();
     }
-    let Action::Write(event) = staging::next(staged(&driver), Some(&Ok(success()))) else {
+    let StagingAction::Write(event) = staging::next(staged(&driver), Some(&Ok(success()))) else {
         unreachable!()
     };
     driver.write(body(1, event.clone()));
-    assert_eq!(staging::next(staged(&driver), None), Action::Rest);
+    assert_eq!(staging::next(staged(&driver), None), StagingAction::Rest);
     assert!(!driver.try_write(body(1, event)), "it ends once");
     let told =
         entries::report_of(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();
@@ -58,7 +58,7 @@ fn failures_end_it_and_so_do_crashes_without_end() {
     let mut driver = Driver::default();
     assert!(driver.order(0, Task::Stage { plan: plan() }));
     let failed = Err(failure(Step::Stage));
-    let Action::Write(event) = staging::next(staged(&driver), Some(&failed)) else {
+    let StagingAction::Write(event) = staging::next(staged(&driver), Some(&failed)) else {
         unreachable!()
     };
     driver.write(body(1, event));
@@ -68,7 +68,8 @@ fn failures_end_it_and_so_do_crashes_without_end() {
     for attempt in 1..=ATTEMPTS_MAX {
         driver.write(body(2, StagingEvent::Started { attempt }));
     }
-    let Action::Write(StagingEvent::Failed { code, .. }) = staging::next(staged(&driver), None)
+    let StagingAction::Write(StagingEvent::Failed { code, .. }) =
+        staging::next(staged(&driver), None)
     else {
         unreachable!()
     };

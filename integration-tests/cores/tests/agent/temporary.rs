@@ -1,19 +1,19 @@
 //! What a ledger says of the temporary settings of its host's DolphinDB controller (S10).
 
 use grayfin_agent_core::{
-    Body, Entry, fold,
-    state::Temporary,
+    EntryBody, LedgerEntry, fold,
+    state::RecordedSettings,
     temporary_settings::{calls_left, changes},
 };
 use grayfin_types::{
     ClusterId, Token,
-    temporary_settings::{Effect, TemporarySettings},
+    temporary_settings::{TemporarySetting, TemporarySettings},
 };
 
 use crate::common::{CLUSTER, Driver};
 
-const RECOVERY: Effect = Effect::SuspendedRecovery;
-const INTERVAL: Effect = Effect::RestartInterval { original_s: 60 };
+const RECOVERY: TemporarySetting = TemporarySetting::SuspendedRecovery;
+const INTERVAL: TemporarySetting = TemporarySetting::RestartInterval { original_s: 60 };
 
 fn cluster() -> ClusterId {
     CLUSTER.parse().unwrap()
@@ -23,8 +23,8 @@ fn asked(version: u64, lock: Option<u64>) -> TemporarySettings {
     TemporarySettings { version, lock: lock.map(Token), changes: vec![RECOVERY, INTERVAL] }
 }
 
-fn write(driver: &mut Driver, asked: TemporarySettings, changed: Vec<Effect>) {
-    driver.write(Body::Temporary { cluster: cluster(), asked, changed });
+fn write(driver: &mut Driver, asked: TemporarySettings, changed: Vec<TemporarySetting>) {
+    driver.write(EntryBody::Temporary { cluster: cluster(), asked, changed });
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn what_was_there_before_is_noted_once_and_stays_until_it_is_restored() {
     let mut driver = Driver::default();
     let of =
         |driver: &Driver, asked, interval_s| changes(&driver.state, &cluster(), &asked, interval_s);
-    let own = Effect::RestartInterval { original_s: 30 };
+    let own = TemporarySetting::RestartInterval { original_s: 30 };
     let first = of(&driver, asked(1, Some(5)), Some(30));
     assert_eq!(first, [RECOVERY, own], "the value of this controller, not that of another one");
     write(&mut driver, asked(1, Some(5)), first);
@@ -42,11 +42,12 @@ fn what_was_there_before_is_noted_once_and_stays_until_it_is_restored() {
     write(&mut driver, asked(3, None), Vec::new());
     assert_eq!(
         of(&driver, asked(4, Some(6)), Some(0)),
-        [RECOVERY, Effect::RestartInterval { original_s: 0 }]
+        [RECOVERY, TemporarySetting::RestartInterval { original_s: 0 }]
     );
     // What is older than the newest that is known never gets into the ledger.
-    let old = Body::Temporary { cluster: cluster(), asked: asked(2, Some(5)), changed: vec![] };
-    assert!(driver.state.clone().apply(&Entry { at_ms: 0, body: old }).is_err());
+    let old =
+        EntryBody::Temporary { cluster: cluster(), asked: asked(2, Some(5)), changed: vec![] };
+    assert!(driver.state.clone().apply(&LedgerEntry { at_ms: 0, body: old }).is_err());
 }
 
 /// Another ledger, or an older host agent, may have changed the controller.
@@ -56,11 +57,11 @@ fn a_ledger_that_knows_of_nothing_restores_what_the_coordinators_know() {
     let of = |asked, interval_s| changes(&driver.state, &cluster(), &asked, interval_s);
     assert_eq!(of(asked(2, None), Some(0)), [RECOVERY, INTERVAL]);
     assert_eq!(of(asked(2, Some(5)), Some(0)), [RECOVERY, INTERVAL]);
-    let own = Effect::RestartInterval { original_s: 30 };
+    let own = TemporarySetting::RestartInterval { original_s: 30 };
     assert_eq!(of(asked(2, Some(5)), Some(30)), [RECOVERY, own]);
     assert_eq!(
         of(asked(1, Some(5)), Some(0)),
-        [RECOVERY, Effect::RestartInterval { original_s: 0 }]
+        [RECOVERY, TemporarySetting::RestartInterval { original_s: 0 }]
     );
 }
 
@@ -94,9 +95,12 @@ fn a_new_ledger_waits_for_calls_of_which_the_one_before_it_knew() {
 #[test]
 fn what_an_older_host_agent_had_changed_is_still_to_be_restored() {
     let lines = include_str!("../ledger-with-debts.jsonl").lines();
-    let entries: Vec<Entry> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
+    let entries: Vec<LedgerEntry> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
     let state = fold(&entries).unwrap();
     let known = state.temporary(&cluster());
-    assert_eq!(known, Temporary { changed: vec![RECOVERY, INTERVAL], ..Temporary::default() });
+    assert_eq!(
+        known,
+        RecordedSettings { changed: vec![RECOVERY, INTERVAL], ..RecordedSettings::default() }
+    );
     assert_eq!(changes(&state, &cluster(), &asked(2, None), Some(0)), [RECOVERY, INTERVAL]);
 }

@@ -1,10 +1,10 @@
 //! The turn that another tool takes: the host is lent after the guard, and only its return leads to a close.
 
-use grayfin_agent_core::{entries::Task, fence, host_sequence::Action};
+use grayfin_agent_core::{entries::Task, fence, host_sequence::NextAction};
 use grayfin_types::{
     Token,
     host_sequence::{SequenceState, Step},
-    plan::Turn,
+    plan::MaintenanceTurn,
 };
 
 use crate::common::{CLUSTER, Driver, HOST, authority, fails, kind, plan, refuses};
@@ -12,7 +12,7 @@ use crate::common::{CLUSTER, Driver, HOST, authority, fails, kind, plan, refuses
 fn ordered() -> Driver {
     let (mut driver, mut plan) = (Driver::default(), plan());
     let (host, tool) = (HOST.parse().unwrap(), "reboot".to_owned());
-    plan.turn = Some(Turn { host, tool, boot_id: None, renews: true });
+    plan.turn = Some(MaintenanceTurn { host, tool, boot_id: None, renews: true });
     assert!(driver.order(5, Task::Run { plan }));
     driver
 }
@@ -34,10 +34,10 @@ fn a_host_that_is_lent_stays_so_whatever_happens_but_the_end_of_its_tool() {
     assert!(!driver.order(5, Task::Close));
     let cluster = CLUSTER.parse().unwrap();
     let promise = fence::promise(&driver.state, &authority(1, 1), &cluster, Token(6), None);
-    assert!(matches!(promise, fence::Promise::Refuse(_)));
+    assert!(matches!(promise, fence::PromiseVerdict::Refuse(_)));
 
     assert!(driver.order(5, Task::Retry));
-    assert_eq!(driver.next(), Action::Check(Step::Join));
+    assert_eq!(driver.next(), NextAction::Check(Step::Join));
     assert!(driver.order(5, Task::Abort) && !driver.order(5, Task::Close));
     assert_eq!(driver.finish_well(), Some(SequenceState::Up));
     assert!(driver.order(5, Task::Close));

@@ -3,7 +3,7 @@
 use crate::common::{Driver, failure, success};
 use grayfin_agent_core::{
     entries::Task,
-    host_sequence::{Action, Failure, Outcome},
+    host_sequence::{ActionOutcome, NextAction, StepFailure},
 };
 use grayfin_types::{
     Code, NodeAlias,
@@ -14,13 +14,13 @@ use grayfin_types::{
 #[test]
 fn an_undoing_that_fails_again_and_again_says_what_it_was_for() {
     let mut driver = Driver::running();
-    let mut rewritten = |action: &Action| match action {
-        Action::Run { step: Step::Upgrade, .. } => {
-            Some(Outcome::Ran(Step::Upgrade, Err(failure(Step::Upgrade))))
+    let mut rewritten = |action: &NextAction| match action {
+        NextAction::Run { step: Step::Upgrade, .. } => {
+            Some(ActionOutcome::Ran(Step::Upgrade, Err(failure(Step::Upgrade))))
         }
-        Action::Undo { step: Step::Upgrade, .. } => {
-            let why = Failure { code: Code::UndoImpossible, ..failure(Step::Upgrade) };
-            Some(Outcome::Undid(Step::Upgrade, Err(why)))
+        NextAction::Undo { step: Step::Upgrade, .. } => {
+            let why = StepFailure { code: Code::UndoImpossible, ..failure(Step::Upgrade) };
+            Some(ActionOutcome::Undid(Step::Upgrade, Err(why)))
         }
         _ => None,
     };
@@ -38,12 +38,14 @@ fn an_undoing_that_fails_again_and_again_says_what_it_was_for() {
 }
 
 /// The upgrade fails, and so does its undoing, unless there is a way `back`.
-fn broken_upgrade(action: &Action, back: bool) -> Option<Outcome> {
+fn broken_upgrade(action: &NextAction, back: bool) -> Option<ActionOutcome> {
     let why = || Err(failure(Step::Upgrade));
     match action {
-        Action::Run { step: Step::Upgrade, .. } => Some(Outcome::Ran(Step::Upgrade, why())),
-        Action::Undo { step: Step::Upgrade, .. } if !back => {
-            Some(Outcome::Undid(Step::Upgrade, why()))
+        NextAction::Run { step: Step::Upgrade, .. } => {
+            Some(ActionOutcome::Ran(Step::Upgrade, why()))
+        }
+        NextAction::Undo { step: Step::Upgrade, .. } if !back => {
+            Some(ActionOutcome::Undid(Step::Upgrade, why()))
         }
         _ => None,
     }
@@ -78,8 +80,8 @@ fn a_retry_is_told_what_a_failed_undoing_has_left_down() {
 fn a_host_that_was_down_from_the_beginning_may_go_on_to_the_new_version_too() {
     let mut driver = Driver::running();
     driver.finish(|action| match action {
-        Action::Run { step: step @ (Step::Quiesce | Step::Stop), .. } => {
-            Some(Outcome::Ran(*step, Ok(success())))
+        NextAction::Run { step: step @ (Step::Quiesce | Step::Stop), .. } => {
+            Some(ActionOutcome::Ran(*step, Ok(success())))
         }
         _ => broken_upgrade(action, false),
     });

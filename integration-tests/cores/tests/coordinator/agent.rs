@@ -11,12 +11,12 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code, DdbVersion, Generation, HostId, NodeAlias, OrderNumber, Token,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
     ids::NodeRole,
     plan::CanaryOrder,
+    reason::Observed,
     rollout::{CanaryStatus, EngineRows},
-    temporary_settings::{Effect, TemporaryFacts, TemporarySettings, add},
-    why::Probe,
+    temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings, add},
 };
 
 use crate::model::{Model, cluster, version};
@@ -75,11 +75,11 @@ pub(crate) struct PlayedHostAgent {
     pub(crate) journal_damage: Option<String>,
     /// What its controller is to have set, and what is changed there.
     pub(crate) asked: TemporarySettings,
-    pub(crate) changed: Vec<Effect>,
+    pub(crate) changed: Vec<TemporarySetting>,
     /// It does not reach its controller.
     pub(crate) cannot_reach: bool,
     /// Its controller has no function for this setting.
-    pub(crate) unsupported: Option<Effect>,
+    pub(crate) unsupported: Option<TemporarySetting>,
     /// It stands still: these are the orders that it has not begun with.
     pub(crate) asleep: Option<Vec<OrderEntry>>,
     staging: bool,
@@ -125,7 +125,7 @@ impl PlayedHostAgent {
         self.lock.as_ref().map(|h| h.token)
     }
 
-    fn report(&mut self, token: Token, step: Step, happened: Happened) {
+    fn report(&mut self, token: Token, step: Step, happened: ReportKind) {
         self.position += 1;
         let report = Report {
             host: self.host.clone(),
@@ -266,7 +266,7 @@ impl PlayedHostAgent {
                     go_for: Vec::new(),
                 });
                 let state = SequenceState::Running { step: Step::Guard };
-                self.report(order.token, Step::Guard, Happened::State { state });
+                self.report(order.token, Step::Guard, ReportKind::State { state });
             }
             OrderKind::Retry => {
                 if let Some(lock) = &mut self.lock {
@@ -275,7 +275,7 @@ impl PlayedHostAgent {
                     lock.step = if lock.first_start { Step::Start } else { Step::Guard };
                     let state = SequenceState::Running { step: lock.step };
                     let (token, step) = (lock.token, lock.step);
-                    self.report(token, step, Happened::State { state });
+                    self.report(token, step, ReportKind::State { state });
                 }
             }
             OrderKind::Undo | OrderKind::Abort => {
@@ -294,7 +294,7 @@ impl PlayedHostAgent {
                 self.report(
                     order.token,
                     Step::Join,
-                    Happened::State { state: SequenceState::Closed },
+                    ReportKind::State { state: SequenceState::Closed },
                 );
             }
             OrderKind::CanaryStart => {
@@ -357,17 +357,17 @@ impl PlayedHostAgent {
         }
         if !restore {
             let here = self.asked.changes.iter().map(|effect| match effect {
-                Effect::RestartInterval { .. } => {
-                    Effect::RestartInterval { original_s: node.interval_s.unwrap_or(own) }
+                TemporarySetting::RestartInterval { .. } => {
+                    TemporarySetting::RestartInterval { original_s: node.interval_s.unwrap_or(own) }
                 }
-                Effect::SuspendedRecovery => *effect,
+                TemporarySetting::SuspendedRecovery => *effect,
             });
             add(&mut self.changed, here.filter(|effect| self.unsupported != Some(*effect)));
         }
         for effect in &self.changed {
             match effect {
-                Effect::SuspendedRecovery => node.suspended = !restore,
-                Effect::RestartInterval { original_s } => {
+                TemporarySetting::SuspendedRecovery => node.suspended = !restore,
+                TemporarySetting::RestartInterval { original_s } => {
                     node.interval_s = Some(if restore { *original_s } else { 0 });
                 }
             }
@@ -385,16 +385,16 @@ impl PlayedHostAgent {
                 version: self.asked.version,
                 lock: self.asked.lock,
                 controller: None,
-                restart_interval_s: Probe::Unknown("it has no controller".to_owned()),
+                restart_interval_s: Observed::Unknown("it has no controller".to_owned()),
                 changed: Vec::new(),
                 since_ms: Some(1),
                 problem: None,
             };
         };
-        let has = |effect: &Effect| match effect {
+        let has = |effect: &TemporarySetting| match effect {
             _ if self.unsupported == Some(*effect) => true,
-            Effect::SuspendedRecovery => node.suspended,
-            Effect::RestartInterval { .. } => node.interval_s == Some(0),
+            TemporarySetting::SuspendedRecovery => node.suspended,
+            TemporarySetting::RestartInterval { .. } => node.interval_s == Some(0),
         };
         let done = match self.asked.lock {
             Some(_) => node.up && self.asked.changes.iter().all(has),
@@ -404,7 +404,7 @@ impl PlayedHostAgent {
             version: self.asked.version,
             lock: self.asked.lock,
             controller: Some(node.spec.alias.clone()),
-            restart_interval_s: node.interval_s.map_or(own, Probe::Known),
+            restart_interval_s: node.interval_s.map_or(own, Observed::Known),
             changed: self.changed.clone(),
             since_ms: done.then_some(1),
             problem: self.cannot_reach.then(|| format!("`{}` is not reached", node.spec.alias)),
@@ -441,7 +441,7 @@ impl PlayedHostAgent {
         let nodes: Vec<_> = model.of_host(&self.host).map(|n| n.spec.alias.clone()).collect();
         nodes.iter().for_each(|node| model.set_up(node, false, now_ms));
         let state = SequenceState::Running { step };
-        self.report(token, step, Happened::State { state });
+        self.report(token, step, ReportKind::State { state });
     }
 
     /// A step fails: undone before the first start, kept after it.
@@ -466,7 +466,7 @@ impl PlayedHostAgent {
             }
         };
         lock.ended = Some(state.clone());
-        self.report(token, step, Happened::State { state });
+        self.report(token, step, ReportKind::State { state });
     }
 
     /// What the host agent does by itself, connected or not.
@@ -474,8 +474,8 @@ impl PlayedHostAgent {
         self.set_controller(model);
         if self.staging {
             self.staging = false;
-            self.report(Token(0), Step::Stage, Happened::Started);
-            self.report(Token(0), Step::Stage, Happened::finished(1));
+            self.report(Token(0), Step::Stage, ReportKind::Started);
+            self.report(Token(0), Step::Stage, ReportKind::finished(1));
         }
         self.write_canary();
         self.step(model, connected, now_ms);
@@ -548,7 +548,7 @@ impl PlayedHostAgent {
                 let (code, message) = (Code::StartFailed, "it does not start".to_owned());
                 let state = SequenceState::Failed { step, code, message, first_start };
                 lock.ended = Some(state.clone());
-                self.report(token, step, Happened::State { state });
+                self.report(token, step, ReportKind::State { state });
                 return;
             }
             _ => {}
@@ -593,13 +593,13 @@ impl PlayedHostAgent {
         match next {
             Some(next) => {
                 lock.step = next;
-                self.report(token, step, Happened::finished(1));
-                self.report(token, next, Happened::Started);
+                self.report(token, step, ReportKind::finished(1));
+                self.report(token, next, ReportKind::Started);
             }
             None => {
                 lock.ended = Some(SequenceState::Up);
-                self.report(token, step, Happened::finished(1));
-                self.report(token, step, Happened::State { state: SequenceState::Up });
+                self.report(token, step, ReportKind::finished(1));
+                self.report(token, step, ReportKind::State { state: SequenceState::Up });
             }
         }
     }

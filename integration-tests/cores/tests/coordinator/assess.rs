@@ -1,13 +1,13 @@
 //! Risk assessments: what is known about versions, held against a cluster's settings.
 
-use grayfin_coordinator_core::{assess::assess, gates::Gate, situation::lists};
+use grayfin_coordinator_core::{assess::assess, gates::Gate, status_view::lists};
 use grayfin_types::{
     Code,
     host::Problem,
     ids::NodeRole,
     known_problems::{Assessment, Risk, SettingValue, SettingsFacts, Severity},
+    reason::Observed,
     rollout::HostLine,
-    why::Probe,
 };
 
 use crate::{
@@ -21,9 +21,9 @@ fn path(from: &str, to: &str) -> Bench {
     bench.target = to.to_owned();
     for number in 1..=3 {
         let facts = bench.host(number);
-        facts.installed = Probe::Known(version(from));
+        facts.installed = Observed::Known(version(from));
         for node in &mut facts.nodes {
-            node.version = Probe::Known(version(from));
+            node.version = Observed::Known(version(from));
         }
     }
     bench
@@ -33,7 +33,7 @@ fn path(from: &str, to: &str) -> Bench {
 fn set(bench: &mut Bench, number: usize, role: NodeRole, key: &str, value: &str) {
     let facts = bench.host(number);
     let node = facts.nodes.iter().find(|n| n.spec.role == role).unwrap().spec.alias.clone();
-    let Probe::Known(settings) = &mut facts.settings else { panic!("no settings") };
+    let Observed::Known(settings) = &mut facts.settings else { panic!("no settings") };
     settings.values.push(SettingValue {
         node,
         key: key.to_owned(),
@@ -100,7 +100,7 @@ fn a_cache_above_half_of_the_memory_blocks_and_names_its_node() {
         value: "4".to_owned(),
         place: "cluster.cfg".to_owned(),
     };
-    bench.cluster().settings = Probe::Known(SettingsFacts::of(vec![mended]));
+    bench.cluster().settings = Observed::Known(SettingsFacts::of(vec![mended]));
     assert_eq!(find(&assessed(&bench), "olap-cache-above-half"), None);
     bench.goes(Gate::StartBlockers);
 }
@@ -163,7 +163,7 @@ fn a_host_agent_that_reports_no_settings_is_never_taken_for_fine() {
     assert!(risk.effect.contains("OLAPCacheEngineSize") && places(risk)[0].starts_with("db2 "));
     bench.stops(Gate::StartBlockers, Code::FactUnknown, "db2");
     // An older one that looks for less is no better.
-    bench.host(2).settings = Probe::Known(SettingsFacts::default());
+    bench.host(2).settings = Observed::Known(SettingsFacts::default());
     let assessment = assessed(&bench);
     let risk = find(&assessment, "settings-unreported").unwrap();
     assert!(places(risk).iter().any(|p| p.contains("does not know OLAPCacheEngineSize")));
@@ -222,7 +222,7 @@ fn notes_that_were_not_read_and_versions_that_are_not_known_are_unknown() {
 #[test]
 fn plugins_are_wrong_replaced_or_not_seen_yet() {
     let mut bench = path("2.00.8.10", "2.00.8.12");
-    bench.host(1).plugins = Probe::Known(vec![("mysql".to_owned(), "2.00.7".to_owned())]);
+    bench.host(1).plugins = Observed::Known(vec![("mysql".to_owned(), "2.00.7".to_owned())]);
     assert_eq!(find(&assessed(&bench), "plugins-differ").unwrap().severity, Severity::Blocks);
     bench.host(1).packages[0].plugins = vec![("mysql".to_owned(), "2.00.8".to_owned())];
     assert!(!assessed(&bench).risks.iter().any(|risk| risk.id.starts_with("plugins")));

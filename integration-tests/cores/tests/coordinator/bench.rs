@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use grayfin_coordinator_core::gates::{Gate, Input, Moment, ask, passes};
+use grayfin_coordinator_core::gates::{Gate, GateInput, GatePhase, ask, passes};
 use grayfin_types::{
     Code, HostId,
     cluster::ClusterFacts,
     host::HostFacts,
     plan::{CanarySpec, Override, Policy},
-    why::{Decision, Probe},
+    reason::{Decision, Observed},
 };
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) struct Bench {
     pub(crate) world: World,
     pub(crate) hosts: Vec<HostId>,
-    pub(crate) moment: Moment,
+    pub(crate) moment: GatePhase,
     pub(crate) policy: Policy,
     pub(crate) target: String,
     pub(crate) overrides: Vec<Override>,
@@ -29,8 +29,8 @@ pub(crate) struct Bench {
     pub(crate) canary: CanarySpec,
 }
 
-pub(crate) fn unknown<T>() -> Probe<T> {
-    Probe::Unknown("it was not readable".to_owned())
+pub(crate) fn unknown<T>() -> Observed<T> {
+    Observed::Unknown("it was not readable".to_owned())
 }
 
 impl Bench {
@@ -40,7 +40,7 @@ impl Bench {
         Self {
             world,
             hosts: (1..=hosts).map(host).collect(),
-            moment: Moment::Start,
+            moment: GatePhase::Start,
             policy: policy(),
             target: NEW.to_owned(),
             overrides: Vec::new(),
@@ -66,7 +66,7 @@ impl Bench {
     }
 
     pub(crate) fn node_down(&mut self, name: &str) {
-        if let Probe::Known(nodes) = &mut self.cluster().nodes {
+        if let Observed::Known(nodes) = &mut self.cluster().nodes {
             nodes.iter_mut().find(|n| n.spec.alias.as_str() == name).unwrap().up = false;
         }
     }
@@ -82,10 +82,10 @@ impl Bench {
     }
 
     /// Judges by what the facts say now.
-    pub(crate) fn with_input<T>(&self, judge: impl FnOnce(&Input<'_>) -> T) -> T {
+    pub(crate) fn with_input<T>(&self, judge: impl FnOnce(&GateInput<'_>) -> T) -> T {
         let cluster = cluster();
         let target = version(&self.target);
-        let input = Input {
+        let input = GateInput {
             state: &self.world.state,
             view: &self.world.view,
             now_ms: self.world.now_ms,
@@ -114,7 +114,8 @@ impl Bench {
     pub(crate) fn against(&self, gate: Gate, stop: bool, code: Code, subject: &str) {
         let found = self.ask(gate);
         let is_stop = matches!(found, Decision::Block { .. });
-        let about = |r: &grayfin_types::why::Reason| r.code == code && r.subject.contains(subject);
+        let about =
+            |r: &grayfin_types::reason::Reason| r.code == code && r.subject.contains(subject);
         assert!(found.reasons().iter().any(about), "{}: {found:#?}", gate.name());
         assert_eq!(is_stop, stop, "{}: {found:#?}", gate.name());
         assert!(found.reasons().iter().all(|r| !r.remedy.is_empty() && !r.evidence.is_empty()));

@@ -2,9 +2,9 @@
 
 use grayfin_coordinator_core::{
     Cmd,
-    situation::{lists, outlook},
-    state::{CanaryPhase, commands::Action, fleet::FleetAct},
-    view::Opening,
+    state::{CanaryPhase, commands::ControlAction, fleet::FleetAction},
+    status_view::{impact, lists},
+    view::OpenWindow,
 };
 use grayfin_types::{
     Code,
@@ -37,10 +37,10 @@ fn status(world: &World) -> RolloutStatus {
 fn set_window(world: &mut World, is_open: bool) {
     if !world.state.fleet.is_bounded(&crate::model::cluster()) {
         let (from_ms, until_ms) = (1_700_000_000_000, 1_800_000_000_000);
-        wish(world, FleetAct::Freeze { from_ms, until_ms, select: Selector::default() });
+        wish(world, FleetAction::Freeze { from_ms, until_ms, select: Selector::default() });
     }
     let always =
-        Opening { span: Span { from_ms: 0, until_ms: u64::MAX / 2 }, begins: String::new() };
+        OpenWindow { span: Span { from_ms: 0, until_ms: u64::MAX / 2 }, begins: String::new() };
     tell(world, is_open.then_some(always).into_iter().collect());
 }
 
@@ -84,10 +84,10 @@ fn it_rests_until_the_first_window_and_idles_between_windows() {
 fn it_stops_again_if_the_rollout_is_paused_before_its_first_host() {
     let mut world = World::started(3, CANARY);
     world.until("a writer", |w| writer(w).is_some());
-    world.control(Action::Pause);
+    world.control(ControlAction::Pause);
     world.until("it rests", |w| status(w).canary.state == "resting");
     assert_eq!(writer(&world), None);
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     world.until("a writer", |w| writer(w).is_some());
     assert!(!writer(&world).unwrap().reset, "the rows of the first one are to be read back");
     world.finish(RolloutState::Succeeded);
@@ -97,13 +97,13 @@ fn it_stops_again_if_the_rollout_is_paused_before_its_first_host() {
 fn a_pause_slows_it_down_only_when_the_host_is_done() {
     let mut world = World::started(3, CANARY);
     world.until_at_work(2);
-    world.control(Action::Pause);
+    world.control(ControlAction::Pause);
     while world.phase(2) != HostPhase::Done {
         assert!(!writer(&world).unwrap().idle);
         world.step();
     }
     assert_idles(&mut world);
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -113,7 +113,7 @@ fn a_halt_slows_it_down_and_it_is_known_at_every_moment_that_writes_go_on() {
     for _ in 0..20 {
         assert!(status(&world).situation.unwrap().canary.starts_with("writes go on"));
         let rollout = &world.state.rollouts[&world.id];
-        assert!(!outlook::of(&world.state, &world.view, rollout, world.now_ms).urgent);
+        assert!(!impact::of(&world.state, &world.view, rollout, world.now_ms).urgent);
         world.step();
     }
     assert_idles(&mut world);
@@ -142,8 +142,8 @@ fn no_host_is_locked_beside_an_idle_writer_whenever_windows_and_pauses_come() {
             match dice.roll(24) {
                 0 => set_window(&mut world, false),
                 1..=3 => set_window(&mut world, true),
-                4 => drop(world.control(Action::Pause)),
-                5..=7 => drop(world.control(Action::Resume)),
+                4 => drop(world.control(ControlAction::Pause)),
+                5..=7 => drop(world.control(ControlAction::Resume)),
                 _ => {}
             }
             let held = world.held();
@@ -154,7 +154,7 @@ fn no_host_is_locked_beside_an_idle_writer_whenever_windows_and_pauses_come() {
             }
         }
         set_window(&mut world, true);
-        world.control(Action::Resume);
+        world.control(ControlAction::Resume);
         world.finish(RolloutState::Succeeded);
     }
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
     View, plan,
-    view::{Connection, Fence},
+    view::{AgentConnection, Fence},
 };
 use grayfin_types::{
     ClusterId, HostId, LedgerId, OrderNumber, Token,
-    plan::{CanarySpec, PlanAnswer},
-    why::Probe,
+    plan::{CanarySpec, PlanResponse},
+    reason::Observed,
 };
 
 use crate::{
@@ -30,7 +30,7 @@ fn trouble(world: &mut World, dice: &mut Dice) {
         3 => world.model.chunks[number].current_on.truncate(1),
         4 => world.model.chunks[number].state = "RECOVERING".to_owned(),
         5 => world.model.node_mut(&format!("node{number}")).version = version(NEW),
-        _ => world.model.restart_interval_s = Probe::Unknown("refused".to_owned()),
+        _ => world.model.restart_interval_s = Observed::Unknown("refused".to_owned()),
     }
 }
 
@@ -44,7 +44,7 @@ fn neighbour(world: &mut World) {
     world.state.hosts.get_or_enrol(&stranger, || known);
     world.state.hosts.get_mut(&host(2)).unwrap().clusters.insert(other.clone());
     let fence = Fence { floor: Token(9), open_lock: Some(Token(9)), last_order: OrderNumber(0) };
-    let connection = Connection {
+    let connection = AgentConnection {
         session: 99,
         since_ms: world.now_ms,
         ledger_id: LedgerId::new("l").unwrap(),
@@ -67,7 +67,7 @@ fn a_plan_judged_on_a_copy_is_the_one_that_would_be_made_in_place() {
             neighbour(&mut world);
         }
         let wish = request(CanarySpec::Off);
-        let build = |view: &View| -> PlanAnswer {
+        let build = |view: &View| -> PlanResponse {
             plan::build(&world.state, view, &wish, &policy(), &hasher, world.now_ms)
         };
         let in_place = build(&world.view);

@@ -2,15 +2,15 @@
 
 use grayfin_coordinator_core::{
     Response,
-    situation::{lists, outlook},
-    state::{FINISHED_KEPT, commands::Action},
+    state::{FINISHED_KEPT, commands::ControlAction},
+    status_view::{impact, lists},
 };
 use grayfin_types::{
     Code, RolloutId,
     plan::CanarySpec,
+    reason::Decision,
     rollout::{HostPhase, RolloutState, RolloutStatus},
-    situation::HostGroup,
-    why::Decision,
+    status_view::HostGroup,
 };
 
 use crate::{
@@ -32,7 +32,7 @@ fn lose(world: &mut World, rows: u64) {
 }
 
 fn abort(world: &mut World) {
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
 }
 
@@ -63,13 +63,13 @@ fn assert_stands_first(world: &World) {
     assert!(status.hosts.iter().all(|it| it.phase != HostPhase::Done));
     let hosts = lists::hosts(&world.state, &world.view, world.now_ms);
     assert_eq!(hosts[0].problems[0].code, Code::LossUnacknowledged);
-    assert!(outlook::of_all(&world.state, &world.view, world.now_ms).urgent);
+    assert!(impact::of_all(&world.state, &world.view, world.now_ms).urgent);
 }
 
 #[test]
 fn a_loss_blocks_the_next_rollout_until_it_is_acknowledged() {
     let mut world = halted_by_a_loss();
-    assert!(matches!(world.control(Action::AcknowledgeLoss), Response::Refused { .. }));
+    assert!(matches!(world.control(ControlAction::AcknowledgeLoss), Response::Refused { .. }));
     abort(&mut world);
     world.restart_coordinator();
     assert!(is_blocked(&mut world), "the next plan is ready");
@@ -79,7 +79,7 @@ fn a_loss_blocks_the_next_rollout_until_it_is_acknowledged() {
     waived.overrides.push(("lost-rows".to_owned(), "for ever".to_owned()));
     assert!(!world.plan(&waived).ready);
 
-    assert_eq!(world.control(Action::AcknowledgeLoss), Response::Done);
+    assert_eq!(world.control(ControlAction::AcknowledgeLoss), Response::Done);
     let after = status(&world);
     assert_eq!(after.data_loss.unwrap().acknowledged.unwrap().reason, "because");
     assert!(after.situation.unwrap().now.starts_with("ROWS LOST: 3"), "the record stays true");
@@ -103,7 +103,7 @@ fn a_loss_that_an_earlier_release_has_stored_counts() {
     world.state = serde_json::from_value(stored).unwrap();
     assert!(is_blocked(&mut world));
     assert_stands_first(&world);
-    assert_eq!(world.control(Action::AcknowledgeLoss), Response::Done);
+    assert_eq!(world.control(ControlAction::AcknowledgeLoss), Response::Done);
     assert!(!is_blocked(&mut world));
 }
 
@@ -123,7 +123,7 @@ fn a_loss_outlasts_any_number_of_other_rollouts() {
     // Old rollouts are forgotten at a start. This plan was made before the loss was known.
     let mut start = world.stored.iter().find(|it| it.contains("start-r1")).unwrap().clone();
     start = start.replace("start-r1", "start-r2").replace("\"r1\"", "\"r2\"");
-    world.apply(serde_json::from_str::<grayfin_coordinator_core::Stamped>(&start).unwrap().cmd);
+    world.apply(serde_json::from_str::<grayfin_coordinator_core::StampedCmd>(&start).unwrap().cmd);
     world.id = RolloutId::new("r2").unwrap();
     world.steps(200);
     assert!(world.state.rollouts.contains_key(&lost));
@@ -154,16 +154,17 @@ fn no_sequence_of_commands_forgets_a_loss() {
         for _ in 0..8 {
             match dice.roll(6) {
                 0 => world.restart_coordinator(),
-                1 => drop(world.control(Action::Resume)),
-                2 => drop(world.control(Action::Retry)),
-                3 => drop(world.control(Action::Pause)),
-                4 => drop(world.control(Action::Skip { host: Some(host(3)) })),
+                1 => drop(world.control(ControlAction::Resume)),
+                2 => drop(world.control(ControlAction::Retry)),
+                3 => drop(world.control(ControlAction::Pause)),
+                4 => drop(world.control(ControlAction::Skip { host: Some(host(3)) })),
                 _ => world.steps(usize::try_from(dice.roll(40)).unwrap()),
             }
             assert_eq!(status(&world).canary.lost, 3, "seed {seed}");
         }
         let token = world.token();
-        let end = if seed % 3 == 0 { Action::BreakLock { token } } else { Action::Abort };
+        let end =
+            if seed % 3 == 0 { ControlAction::BreakLock { token } } else { ControlAction::Abort };
         assert_eq!(world.control(end), Response::Done);
         world.until("it ends", |it| it.rollout_state().is_some_and(RolloutState::is_final));
         world.until_closed();
@@ -176,7 +177,7 @@ fn no_sequence_of_commands_forgets_a_loss() {
 fn rows_that_are_all_found_again_are_no_loss() {
     let mut world = halted_by_a_loss();
     lose(&mut world, 0);
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
     let status = status(&world);
     assert_eq!((status.data_loss, status.canary.lost), (None, 0));

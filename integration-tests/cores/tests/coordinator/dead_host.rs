@@ -3,9 +3,9 @@
 
 use grayfin_coordinator_core::{
     Response, fleet,
-    gates::{Gate, Moment},
-    situation::hosts::explain,
-    state::{Staging, commands::Action},
+    gates::{Gate, GatePhase},
+    state::{StagingProgress, commands::ControlAction},
+    status_view::hosts::explain,
 };
 use grayfin_types::{
     Code, HostId,
@@ -45,13 +45,13 @@ fn last_one_dies(hosts: usize) -> World {
         });
         if done + 1 < hosts {
             world.until_state(RolloutState::Paused);
-            assert_eq!(world.control(Action::Resume), Response::Done);
+            assert_eq!(world.control(ControlAction::Resume), Response::Done);
         }
     }
     world.until_state(RolloutState::Paused);
     world.model.leader = Some(alias("ctl2"));
     dies(&mut world, 1);
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world
 }
 
@@ -68,7 +68,7 @@ fn explain_names_the_way_of_a_host_that_only_its_upgrade_can_start() {
     );
     assert!(down.remedy.contains(&way) && !down.remedy.contains(AT_STAKE), "{down:?}");
 
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
     world.id = "r2".parse().unwrap();
     let plain = world.start(&request(CanarySpec::Off));
@@ -88,7 +88,7 @@ fn explain_names_the_way_of_a_host_that_only_its_upgrade_can_start() {
 fn a_dead_host_that_has_the_only_copy_of_a_chunk_is_upgraded_next() {
     let mut world = last_one_dies(3);
     let both = std::mem::replace(&mut world.model.chunks[0].current_on, vec![alias("node1")]);
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
     world.id = "r2".parse().unwrap();
     let mut wish = request(CanarySpec::Off);
@@ -162,7 +162,10 @@ fn a_host_of_which_nothing_runs_is_not_the_one_that_is_prepared_first() {
     assert!(world.start(&wish).ready);
     let told = |world: &World| -> Vec<HostId> {
         let hosts = world.state.rollouts[&world.id].hosts.iter();
-        hosts.filter(|run| run.staging != Staging::Waiting).map(|run| run.host.clone()).collect()
+        hosts
+            .filter(|run| run.staging != StagingProgress::Waiting)
+            .map(|run| run.host.clone())
+            .collect()
     };
     world.until("somebody is prepared", |w| !told(w).is_empty());
     assert_eq!(told(&world), [host(3)]);
@@ -197,7 +200,7 @@ fn nobody_is_told_to_end_nodes_that_the_cluster_cannot_do_without() {
     bench.chunks().placements[1].current_on = vec![alias("agent2")];
     assert!(!told(&bench), "the only copy of another chunk would go down");
     let mut bench = half_dead();
-    bench.moment = Moment::Permit;
+    bench.moment = GatePhase::Permit;
     assert!(!told(&bench), "its host agent has ended them, and brings them back");
 }
 

@@ -6,21 +6,23 @@ use grayfin_coordinator_core::{
     Cmd, Response,
     fleet::{decide, found, status},
     gates::Gate,
-    situation::lists,
     state::{
-        CloseAs, HostLock, LockStage, Rollout, Stage,
-        commands::{Action, Enrol},
-        fleet::{FleetAct, FleetCmd, FleetWish, Found, Launch, Steer},
-        rollout::Start,
+        CampaignStage, CloseAs, HostLock, LockStage, Rollout,
+        commands::{ControlAction, Enrol},
+        fleet::{
+            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+        },
+        rollout::RolloutStart,
     },
+    status_view::lists,
 };
 use grayfin_types::{
     CampaignId, ClusterId, Code, Token,
-    fleet::{ClusterSettings, Settings, Strategy, Terms, Wave},
+    fleet::{ClusterSettings, FleetConfig, RolloutOptions, Strategy, Wave},
     host_sequence::Step,
-    plan::{CanarySpec, Plan, PlanAnswer, RecoveryPolicy},
+    plan::{CanarySpec, Plan, PlanResponse, RecoveryPolicy},
+    reason::{Decision, Finding, Reason},
     rollout::{HostPhase, RolloutState},
-    why::{Decision, Finding, Reason},
 };
 
 use crate::{
@@ -31,13 +33,13 @@ use crate::{
 };
 
 /// An operator does something with the fleet.
-pub(crate) fn wish(world: &mut World, act: FleetAct) {
+pub(crate) fn wish(world: &mut World, act: FleetAction) {
     assert_eq!(world.apply(wished(act, world.now_ms)), Response::Done);
 }
 
 /// What an operator wishes at a time, as a command.
-pub(crate) fn wished(act: FleetAct, at_ms: u64) -> Cmd {
-    Cmd::Fleet(FleetCmd::Wish(FleetWish {
+pub(crate) fn wished(act: FleetAction, at_ms: u64) -> Cmd {
+    Cmd::Fleet(FleetCmd::Wish(FleetChangeRequest {
         request_id: format!("{act:?} at {at_ms}"),
         act,
         reason: "because".to_owned(),
@@ -46,22 +48,22 @@ pub(crate) fn wished(act: FleetAct, at_ms: u64) -> Cmd {
 }
 
 /// Declares that two clusters are never upgraded at the same time.
-pub(crate) fn apart(one: ClusterId, other: ClusterId) -> FleetAct {
+pub(crate) fn apart(one: ClusterId, other: ClusterId) -> FleetAction {
     let never_with = BTreeSet::from([other]);
     let declared = ClusterSettings { never_with, ..ClusterSettings::default() };
     let clusters = BTreeMap::from([(one, declared)]);
-    FleetAct::Declare { settings: Box::new(Settings { clusters, ..Settings::default() }) }
+    FleetAction::Declare { settings: Box::new(FleetConfig { clusters, ..FleetConfig::default() }) }
 }
 
 /// A campaign starts.
 fn launch(world: &mut World, strategy: &str) {
-    let launch = Launch {
+    let launch = CampaignSpec {
         campaign: CampaignId::new("c1").unwrap(),
         target: version(NEW),
         strategy: strategy.to_owned(),
-        terms: Terms::default(),
+        terms: RolloutOptions::default(),
     };
-    wish(world, FleetAct::Launch(Box::new(launch)));
+    wish(world, FleetAction::Launch(Box::new(launch)));
 }
 
 /// A world with a campaign that has not looked at its cluster yet.
@@ -72,7 +74,7 @@ fn launched() -> World {
 }
 
 /// Asks as the driver does how far the campaign is now, if that has changed.
-fn next_stage(world: &mut World) -> Option<Stage> {
+fn next_stage(world: &mut World) -> Option<CampaignStage> {
     let now_ms = world.now_ms;
     world.view.fleet.wall_ms = 1_700_000_000_000 + now_ms;
     world.view.look_after(&world.state, now_ms);
@@ -100,8 +102,8 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
         note: None,
     }];
     let answer =
-        PlanAnswer { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let found = found(&PlanAnswer { preflight: Some(lists::bare_preflight(&answer)), ..answer });
+        PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
+    let found = found(&PlanResponse { preflight: Some(lists::bare_preflight(&answer)), ..answer });
     let campaign = CampaignId::new("c1").unwrap();
     world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
     assert_eq!(next_stage(&mut world), None);
@@ -111,9 +113,9 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
     for way in ["grayfin package add FILE", "grayfin fleet skip trade"] {
         assert!(told.remedy.contains(way), "{way}: {told:?}");
     }
-    let steer = Steer::Skip { cluster: cluster() };
-    wish(&mut world, FleetAct::Steer { campaign: None, steer });
-    assert_eq!(next_stage(&mut world), Some(Stage::Wave { wave: 0 }));
+    let steer = CampaignAction::Skip { cluster: cluster() };
+    wish(&mut world, FleetAction::Steer { campaign: None, steer });
+    assert_eq!(next_stage(&mut world), Some(CampaignStage::Wave { wave: 0 }));
 }
 
 #[test]
@@ -122,11 +124,11 @@ fn a_campaign_begins_without_the_clusters_that_are_away() {
     world.disconnect(&host(1));
     assert_eq!(next_stage(&mut world), None, "it may be on its way back");
     world.now_ms += 300_000;
-    assert_eq!(next_stage(&mut world), Some(Stage::Wave { wave: 0 }));
+    assert_eq!(next_stage(&mut world), Some(CampaignStage::Wave { wave: 0 }));
 }
 
 /// Takes the campaign as far as it goes by itself.
-fn go_on(world: &mut World) -> Stage {
+fn go_on(world: &mut World) -> CampaignStage {
     loop {
         let from = world.state.fleet.active().unwrap().stage;
         let Some(to) = next_stage(world) else { return from };
@@ -150,13 +152,13 @@ fn to_be_approved() -> World {
     let first = Wave { clusters: BTreeSet::from([far()]), approval: true, ..Wave::of_all("far") };
     let waves = vec![first, Wave::of_all("others")];
     let strategies = BTreeMap::from([("careful".to_owned(), Strategy { waves })]);
-    let settings = Box::new(Settings { strategies, ..Settings::default() });
-    wish(&mut world, FleetAct::Declare { settings });
+    let settings = Box::new(FleetConfig { strategies, ..FleetConfig::default() });
+    wish(&mut world, FleetAction::Declare { settings });
     launch(&mut world, "careful");
     let campaign = CampaignId::new("c1").unwrap();
-    let found = Found { supplied: true, ..Found::default() };
+    let found = CheckOutcome { supplied: true, ..CheckOutcome::default() };
     world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
-    assert_eq!(go_on(&mut world), Stage::Checking, "it may be on its way back");
+    assert_eq!(go_on(&mut world), CampaignStage::Checking, "it may be on its way back");
     world.now_ms += 300_000;
     world
 }
@@ -164,21 +166,27 @@ fn to_be_approved() -> World {
 #[test]
 fn nothing_follows_a_wave_that_nobody_has_approved() {
     let mut world = to_be_approved();
-    assert_eq!(go_on(&mut world), Stage::Wave { wave: 0 });
-    wish(&mut world, FleetAct::Steer { campaign: None, steer: Steer::Approve });
-    assert_eq!(go_on(&mut world), Stage::Wave { wave: 1 });
+    assert_eq!(go_on(&mut world), CampaignStage::Wave { wave: 0 });
+    wish(&mut world, FleetAction::Steer { campaign: None, steer: CampaignAction::Approve });
+    assert_eq!(go_on(&mut world), CampaignStage::Wave { wave: 1 });
 }
 
 #[test]
 fn a_cluster_that_is_taken_up_again_after_its_wave_can_be_approved() {
     let mut world = to_be_approved();
-    wish(&mut world, FleetAct::Steer { campaign: None, steer: Steer::Skip { cluster: far() } });
-    assert_eq!(go_on(&mut world), Stage::Wave { wave: 1 });
-    wish(&mut world, FleetAct::Steer { campaign: None, steer: Steer::Retry { cluster: far() } });
+    wish(
+        &mut world,
+        FleetAction::Steer { campaign: None, steer: CampaignAction::Skip { cluster: far() } },
+    );
+    assert_eq!(go_on(&mut world), CampaignStage::Wave { wave: 1 });
+    wish(
+        &mut world,
+        FleetAction::Steer { campaign: None, steer: CampaignAction::Retry { cluster: far() } },
+    );
     let campaign = world.state.fleet.active().unwrap();
     let told = status(&world.state, &world.view, campaign, world.now_ms);
     assert_eq!(told.code, Some(Code::ApprovalMissing), "{told:?}");
-    wish(&mut world, FleetAct::Steer { campaign: None, steer: Steer::Approve });
+    wish(&mut world, FleetAction::Steer { campaign: None, steer: CampaignAction::Approve });
     assert!(world.state.fleet.active().unwrap().is_approved(0));
 }
 
@@ -202,7 +210,7 @@ fn earlier(world: &World) -> Rollout {
 
 /// Says why no rollout of a cluster starts. It has no hosts, so something always stands against one.
 fn against(world: &mut World, cluster: &ClusterId) -> Option<Code> {
-    let start = Start {
+    let start = RolloutStart {
         request_id: format!("{cluster} at {}", world.now_ms),
         rollout: "r2".parse().unwrap(),
         plan: Plan::bare(cluster.clone(), version(NEW), Vec::new()),
@@ -218,11 +226,11 @@ fn no_partner_begins_while_a_host_may_be_down_whose_lock_was_broken() {
     let partner = partner(&mut world);
     assert_eq!(against(&mut world, &partner), Some(Code::PartnerBusy));
     let token = world.token();
-    assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+    assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     world.step();
     assert_eq!(against(&mut world, &partner), Some(Code::LockBroken));
     mend(&mut world);
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.until_closed();
     assert_eq!(against(&mut world, &partner), Some(Code::BadRequest));
 }
@@ -323,7 +331,7 @@ fn a_host_that_was_begun_is_finished_although_a_partner_began_first() {
     world.state.rollouts.insert(first.id.clone(), first);
     partner(&mut world);
     world.steps(20);
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.until_phase(2, HostPhase::Done);
     assert_eq!(world.granted(), [host(2)], "it was not turned back, and no other host follows");
 }

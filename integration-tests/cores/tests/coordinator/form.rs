@@ -6,7 +6,7 @@
 
 use std::{fs, path::Path};
 
-use grayfin_coordinator_core::{FORM, Stamped, State, apply, state::commands::Action};
+use grayfin_coordinator_core::{FORM, StampedCmd, State, apply, state::commands::ControlAction};
 use grayfin_types::{
     host_sequence::Step,
     plan::{CanarySpec, RecoveryPolicy},
@@ -31,9 +31,9 @@ fn record() -> Vec<String> {
     world.twice = 10;
     world.until("db2 is down", |w| w.model.of_host(&host(2)).all(|n| !n.up));
     world.restart_coordinator();
-    world.control(Action::Pause);
+    world.control(ControlAction::Pause);
     world.until_state(RolloutState::Paused);
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
     world.stored
 }
@@ -42,7 +42,7 @@ fn record() -> Vec<String> {
 fn applied<'a>(commands: impl IntoIterator<Item = &'a str>) -> String {
     let (mut state, mut made) = (State::default(), String::new());
     for stored in commands {
-        let stamped: Stamped = serde_json::from_str(stored).unwrap();
+        let stamped: StampedCmd = serde_json::from_str(stored).unwrap();
         // Nothing is added to what is stored, and nothing left out.
         made += &serde_json::to_string(&stamped).unwrap();
         let applied = apply(&mut state, &stamped, &hasher);

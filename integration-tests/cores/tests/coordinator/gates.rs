@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
-    gates::{Gate, Moment},
-    situation::lists::hosts,
+    gates::{Gate, GatePhase},
+    status_view::lists::hosts,
 };
 use grayfin_types::{
     Code, Token,
-    cluster::{ShortChunks, ZoneFacts},
+    cluster::{UnderReplicatedChunks, ZoneFacts},
     host::{Problem, ProcessState},
     plan::Override,
-    why::{Decision, Probe},
+    reason::{Decision, Observed},
 };
 
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
 #[test]
 fn a_healthy_cluster_passes_every_gate() {
     let bench = Bench::new(3);
-    for gate in Gate::asked(Moment::Start) {
+    for gate in Gate::asked(GatePhase::Start) {
         bench.goes(gate);
     }
 }
@@ -80,7 +80,7 @@ fn agents_connected_wants_every_agent_and_no_stale_ledger() {
     let mut bench = Bench::new(3);
     bench.world.disconnect(&host(2));
     bench.stops(Gate::AgentsConnected, Code::AgentMissing, "db2");
-    bench.moment = Moment::Grant;
+    bench.moment = GatePhase::Grant;
     bench.holds(Gate::AgentsConnected, Code::AgentMissing, "db2");
     let mut bench = Bench::new(3);
     bench.world.state.hosts.get_mut(&host(2)).unwrap().stale_ledger = Some("older".to_owned());
@@ -144,13 +144,13 @@ fn nodes_claimed_and_hosts_say_on_which_servers_nobody_has_joined() {
 #[test]
 fn config_equal_compares_hosts_and_the_live_cluster() {
     let mut bench = Bench::new(3);
-    bench.host(3).nodes_digest = Probe::Known("other".to_owned());
+    bench.host(3).nodes_digest = Observed::Known("other".to_owned());
     bench.stops(Gate::ConfigEqual, Code::NodesDiffer, "db3");
     let mut bench = Bench::new(3);
     bench.host(3).nodes_digest = unknown();
     bench.holds(Gate::ConfigEqual, Code::FactUnknown, "db3");
     let mut bench = Bench::new(3);
-    if let Probe::Known(nodes) = &mut bench.cluster().nodes {
+    if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes.retain(|n| n.spec.alias != alias("node3"));
     }
     bench.stops(Gate::ConfigEqual, Code::NodesDiffer, "node3");
@@ -163,7 +163,7 @@ fn config_equal_passes_over_files_that_no_controller_reads() {
     bench.world.model.nodes.retain(|node| node.spec.alias != alias("ctl4"));
     bench.world.look_around(NEW);
     let host = bench.host(4);
-    host.nodes_digest = Probe::Known("of the package".to_owned());
+    host.nodes_digest = Observed::Known("of the package".to_owned());
     let mut sample = host.configured[0].clone();
     sample.alias = alias("dnode1");
     host.configured = vec![sample];
@@ -201,11 +201,11 @@ fn a_reboot_that_is_planned_keeps_every_host_up_and_no_host_from_being_done() {
     bench.goes(Gate::OtherTools);
     let (subject, detail) = ("shutdown".to_owned(), "a reboot is planned".to_owned());
     bench.host(2).other_tools.push(Problem { code: Code::OtherTool, subject, detail });
-    for moment in [Moment::Start, Moment::Grant, Moment::FirstPermit] {
+    for moment in [GatePhase::Start, GatePhase::Grant, GatePhase::FirstPermit] {
         bench.moment = moment;
         bench.holds(Gate::OtherTools, Code::OtherTool, "db2");
     }
-    bench.moment = Moment::After;
+    bench.moment = GatePhase::After;
     bench.goes(Gate::OtherTools);
 }
 
@@ -239,7 +239,7 @@ fn nodes_up_wants_the_leaders_the_observers_and_the_hosts_word() {
     bench.node_down("node3");
     bench.stops(Gate::NodesUp, Code::NodeDown, "node3");
     let mut bench = Bench::new(3);
-    if let Probe::Known(nodes) = &mut bench.cluster().nodes {
+    if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes[4].answers = unknown();
     }
     bench.stops(Gate::NodesUp, Code::NodeDown, "agent2");
@@ -247,7 +247,7 @@ fn nodes_up_wants_the_leaders_the_observers_and_the_hosts_word() {
     bench.host(1).nodes[1].process = ProcessState::Unknown("not allowed".to_owned());
     bench.stops(Gate::NodesUp, Code::NodeDown, "agent1");
     // Later a node may come back by itself.
-    bench.moment = Moment::Grant;
+    bench.moment = GatePhase::Grant;
     bench.holds(Gate::NodesUp, Code::NodeDown, "agent1");
 }
 
@@ -255,7 +255,7 @@ fn nodes_up_wants_the_leaders_the_observers_and_the_hosts_word() {
 #[test]
 fn nodes_up_tells_a_node_that_ended_from_one_that_the_leader_does_not_see() {
     let mut bench = Bench::new(3);
-    if let Probe::Known(nodes) = &mut bench.cluster().nodes {
+    if let Observed::Known(nodes) = &mut bench.cluster().nodes {
         nodes[4].up = false;
     }
     let unseen = bench.ask(Gate::NodesUp);
@@ -301,11 +301,11 @@ fn controller_quorum_counts_all_configured_controllers() {
     bench.hosts = vec![host(3)];
     bench.goes(Gate::ControllerQuorum);
     bench.hosts = vec![host(2)];
-    bench.moment = Moment::Permit;
+    bench.moment = GatePhase::Permit;
     bench.holds(Gate::ControllerQuorum, Code::QuorumAtRisk, "db2");
     // Two hosts can never do it.
     let mut bench = Bench::new(2);
-    bench.moment = Moment::Permit;
+    bench.moment = GatePhase::Permit;
     bench.stops(Gate::ControllerQuorum, Code::QuorumAtRisk, "db1");
     // Five can, with one down.
     let mut bench = Bench::new(5);
@@ -316,8 +316,8 @@ fn controller_quorum_counts_all_configured_controllers() {
 #[test]
 fn a_controller_that_does_not_answer_directly_does_not_count() {
     let mut bench = Bench::new(3);
-    if let Probe::Known(nodes) = &mut bench.cluster().nodes {
-        nodes[0].answers = Probe::Known(false);
+    if let Observed::Known(nodes) = &mut bench.cluster().nodes {
+        nodes[0].answers = Observed::Known(false);
     }
     bench.stops(Gate::ControllerQuorum, Code::QuorumAtRisk, "db2");
 }
@@ -383,7 +383,7 @@ fn a_scan_that_is_rationed_may_be_older_than_other_facts() {
 #[test]
 fn partition_capacity_may_be_overridden_and_quorum_may_not() {
     let mut bench = Bench::new(3);
-    bench.cluster().replication_factor = Probe::Known(3);
+    bench.cluster().replication_factor = Observed::Known(3);
     bench.stops(Gate::PartitionCapacity, Code::PartitionCapacity, "db1");
     for gate in ["partition-capacity", "controller-quorum", "replica-elsewhere"] {
         bench.overrides.push(Override {
@@ -406,8 +406,8 @@ fn partition_capacity_may_be_overridden_and_quorum_may_not() {
 fn with_level_0_replicas_may_share_a_host() {
     // Two hosts stay, each with one data node; a second data node on db1 makes three nodes.
     let mut bench = Bench::new(3);
-    bench.cluster().replication_factor = Probe::Known(2);
-    bench.cluster().reliability_level = Probe::Known(0);
+    bench.cluster().replication_factor = Observed::Known(2);
+    bench.cluster().reliability_level = Observed::Known(0);
     bench.goes(Gate::PartitionCapacity);
     bench.node_down("node1");
     bench.stops(Gate::PartitionCapacity, Code::PartitionCapacity, "db2");
@@ -444,9 +444,9 @@ fn controllers_caught_up_wants_time_agreement_and_start_markers() {
     seen.votes.insert(alias("ctl2"), (alias("ctl3"), 0));
     bench.holds(Gate::ControllersCaughtUp, Code::NotCaughtUp, "ctl2");
     let mut bench = Bench::new(3);
-    bench.host(3).nodes[0].start_marker = Some(Probe::Known(false));
+    bench.host(3).nodes[0].start_marker = Some(Observed::Known(false));
     bench.goes(Gate::ControllersCaughtUp);
-    bench.host(3).nodes[0].ready = Probe::Known(false);
+    bench.host(3).nodes[0].ready = Observed::Known(false);
     bench.holds(Gate::ControllersCaughtUp, Code::NotCaughtUp, "ctl3");
     bench.host(3).nodes[0].start_marker = Some(unknown());
     bench.holds(Gate::ControllersCaughtUp, Code::NotCaughtUp, "ctl3");
@@ -463,7 +463,7 @@ fn controllers_that_elect_more_slowly_are_given_more_time() {
     settled_for(&mut bench, 1_600);
     bench.goes(Gate::ControllersCaughtUp);
     // Half as long again as the usual tick.
-    bench.cluster().election_tick = Probe::Known(1_200);
+    bench.cluster().election_tick = Observed::Known(1_200);
     bench.holds(Gate::ControllersCaughtUp, Code::NotCaughtUp, "ctl2");
     settled_for(&mut bench, 2_400);
     bench.goes(Gate::ControllersCaughtUp);
@@ -503,7 +503,11 @@ fn replicas_whole_takes_a_bounded_baseline() {
     bench.goes(Gate::ReplicasWhole);
     bench.chunks().unsettled = (0..4).map(short).collect();
     bench.stops(Gate::ReplicasWhole, Code::BaselineTooLarge, "/db/c0");
-    let many = ShortChunks { chunks: 1_000_000, complete: 1_000_000, ..ShortChunks::default() };
+    let many = UnderReplicatedChunks {
+        chunks: 1_000_000,
+        complete: 1_000_000,
+        ..UnderReplicatedChunks::default()
+    };
     bench.chunks().short = Some(many);
     bench.goes(Gate::ReplicasWhole);
 }
@@ -511,7 +515,7 @@ fn replicas_whole_takes_a_bounded_baseline() {
 #[test]
 fn recovery_idle_wants_no_task() {
     let mut bench = Bench::new(3);
-    bench.cluster().recovery_tasks = Probe::Known(2);
+    bench.cluster().recovery_tasks = Observed::Known(2);
     bench.holds(Gate::RecoveryIdle, Code::RecoveryRunning, "trade");
     bench.cluster().recovery_tasks = unknown();
     bench.holds(Gate::RecoveryIdle, Code::FactUnknown, "trade");
@@ -523,24 +527,24 @@ fn versions_wants_every_node_of_the_host_by_its_own_agent() {
     bench.hosts = vec![host(2)];
     bench.holds(Gate::Versions, Code::VersionNotReached, "node2");
     for node in &mut bench.host(2).nodes {
-        node.version = Probe::Known(version(NEW));
+        node.version = Observed::Known(version(NEW));
     }
     bench.goes(Gate::Versions);
     bench.host(2).nodes[0].version = unknown();
     bench.holds(Gate::Versions, Code::VersionNotReached, "ctl2");
-    bench.host(2).nodes[0].version = Probe::Known(version("2.00.8.12_JIT"));
+    bench.host(2).nodes[0].version = Observed::Known(version("2.00.8.12_JIT"));
     bench.holds(Gate::Versions, Code::VersionNotReached, "ctl2");
-    bench.host(2).nodes[0].version = Probe::Known(version(NEW));
-    bench.host(2).nodes[1].ready = Probe::Known(false);
+    bench.host(2).nodes[0].version = Observed::Known(version(NEW));
+    bench.host(2).nodes[1].ready = Observed::Known(false);
     bench.holds(Gate::Versions, Code::VersionNotReached, "agent2");
 }
 
 #[test]
 fn a_node_that_ended_is_named_once_and_with_the_end_of_its_log() {
     let mut bench = Bench::new(3);
-    for answers in [Probe::Known(false), unknown(), Probe::Known(true)] {
+    for answers in [Observed::Known(false), unknown(), Observed::Known(true)] {
         bench.node_down("node3");
-        let Probe::Known(nodes) = &mut bench.cluster().nodes else { panic!("no nodes") };
+        let Observed::Known(nodes) = &mut bench.cluster().nodes else { panic!("no nodes") };
         let known = nodes.iter_mut().find(|node| node.spec.alias.as_str() == "node3");
         known.unwrap().answers = answers;
         let nodes = &mut bench.host(3).nodes;

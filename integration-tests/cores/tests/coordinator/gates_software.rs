@@ -7,7 +7,7 @@ use grayfin_types::{
     host::{LicenceFacts, MemoryObject, Problem, VolumeFacts},
     ids::NodeRole,
     plan::{CanarySpec, RecoveryPolicy},
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::{
@@ -24,14 +24,14 @@ fn memory_loss_is_accepted_by_name_only() {
         name: "ticks".to_owned(),
         provided_for: false,
     };
-    bench.host(2).memory = Probe::Known(vec![table.clone()]);
+    bench.host(2).memory = Observed::Known(vec![table.clone()]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/stream_table/ticks");
     bench.losses = vec!["node2/stream_table/*".to_owned()];
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/stream_table/ticks");
     bench.losses = vec!["node2/stream_table/ticks".to_owned()];
     bench.goes(Gate::MemoryLoss);
     bench.losses.clear();
-    bench.host(2).memory = Probe::Known(vec![MemoryObject { provided_for: true, ..table }]);
+    bench.host(2).memory = Observed::Known(vec![MemoryObject { provided_for: true, ..table }]);
     bench.goes(Gate::MemoryLoss);
     bench.host(2).memory = unknown();
     bench.holds(Gate::MemoryLoss, Code::FactUnknown, "db2");
@@ -45,19 +45,19 @@ fn compat_wants_a_level_a_patch_or_a_reason() {
     {
         for number in 1..=3 {
             for node in &mut bench.host(number).nodes {
-                node.version = Probe::Known(version(from));
+                node.version = Observed::Known(version(from));
             }
         }
         assert_eq!(bench.ask(Gate::Compat).passes(), goes, "{from}");
     }
     for node in &mut bench.host(1).nodes {
-        node.version = Probe::Known(version("2.00.6.4"));
+        node.version = Observed::Known(version("2.00.6.4"));
     }
     bench.stops(Gate::Compat, Code::CompatRisk, "db1");
     bench.accepted = Some("the vendor said yes".to_owned());
     bench.goes(Gate::Compat);
     // Nodes that differ among themselves are no version at all.
-    bench.host(1).nodes[0].version = Probe::Known(version("2.00.8.10"));
+    bench.host(1).nodes[0].version = Observed::Known(version("2.00.8.10"));
     bench.holds(Gate::Compat, Code::FactUnknown, "db1");
 }
 
@@ -79,7 +79,7 @@ fn downgrade_and_variant_have_no_way_around() {
 fn a_server_for_graphics_processors_is_not_replaced_by_an_ordinary_one() {
     let mut bench = Bench::new(3);
     bench.goes(Gate::Variant);
-    let Probe::Known(licence) = &mut bench.host(2).licence else { panic!("it is known") };
+    let Observed::Known(licence) = &mut bench.host(2).licence else { panic!("it is known") };
     licence.product = "SHARK".to_owned();
     bench.stops(Gate::Variant, Code::VariantMismatch, "db2");
 }
@@ -90,7 +90,7 @@ fn a_build_that_has_ended_is_continued_by_another() {
     let mut set = |from: &str, file: &str, target: &str| {
         for number in 1..=3 {
             for node in &mut bench.host(number).nodes {
-                node.version = Probe::Known(version(from));
+                node.version = Observed::Known(version(from));
             }
             let package = &mut bench.host(number).packages[0];
             (package.file, package.version) = (file.to_owned(), version(target));
@@ -110,14 +110,14 @@ fn package_wants_it_there_intact_and_equal() {
     bench.target = "2.00.8.14".to_owned();
     bench.stops(Gate::Package, Code::PackageMissing, "db1");
     let mut bench = Bench::new(3);
-    bench.host(2).packages[0].intact = Probe::Known(false);
+    bench.host(2).packages[0].intact = Observed::Known(false);
     bench.stops(Gate::Package, Code::PackageCorrupt, "db2");
     let subject = bench.host(2).packages[0].file.clone();
     let code = Code::PackageWrongVersion;
     bench.host(2).problems = vec![Problem { code, subject, detail: "another".to_owned() }];
     bench.stops(Gate::Package, Code::PackageWrongVersion, "db2");
     let mut bench = Bench::new(3);
-    bench.host(3).packages[0].sha256 = Probe::Known("cd".repeat(32));
+    bench.host(3).packages[0].sha256 = Observed::Known("cd".repeat(32));
     bench.stops(Gate::Package, Code::PackageDiffers, NEW);
     let mut bench = Bench::new(3);
     bench.host(3).packages[0].intact = unknown();
@@ -139,13 +139,13 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
         let mut bench = Bench::new(3);
         bench.target = target.to_owned();
         let host = bench.host(1);
-        host.nodes.iter_mut().for_each(|node| node.version = Probe::Known(version(from)));
-        host.plugins = Probe::Known(vec![("aws".to_owned(), installed.to_owned())]);
+        host.nodes.iter_mut().for_each(|node| node.version = Observed::Known(version(from)));
+        host.plugins = Observed::Known(vec![("aws".to_owned(), installed.to_owned())]);
         host.packages[0].version = version(target);
         host.packages[0].plugins = vec![("aws".to_owned(), from.to_owned())];
         let (kind, name) = ("plugin".to_owned(), loaded.to_owned());
         let loaded = MemoryObject { node: alias("node1"), kind, name, provided_for: true };
-        host.memory = Probe::Known(vec![loaded]);
+        host.memory = Observed::Known(vec![loaded]);
         bench.ask(Gate::Plugins).passes()
     };
     assert!(passes("3.00.2", "3.00.3", "3.00.2", "zip"), "no node has loaded it");
@@ -160,7 +160,7 @@ fn a_cluster_of_two_kinds_of_processors_is_refused_by_that_name() {
     let mut bench = Bench::new(3);
     let package = &mut bench.host(3).packages[0];
     package.file = package.file.replace("Linux64", "ARM64");
-    package.sha256 = Probe::Known("cd".repeat(32));
+    package.sha256 = Observed::Known("cd".repeat(32));
     bench.stops(Gate::Package, Code::PackageDiffers, NEW);
     let evidence = &bench.ask(Gate::Package).reasons()[0].evidence.clone();
     assert!(evidence.ends_with("have different kinds of processors"), "{evidence}");
@@ -189,7 +189,7 @@ fn room_adds_up_what_goes_onto_one_volume() {
 #[test]
 fn plugins_match_in_the_first_three_numbers() {
     let mut bench = Bench::new(3);
-    let plugin = |v: &str| Probe::Known(vec![("mysql".to_owned(), v.to_owned())]);
+    let plugin = |v: &str| Observed::Known(vec![("mysql".to_owned(), v.to_owned())]);
     bench.host(1).plugins = plugin("2.00.8.1.1");
     bench.goes(Gate::Plugins);
     for wrong in ["2.00.7.4", "2.00", "", "two"] {
@@ -204,7 +204,7 @@ fn plugins_match_in_the_first_three_numbers() {
     bench.host(1).plugins = plugin("");
     bench.goes(Gate::Plugins);
     let place = "mysql in /data/plugins".to_owned();
-    bench.host(1).plugins = Probe::Known(vec![(place, "2.00.7.4".to_owned())]);
+    bench.host(1).plugins = Observed::Known(vec![(place, "2.00.7.4".to_owned())]);
     bench.stops(Gate::Plugins, Code::PluginMismatch, "/data/plugins");
     bench.host(1).plugins = unknown();
     bench.holds(Gate::Plugins, Code::FactUnknown, "db1");
@@ -213,27 +213,27 @@ fn plugins_match_in_the_first_three_numbers() {
 #[test]
 fn licence_wants_days_left_and_a_cap_that_covers() {
     let mut bench = Bench::new(3);
-    let licence = |days: Probe<i64>, cap: Option<&str>| {
-        Probe::Known(LicenceFacts {
-            expires: Probe::Known("2022.01.01".to_owned()),
+    let licence = |days: Observed<i64>, cap: Option<&str>| {
+        Observed::Known(LicenceFacts {
+            expires: Observed::Known("2022.01.01".to_owned()),
             days_left: days,
-            version_cap: Probe::Known(cap.map(str::to_owned)),
+            version_cap: Observed::Known(cap.map(str::to_owned)),
             product: String::new(),
         })
     };
     for days in [0, -5] {
-        bench.host(2).licence = licence(Probe::Known(days), None);
+        bench.host(2).licence = licence(Observed::Known(days), None);
         bench.stops(Gate::Licence, Code::LicenceExpired, "db2");
     }
     for covers in ["2.00.8", "2.00.8.12", "3.00", "2.00.9.1"] {
-        bench.host(2).licence = licence(Probe::Known(30), Some(covers));
+        bench.host(2).licence = licence(Observed::Known(30), Some(covers));
         bench.goes(Gate::Licence);
     }
     for lower in ["2.00.7", "2.00.8.11", "1.30"] {
-        bench.host(2).licence = licence(Probe::Known(30), Some(lower));
+        bench.host(2).licence = licence(Observed::Known(30), Some(lower));
         bench.stops(Gate::Licence, Code::LicenceCap, "db2");
     }
-    bench.host(2).licence = licence(Probe::Known(30), Some("any"));
+    bench.host(2).licence = licence(Observed::Known(30), Some("any"));
     bench.holds(Gate::Licence, Code::FactUnknown, "db2");
     bench.host(2).licence = licence(unknown(), None);
     bench.holds(Gate::Licence, Code::FactUnknown, "db2");
@@ -244,10 +244,10 @@ fn recovery_wait_refuses_what_would_take_longer() {
     let mut bench = Bench::new(3);
     bench.policy.recovery = RecoveryPolicy::Refuse;
     bench.goes(Gate::RecoveryWait);
-    bench.cluster().recovery_wait_ms = Probe::Known(60_000);
+    bench.cluster().recovery_wait_ms = Observed::Known(60_000);
     bench.goes(Gate::RecoveryWait);
     // 10 GB at 100 MB a second are 100 s.
-    bench.host(3).backup[0].bytes = Probe::Known(Some(10_000_000_000));
+    bench.host(3).backup[0].bytes = Observed::Known(Some(10_000_000_000));
     bench.stops(Gate::RecoveryWait, Code::RecoveryWait, "db3");
     // It is suspended for the time (S10).
     bench.policy.recovery = RecoveryPolicy::Suspend;
@@ -260,7 +260,7 @@ fn copies_are_allowed_only_where_the_other_hosts_have_room_for_them() {
     bench.policy.recovery = RecoveryPolicy::Allow;
     bench.policy.free_floor_bytes = 5;
     bench.goes(Gate::RecoveryWait);
-    bench.cluster().recovery_wait_ms = Probe::Known(60_000);
+    bench.cluster().recovery_wait_ms = Observed::Known(60_000);
     bench.holds(Gate::RecoveryWait, Code::FactUnknown, "db1");
     for (number, free_bytes) in [(1, 60), (2, 25), (3, 25)] {
         bench.host(number).volumes.push(VolumeFacts {
@@ -290,7 +290,7 @@ fn a_canary_needs_a_rate() {
 fn a_canary_must_not_make_partitions_that_keep_a_host_from_going_down() {
     let mut bench = Bench::new(3);
     bench.canary = CanarySpec::New { rows_per_second: 50 };
-    bench.cluster().reliability_level = Probe::Known(0);
+    bench.cluster().reliability_level = Observed::Known(0);
     bench.goes(Gate::Canary);
     // Two data nodes on one host, as many as there are replicas.
     let all = std::mem::take(&mut bench.host(2).nodes);
@@ -298,13 +298,13 @@ fn a_canary_must_not_make_partitions_that_keep_a_host_from_going_down() {
     bench.host(2).nodes = others;
     bench.host(1).nodes.extend::<Vec<_>>(data);
     bench.stops(Gate::Canary, Code::ReplicaAtRisk, "canary");
-    bench.cluster().reliability_level = Probe::Known(2);
+    bench.cluster().reliability_level = Observed::Known(2);
     bench.goes(Gate::Canary);
-    bench.cluster().replication_factor = Probe::Known(1);
+    bench.cluster().replication_factor = Observed::Known(1);
     bench.stops(Gate::Canary, Code::ReplicaAtRisk, "canary");
     // With zones, each keeps a replica of its own; only a host with nodes of all zones could take all.
-    bench.cluster().reliability_level = Probe::Known(0);
-    bench.cluster().replication_factor = Probe::Known(2);
+    bench.cluster().reliability_level = Observed::Known(0);
+    bench.cluster().replication_factor = Observed::Known(2);
     let zone = |name: &str, nodes: &[&str]| ZoneFacts {
         name: name.to_owned(),
         replicas: 1,

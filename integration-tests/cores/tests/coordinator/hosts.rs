@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_coordinator_core::state::{Enrolment, Gone, Hosts, OrderBody, OrderKind, SharedMap};
+use grayfin_coordinator_core::state::{
+    DeadHostRecord, Enrolment, Hosts, OrderBody, OrderKind, SharedMap,
+};
 use grayfin_types::{ClusterId, Generation, HostId, LedgerId, RolloutId, Token};
 
 use crate::world::Dice;
@@ -53,7 +55,7 @@ fn change(known: &mut Enrolment, dice: &mut Dice) {
     match dice.roll(5) {
         0 => known.clusters = (0..dice.roll(3)).map(|_| cluster(dice.roll(6))).collect(),
         1 => {
-            let gone = Gone { by: String::new(), reason: String::new(), at_ms: 0 };
+            let gone = DeadHostRecord { by: String::new(), reason: String::new(), at_ms: 0 };
             known.gone = (dice.roll(2) == 0).then_some(gone);
         }
         2 | 3 => {

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_coordinator_core::situation::hosts::explain;
+use grayfin_coordinator_core::status_view::hosts::explain;
 use grayfin_types::{
     Code, HostId, RolloutId,
-    cluster::{ClusterFacts, Compared, FewerReplicas, KeptList, ListWanted},
-    events::Body,
+    cluster::{
+        BaselineComparison, BaselineRef, BaselineRequest, ClusterFacts, UnderReplicatedChunk,
+    },
+    events::EventBody,
     plan::{CanarySpec, Policy},
+    reason::Observed,
     rollout::RolloutState,
-    why::Probe,
 };
 
 use crate::{
@@ -32,9 +34,9 @@ impl Lists {
         &mut self,
         host: &HostId,
         facts: &mut ClusterFacts,
-        wanted: Option<ListWanted>,
+        wanted: Option<BaselineRequest>,
     ) {
-        let Probe::Known(chunks) = &mut facts.chunks else { return };
+        let Observed::Known(chunks) = &mut facts.chunks else { return };
         let Some(wanted) = wanted.filter(|_| !self.older.contains(host)) else { return };
         let factor = *facts.replication_factor.known().unwrap();
         let now = chunks.unsettled.iter().filter(|c| c.replica_count < factor);
@@ -45,12 +47,12 @@ impl Lists {
             kept = self.kept.get(host);
         }
         let said = kept.map_or_else(
-            || Probe::Unknown("this host agent has lost its list of them".to_owned()),
+            || Observed::Unknown("this host agent has lost its list of them".to_owned()),
             |(rollout, list)| {
                 let needed = |id: &String| list.get(id).copied().unwrap_or(factor);
                 let fewer = now.filter(|c| c.replica_count < needed(&c.id));
-                let examples: Vec<FewerReplicas> = fewer
-                    .map(|c| FewerReplicas {
+                let examples: Vec<UnderReplicatedChunk> = fewer
+                    .map(|c| UnderReplicatedChunk {
                         id: c.id.clone(),
                         path: c.path.clone(),
                         replicas: c.replica_count,
@@ -58,9 +60,9 @@ impl Lists {
                     })
                     .collect();
                 let digest = hasher(format!("{host} {rollout} {list:?}").as_bytes());
-                Probe::Known(Compared {
+                Observed::Known(BaselineComparison {
                     rollout: rollout.clone(),
-                    list: KeptList { digest, chunks: list.len() as u64 },
+                    list: BaselineRef { digest, chunks: list.len() as u64 },
                     fewer: examples.len() as u64,
                     examples,
                 })
@@ -93,8 +95,7 @@ fn a_site_that_raised_its_factor_upgrades_and_host_agents_keep_the_list() {
     world.finish(RolloutState::Succeeded);
     let rollout = &world.state.rollouts[&world.id];
     assert_eq!((rollout.baseline.as_deref(), rollout.lists.len()), (Some(&[][..]), 3));
-    let told =
-        |body: &Body| matches!(body, Body::Baseline { chunks, kept: 8 } if chunks.is_empty());
+    let told = |body: &EventBody| matches!(body, EventBody::Baseline { chunks, kept: 8 } if chunks.is_empty());
     assert!(world.events.iter().any(|event| told(&event.body)));
 }
 

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
-    Cmd, Response, Stamped, State, View, apply, decide,
-    gates::{Gate, Input, Moment, ask, passes},
+    Cmd, Response, StampedCmd, State, View, apply, decide,
+    gates::{Gate, GateInput, GatePhase, ask, passes},
     locks,
     state::{
-        Staging,
-        commands::{Action, Control, Enrol, LedgerSaid, PromiseAnswered},
-        rollout::Start,
+        StagingProgress,
+        commands::{Control, ControlAction, Enrol, LedgerClaims, PromiseAnswered},
+        rollout::RolloutStart,
     },
 };
 use grayfin_types::{
     ClusterId, HostId, Incarnation, RolloutId, Token,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
 };
 
 use crate::{
@@ -36,7 +36,7 @@ impl Group {
     }
 
     fn apply(&mut self, cmd: Cmd) -> Response {
-        let applied = apply(&mut self.0, &Stamped::new(1, cmd), &hasher);
+        let applied = apply(&mut self.0, &StampedCmd::new(1, cmd), &hasher);
         assert!(applied.violations.is_empty(), "{:?}", applied.violations);
         applied.response
     }
@@ -59,10 +59,10 @@ impl Group {
     }
 
     fn staged(&mut self, host: &HostId, name: &str) {
-        self.report(host, name, Token(0), Happened::finished(1));
+        self.report(host, name, Token(0), ReportKind::finished(1));
     }
 
-    fn report(&mut self, host: &HostId, name: &str, token: Token, happened: Happened) {
+    fn report(&mut self, host: &HostId, name: &str, token: Token, happened: ReportKind) {
         let report = Report {
             host: host.clone(),
             token,
@@ -91,7 +91,7 @@ impl Group {
                 ..plan.hosts[0].clone()
             })
             .collect();
-        let start = Start {
+        let start = RolloutStart {
             request_id: format!("start-{name}"),
             rollout: id.clone(),
             plan,
@@ -123,7 +123,7 @@ impl Group {
     /// Asks a gate before a host is held.
     fn passes(&self, gate: Gate, rollout: &RolloutId, host: &HostId) -> bool {
         let (view, rollout) = (View::default(), &self.0.rollouts[rollout]);
-        let input = Input::of_rollout(&self.0, &view, rollout, Moment::Grant, Some(host), 1);
+        let input = GateInput::of_rollout(&self.0, &view, rollout, GatePhase::Grant, Some(host), 1);
         ask([gate], &input).iter().all(passes)
     }
 
@@ -144,7 +144,7 @@ impl Group {
         let broken = self.apply(Cmd::Control(Control {
             request_id: format!("break-{token}"),
             rollout: rollout.clone(),
-            action: Action::BreakLock { token },
+            action: ControlAction::BreakLock { token },
             reason: "because".to_owned(),
             by: "ann".to_owned(),
         }));
@@ -240,7 +240,7 @@ fn a_machine_counts_for_the_partners_of_every_cluster_that_it_serves() {
     assert!(group.grant(&copy, &host(3), first));
     assert!(!may(&group, &research, 1), "one of `trade` and one of its partner");
     assert!(may(&group, &research, 2), "this machine serves neither of them");
-    group.report(&host(3), "copy", first, Happened::State { state: SequenceState::Closed });
+    group.report(&host(3), "copy", first, ReportKind::State { state: SequenceState::Closed });
     assert!(may(&group, &research, 1));
 
     // The other way round.
@@ -286,9 +286,12 @@ fn what_is_staged_for_one_cluster_is_not_there_for_another() {
     let (a, b) = (group.start("a"), group.start("b"));
     group.staged(&host(1), "b");
     let staging = |group: &Group, of: &RolloutId| group.0.rollouts[of].hosts[0].staging.clone();
-    assert_eq!((staging(&group, &a), staging(&group, &b)), (Staging::Ordered, Staging::Done));
+    assert_eq!(
+        (staging(&group, &a), staging(&group, &b)),
+        (StagingProgress::Ordered, StagingProgress::Done)
+    );
     group.staged(&host(1), "a");
-    assert_eq!(staging(&group, &a), Staging::Done);
+    assert_eq!(staging(&group, &a), StagingProgress::Done);
 }
 
 #[test]
@@ -304,7 +307,7 @@ fn progress_of_preparing_a_machine_for_one_cluster_is_recorded_once_and_for_that
         cluster: Some(cluster("a")),
         step: Step::Stage,
         undo: false,
-        happened: Happened::Progress { done: 1, total: 2, unit: "bytes".to_owned() },
+        happened: ReportKind::Progress { done: 1, total: 2, unit: "bytes".to_owned() },
         seen: String::new(),
         position: 0,
         chain: String::new(),
@@ -361,8 +364,8 @@ fn a_host_keeps_its_clusters_until_its_lock_is_closed_also_when_it_is_broken() {
     // Coordinators that know nothing of the lock are told by the host agent.
     group.0.broken.clear();
     let open_lock = Some(token);
-    let mut said = LedgerSaid { chain: String::new(), open_lock, ..witness::said(token.0, &[]) };
-    let mut come = |said: &LedgerSaid| {
+    let mut said = LedgerClaims { chain: String::new(), open_lock, ..witness::said(token.0, &[]) };
+    let mut come = |said: &LedgerClaims| {
         let ledger = Some(said.clone());
         group.apply(Cmd::Enrol(Enrol { ledger, ..hello(&host(2), &["a", "b"]) }))
     };

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
-    cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, ShortChunks, UnsettledChunk},
+    cluster::{
+        ChunkFacts, ClusterFacts, ClusterNode, Placement, UnderReplicatedChunks, UnsettledChunk,
+    },
     host::{
-        AgentStanding, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
+        AgentStatus, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
         ProcessIdentity, ProcessState, VolumeFacts,
     },
     ids::NodeRole,
-    proofs::Uses,
+    proofs::FeaturesInUse,
+    reason::Observed,
     vouch::VouchedFact,
-    why::Probe,
 };
 
 /// What hosts run before.
@@ -68,13 +70,13 @@ pub(crate) struct Model {
     pub(crate) recovery_tasks: u64,
     pub(crate) copies_to: Vec<(NodeAlias, u64)>,
     /// The site's own; every controller begins with it.
-    pub(crate) restart_interval_s: Probe<u64>,
+    pub(crate) restart_interval_s: Observed<u64>,
     /// The volumes of data nodes are nearly full.
     pub(crate) crowded: bool,
     pub(crate) settled_at: u64,
     pub(crate) elections: u32,
     /// What it uses of DolphinDB.
-    pub(crate) uses: Probe<Uses>,
+    pub(crate) uses: Observed<FeaturesInUse>,
     /// The boot of all its machines.
     pub(crate) boot: String,
     /// Facts that nodes tell in a form that nobody can read, while they run this version.
@@ -127,11 +129,11 @@ impl Model {
             factor: 2,
             recovery_tasks: 0,
             copies_to: Vec::new(),
-            restart_interval_s: Probe::Known(0),
+            restart_interval_s: Observed::Known(0),
             crowded: false,
             settled_at: 0,
             elections: 0,
-            uses: Probe::Known(Uses::default()),
+            uses: Observed::Known(FeaturesInUse::default()),
             boot: "boot".to_owned(),
             unreadable: Vec::new(),
         }
@@ -235,7 +237,7 @@ impl Model {
         let short = |c: &&UnsettledChunk| c.state != "RECOVERING" && c.replica_count < self.factor;
         let short: Vec<&UnsettledChunk> = unsettled.iter().filter(short).collect();
         let complete = short.iter().filter(|c| c.state == "COMPLETE").count();
-        let short = ShortChunks {
+        let short = UnderReplicatedChunks {
             chunks: short.len() as u64,
             complete: complete as u64,
             example: short.first().map(|c| c.path.clone()).unwrap_or_default(),
@@ -255,8 +257,8 @@ impl Model {
 
     pub(crate) fn cluster_facts(&self, from: &HostId, look: u64, now_ms: u64) -> ClusterFacts {
         let leader = match &self.leader {
-            Some(leader) => Probe::Known(leader.clone()),
-            None => Probe::Unknown("no majority names a leader".to_owned()),
+            Some(leader) => Observed::Known(leader.clone()),
+            None => Observed::Unknown("no majority names a leader".to_owned()),
         };
         let leader_votes = self
             .nodes
@@ -265,15 +267,15 @@ impl Model {
             .filter_map(|n| Some((n.spec.alias.clone(), self.leader.clone()?)))
             .collect();
         let nodes = match self.leader {
-            None => Probe::Unknown("no leader to ask".to_owned()),
-            Some(_) => Probe::Known(
+            None => Observed::Unknown("no leader to ask".to_owned()),
+            Some(_) => Observed::Known(
                 self.nodes
                     .iter()
                     .map(|n| ClusterNode {
                         spec: n.spec.clone(),
                         up: n.up,
-                        answers: Probe::Known(n.answers),
-                        version: Probe::Known(n.version.clone()),
+                        answers: Observed::Known(n.answers),
+                        version: Observed::Known(n.version.clone()),
                     })
                     .collect(),
             ),
@@ -283,13 +285,13 @@ impl Model {
             leader,
             leader_votes,
             nodes,
-            replication_factor: Probe::Known(self.factor),
+            replication_factor: Observed::Known(self.factor),
             restart_interval_s: self.restart_interval_s.clone(),
-            chunks: Probe::Known(self.chunk_facts(now_ms)),
-            recovery_tasks: Probe::Known(self.recovery_tasks),
+            chunks: Observed::Known(self.chunk_facts(now_ms)),
+            recovery_tasks: Observed::Known(self.recovery_tasks),
             copies_to: self.copies_to.clone(),
             uses: self.uses.clone(),
-            ..played::cluster(&cluster(), from)
+            ..fakes::cluster(&cluster(), from)
         }
     }
 
@@ -301,19 +303,14 @@ impl Model {
         {
             let nodes = facts.nodes.iter_mut();
             match fact {
-                VouchedFact::Memory => facts.memory = Probe::Unknown(raw()),
-                VouchedFact::Version => nodes.for_each(|it| it.version = Probe::Unknown(raw())),
-                VouchedFact::Readiness => nodes.for_each(|it| it.ready = Probe::Unknown(raw())),
+                VouchedFact::Memory => facts.memory = Observed::Unknown(raw()),
+                VouchedFact::Version => nodes.for_each(|it| it.version = Observed::Unknown(raw())),
+                VouchedFact::Readiness => nodes.for_each(|it| it.ready = Observed::Unknown(raw())),
             }
         }
     }
 
-    pub(crate) fn host_facts(
-        &self,
-        host: &HostId,
-        standing: AgentStanding,
-        look: u64,
-    ) -> HostFacts {
+    pub(crate) fn host_facts(&self, host: &HostId, standing: AgentStatus, look: u64) -> HostFacts {
         let nodes: Vec<NodeFacts> =
             self.of_host(host).map(|node| node_facts(node, self.leader.as_ref())).collect();
         let on_disk = self.of_host(host).next().map_or_else(|| version(OLD), |n| n.version.clone());
@@ -321,7 +318,7 @@ impl Model {
             boot_id: self.boot.clone(),
             look,
             standing,
-            installed: Probe::Known(on_disk),
+            installed: Observed::Known(on_disk),
             nodes,
             configured: self.nodes.iter().map(|n| n.spec.clone()).collect(),
             volumes: ["backup", "package", "installation", "ledger", VolumeFacts::DATA]
@@ -339,9 +336,9 @@ impl Model {
                 file: format!("DolphinDB_Linux64_V{NEW}.zip"),
                 version: version(NEW),
                 bytes: 1 << 20,
-                sha256: Probe::Known("ab".repeat(32)),
-                intact: Probe::Known(true),
-                unpacked_bytes: Probe::Known(4 << 20),
+                sha256: Observed::Known("ab".repeat(32)),
+                intact: Observed::Known(true),
+                unpacked_bytes: Observed::Known(4 << 20),
                 plugins: Vec::new(),
             }],
             backup: vec![BackupPart {
@@ -349,9 +346,9 @@ impl Model {
                 class: BackupClass::Must,
                 what: "controller Raft log and snapshots".to_owned(),
                 path: "/ddb/raft".to_owned(),
-                bytes: Probe::Known(Some(1 << 20)),
+                bytes: Observed::Known(Some(1 << 20)),
             }],
-            ..played::host(&cluster(), host)
+            ..fakes::host(&cluster(), host)
         }
     }
 }
@@ -373,16 +370,19 @@ fn node_facts(node: &Node, leader: Option<&NodeAlias>) -> NodeFacts {
     NodeFacts {
         process,
         version: if node.up {
-            Probe::Known(node.version.clone())
+            Observed::Known(node.version.clone())
         } else {
-            Probe::Unknown(unknown())
+            Observed::Unknown(unknown())
         },
-        ready: if node.up { Probe::Known(true) } else { Probe::Unknown(unknown()) },
+        ready: if node.up { Observed::Known(true) } else { Observed::Unknown(unknown()) },
         leader: controller.then(|| {
-            leader.map_or_else(|| Probe::Unknown(unknown()), |leader| Probe::Known(leader.clone()))
+            leader.map_or_else(
+                || Observed::Unknown(unknown()),
+                |leader| Observed::Known(leader.clone()),
+            )
         }),
-        start_marker: controller.then_some(Probe::Known(node.up)),
-        ..played::node(node.spec.clone())
+        start_marker: controller.then_some(Observed::Known(node.up)),
+        ..fakes::node(node.spec.clone())
     }
 }
 
@@ -391,8 +391,8 @@ pub(crate) fn standing(
     position: u64,
     floor: Token,
     open: Option<Token>,
-) -> AgentStanding {
-    AgentStanding {
+) -> AgentStatus {
+    AgentStatus {
         version: "0.1.0".to_owned(),
         generation: Generation(1),
         ledger_id: LedgerId::new(ledger).unwrap(),

@@ -2,15 +2,15 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    notices::Waits,
-    state::commands::{Action, NoticeAct},
+    notices::WaitTracker,
+    state::commands::{ControlAction, NoticeAction},
 };
 use grayfin_types::{
     Code,
-    notices::{Notice, Occasion},
+    notices::{Notice, NoticeKind},
     plan::CanarySpec,
+    reason::Reason,
     rollout::RolloutState,
-    why::Reason,
 };
 
 use crate::world::World;
@@ -20,14 +20,14 @@ fn wall_ms(world: &World) -> u64 {
     1_700_000_000_000 + world.now_ms
 }
 
-fn pending(world: &World) -> Vec<(Occasion, Option<RolloutState>)> {
+fn pending(world: &World) -> Vec<(NoticeKind, Option<RolloutState>)> {
     world.state.notices.pending.iter().map(|notice| (notice.event, notice.state)).collect()
 }
 
 fn told(world: &mut World) -> Notice {
     let notice = world.state.notices.pending[0].clone();
     let ids = vec![notice.id.clone()];
-    assert_eq!(world.apply(Cmd::Notice(NoticeAct::Told { ids })), Response::Done);
+    assert_eq!(world.apply(Cmd::Notice(NoticeAction::Told { ids })), Response::Done);
     notice
 }
 
@@ -39,16 +39,16 @@ fn a_halt_and_the_end_are_told_once_and_survive_a_change_of_the_leader() {
     let halt = Cmd::Halt { rollout: world.id.clone(), reason: why };
     world.apply(halt.clone());
     world.apply(halt);
-    assert_eq!(pending(&world), [(Occasion::Halted, Some(RolloutState::Halted))]);
+    assert_eq!(pending(&world), [(NoticeKind::Halted, Some(RolloutState::Halted))]);
     world.restart_coordinator();
     let halted = told(&mut world);
     assert!(halted.text.contains("has halted and needs you: db2: `node2` did not"), "{halted:?}");
     assert_eq!((halted.code, halted.remedy.as_str()), (Some(Code::StartFailed), "mend it"));
     assert_eq!(pending(&world), []);
-    world.control(Action::Retry);
+    world.control(ControlAction::Retry);
     world.finish(RolloutState::Succeeded);
     let ended = told(&mut world);
-    assert_eq!((ended.event, ended.state), (Occasion::Ended, Some(RolloutState::Succeeded)));
+    assert_eq!((ended.event, ended.state), (NoticeKind::Ended, Some(RolloutState::Succeeded)));
     assert_ne!(ended.id, halted.id);
     assert_eq!(pending(&world), []);
 }
@@ -56,12 +56,12 @@ fn a_halt_and_the_end_are_told_once_and_survive_a_change_of_the_leader() {
 #[test]
 fn a_wait_for_a_person_is_told_once_when_it_has_lasted() {
     let mut world = World::started(3, CanarySpec::Off);
-    world.control(Action::Pause);
+    world.control(ControlAction::Pause);
     world
         .until("it says what it waits for", |w| w.state.rollouts[&w.id].waiting_since_ms.is_some());
     let since_ms = world.state.rollouts[&world.id].waiting_since_ms.unwrap();
     let late = |world: &World, after_ms| {
-        Waits::default().overdue(&world.state, since_ms + 900_000, after_ms)
+        WaitTracker::default().overdue(&world.state, since_ms + 900_000, after_ms)
     };
     assert_eq!(late(&world, 900_001), []);
     let [act] = &late(&world, 900_000)[..] else { panic!("one wait") };
@@ -69,11 +69,11 @@ fn a_wait_for_a_person_is_told_once_when_it_has_lasted() {
     assert!(matches!(world.apply(Cmd::Notice(act.clone())), Response::Ignored { .. }));
     assert_eq!(late(&world, 900_000), []);
     let notice = told(&mut world);
-    assert_eq!((notice.event, notice.at_ms), (Occasion::Waiting, wall_ms(&world)));
+    assert_eq!((notice.event, notice.at_ms), (NoticeKind::Waiting, wall_ms(&world)));
     assert!(notice.text.contains("does not go on: "), "{notice:?}");
     // The next wait is another one.
-    world.control(Action::Resume);
-    world.control(Action::Pause);
+    world.control(ControlAction::Resume);
+    world.control(ControlAction::Pause);
     world.until("it waits again", |w| {
         w.state.rollouts[&w.id].waiting_since_ms.is_some_and(|again| again != since_ms)
     });
@@ -89,16 +89,16 @@ fn what_ends_by_itself_needs_nobody() {
     };
     let (recovering, missing) = (wait(Code::ChunksRecovering), wait(Code::AgentMissing));
     world.apply(recovering);
-    assert_eq!(Waits::default().overdue(&world.state, u64::MAX, 1), []);
+    assert_eq!(WaitTracker::default().overdue(&world.state, u64::MAX, 1), []);
     world.apply(missing);
-    assert_eq!(Waits::default().overdue(&world.state, u64::MAX, 1).len(), 1);
+    assert_eq!(WaitTracker::default().overdue(&world.state, u64::MAX, 1).len(), 1);
 }
 
 #[test]
 fn a_host_that_stays_down_is_told_though_other_reasons_come_and_go() {
     const AFTER_MS: u64 = 900_000;
     let mut world = World::started(3, CanarySpec::Off);
-    let mut waits = Waits::default();
+    let mut waits = WaitTracker::default();
     let mut look = |world: &mut World, codes: &[Code], minutes: u64| {
         let reasons = codes.iter().map(|code| Reason::new(*code, "db2", "so it is", "mend it"));
         let wait = Cmd::Waiting { rollout: world.id.clone(), reasons: reasons.collect() };

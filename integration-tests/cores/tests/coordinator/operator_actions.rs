@@ -4,15 +4,15 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     operator_actions::{self, RolloutAction},
-    situation::hosts::explain,
-    state::commands::Action,
+    state::commands::ControlAction,
+    status_view::hosts::explain,
 };
 use grayfin_types::{
     Code,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
     plan::CanarySpec,
+    reason::Observed,
     rollout::{HostPhase, RolloutState},
-    why::Probe,
 };
 
 use crate::{
@@ -90,14 +90,14 @@ fn troubles() -> Vec<Trouble> {
     others.into_iter().chain(undone).chain(failed).collect()
 }
 
-fn action(verb: RolloutAction) -> Action {
+fn action(verb: RolloutAction) -> ControlAction {
     match verb {
-        RolloutAction::Pause => Action::Pause,
-        RolloutAction::Resume => Action::Resume,
-        RolloutAction::Retry => Action::Retry,
-        RolloutAction::Skip => Action::Skip { host: None },
-        RolloutAction::RollbackHost => Action::RollbackHost,
-        RolloutAction::Abort => Action::Abort,
+        RolloutAction::Pause => ControlAction::Pause,
+        RolloutAction::Resume => ControlAction::Resume,
+        RolloutAction::Retry => ControlAction::Retry,
+        RolloutAction::Skip => ControlAction::Skip { host: None },
+        RolloutAction::RollbackHost => ControlAction::RollbackHost,
+        RolloutAction::Abort => ControlAction::Abort,
         RolloutAction::Watch => panic!("it changes nothing"),
     }
 }
@@ -123,7 +123,7 @@ fn in_trouble(trouble: Trouble) -> World {
     let fault = match trouble {
         Trouble::Sequence(fault) => return failing(fault),
         Trouble::NotRecovered => return not_recovered(),
-        Trouble::Unstaged => Happened::Failed {
+        Trouble::Unstaged => ReportKind::Failed {
             code: Code::PackageCorrupt,
             message: "the zip is damaged".to_owned(),
         },
@@ -217,7 +217,7 @@ fn check(trouble: Trouble, verb: RolloutAction, does: Does) {
             assert_eq!(world.rollout_state(), Some(RolloutState::Halted), "{what}");
             assert_eq!(world.held(), Some(host(2)), "{what}");
             assert!(old_version_is_up(&world), "{what}");
-            assert_eq!(world.control(Action::Abort), Response::Done, "{what}");
+            assert_eq!(world.control(ControlAction::Abort), Response::Done, "{what}");
             world.finish(RolloutState::Aborted);
         }
         No(_) => {}
@@ -287,12 +287,16 @@ fn a_lock_can_be_broken_in_every_trouble() {
             continue;
         };
         let token = world.token();
-        assert_eq!(world.control(Action::BreakLock { token }), Response::Done, "{trouble:?}");
+        assert_eq!(
+            world.control(ControlAction::BreakLock { token }),
+            Response::Done,
+            "{trouble:?}"
+        );
         assert_eq!(world.rollout_state(), Some(RolloutState::Failed), "{trouble:?}");
         mended(&mut world);
         let told = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
         if told.commands[0] == "grayfin rollout abort r1" {
-            assert_eq!(world.control(Action::Abort), Response::Done, "{trouble:?}");
+            assert_eq!(world.control(ControlAction::Abort), Response::Done, "{trouble:?}");
         } else {
             assert!(told.commands[0].starts_with("grayfin rollout start "), "{told:#?}");
         }
@@ -328,8 +332,13 @@ fn of_a_host_whose_ledger_is_old_only_verbs_that_are_accepted_are_named() {
 #[test]
 fn while_a_host_is_being_undone_only_an_abort_is_taken() {
     let mut world = failing(Fault::Fail(Step::Backup));
-    assert_eq!(world.control(Action::RollbackHost), Response::Done);
-    for action in [Action::Retry, Action::RollbackHost, Action::Resume, Action::Pause] {
+    assert_eq!(world.control(ControlAction::RollbackHost), Response::Done);
+    for action in [
+        ControlAction::Retry,
+        ControlAction::RollbackHost,
+        ControlAction::Resume,
+        ControlAction::Pause,
+    ] {
         assert_eq!(code(&world.control(action)), Some(Code::WrongState));
     }
     let rollout = &world.state.rollouts[&world.id];
@@ -337,7 +346,7 @@ fn while_a_host_is_being_undone_only_an_abort_is_taken() {
         operator_actions::possible(&world.state, rollout),
         [RolloutAction::Watch, RolloutAction::Abort]
     );
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
     assert!(old_version_is_up(&world));
 }
@@ -372,14 +381,16 @@ fn rows_that_can_never_be_read_back_are_given_up_by_the_abort_that_explain_names
     assert_eq!(world.rollout_state(), Some(RolloutState::Verifying));
     let told = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
     assert_eq!(told.commands, ["grayfin rollout watch r1", "grayfin rollout abort r1"]);
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
 }
 
 #[test]
 fn after_the_first_start_the_refusal_says_what_remains_node_by_node() {
     let mut world = failing(Fault::Fail(Step::Start));
-    let Response::Refused { why, .. } = world.control(Action::RollbackHost) else { panic!() };
+    let Response::Refused { why, .. } = world.control(ControlAction::RollbackHost) else {
+        panic!()
+    };
     for part in ["`ctl2`: ", "rebuilt from the leading DolphinDB controller", "`node2`: ", "retry"]
     {
         assert!(why.contains(part), "{part}: {why}");
@@ -409,7 +420,7 @@ fn explain_answers_what_holds_who_is_next_and_whether_there_is_a_way_back() {
     let (next, why) = explained.next.unwrap();
     assert!(next == host(2) && !why.is_empty());
     assert!(explained.way_back.starts_with("not needed"), "{}", explained.way_back);
-    assert_eq!(world.control(Action::Pause), Response::Done);
+    assert_eq!(world.control(ControlAction::Pause), Response::Done);
     world.step();
     world.until("it stands between hosts", |w| w.state.locks.is_empty());
     let explained = ask(&world);
@@ -417,7 +428,7 @@ fn explain_answers_what_holds_who_is_next_and_whether_there_is_a_way_back() {
     assert_eq!(explained.commands[0], "grayfin rollout resume r1");
     let next = explained.next.unwrap();
     assert_eq!(next.0, host(if world.granted().is_empty() { 2 } else { 3 }));
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.until("db2 is done and db3 in turn", |w| w.held() == Some(host(3)));
     let explained = ask(&world);
     assert!(explained.way_back.contains("db2 runs"), "{}", explained.way_back);
@@ -440,7 +451,7 @@ fn explain_names_what_a_host_agent_at_work_cannot_do_without() {
         world.until("the step began", |w| works_at(w, step));
         let mut view = world.view.clone();
         let facts = view.clusters.get_mut(&cluster()).unwrap().facts.as_mut().unwrap();
-        facts.value.leader = Probe::Unknown("an election is on".to_owned());
+        facts.value.leader = Observed::Unknown("an election is on".to_owned());
         let explained = explain(&world.state, &view, &world.id, world.now_ms).unwrap();
         let unclear = explained.waiting.iter().find(|r| r.code == Code::LeaderUnclear);
         assert_eq!(unclear.is_some(), needs_a_leader, "{step}: {:?}", explained.waiting);
@@ -451,9 +462,9 @@ fn explain_names_what_a_host_agent_at_work_cannot_do_without() {
     // It has joined when its nodes answer; which one does not is named.
     let mut view = world.view.clone();
     let facts = view.clusters.get_mut(&cluster()).unwrap().facts.as_mut().unwrap();
-    let Probe::Known(nodes) = &mut facts.value.nodes else { panic!("the nodes are known") };
+    let Observed::Known(nodes) = &mut facts.value.nodes else { panic!("the nodes are known") };
     let data = nodes.iter_mut().find(|node| node.spec.alias.as_str() == "node2").unwrap();
-    data.answers = Probe::Known(false);
+    data.answers = Observed::Known(false);
     let explained = explain(&world.state, &view, &world.id, world.now_ms).unwrap();
     let down = explained.waiting.iter().any(|r| r.code == Code::NodeDown && r.subject == "node2");
     assert!(down, "{:?}", explained.waiting);
@@ -463,7 +474,7 @@ fn explain_names_what_a_host_agent_at_work_cannot_do_without() {
 #[test]
 fn a_rollout_that_left_a_host_out_says_so_and_can_be_started_again() {
     let mut world = World::started(3, CanarySpec::Off);
-    assert_eq!(world.control(Action::Skip { host: Some(host(3)) }), Response::Done);
+    assert_eq!(world.control(ControlAction::Skip { host: Some(host(3)) }), Response::Done);
     world.finish(RolloutState::Incomplete);
     assert_eq!(world.granted(), [host(2), host(1)]);
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
@@ -485,7 +496,7 @@ fn a_lock_that_is_broken_before_its_host_agent_began_is_closed_by_the_abort_that
     world.agents.get_mut(&host(2)).unwrap().asleep = Some(Vec::new());
     world.until("db2 is held", |w| w.held() == Some(host(2)));
     let token = world.token();
-    assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+    assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     world.agents.get_mut(&host(2)).unwrap().asleep = None;
     world.steps(100);
     assert_eq!(world.agents[&host(2)].runs, 0);
@@ -494,7 +505,7 @@ fn a_lock_that_is_broken_before_its_host_agent_began_is_closed_by_the_abort_that
     assert_eq!(explained.commands, ["grayfin rollout abort r1"]);
     assert!(explained.waiting[0].remedy.contains(&explained.commands[0]), "{explained:#?}");
     // What is refused says whether anything remains.
-    let refused = |world: &mut World| match world.control(Action::Abort) {
+    let refused = |world: &mut World| match world.control(ControlAction::Abort) {
         Response::Refused { why, .. } => why,
         other => panic!("{other:?}"),
     };
@@ -502,7 +513,7 @@ fn a_lock_that_is_broken_before_its_host_agent_began_is_closed_by_the_abort_that
     world.state.broken[0].settled = true;
     assert!(refused(&mut world).ends_with("by itself when the host and its agent are back"));
     world.state = before;
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.until_closed();
     assert!(refused(&mut world).contains("begins another one"));
     assert!(world.agents[&host(2)].floor >= token, "a late order to run is refused");

@@ -4,15 +4,15 @@ use grayfin_coordinator_core::{
     Cmd, Response,
     gates::Gate,
     packages::{lines, offered},
-    situation::waits,
-    state::commands::{Action, PackageAct, PackageWish},
+    state::commands::{ControlAction, PackageAction, PackageRequest},
+    status_view::waits,
 };
 use grayfin_types::{
     Code,
-    packages::{Arrival, PackageArrival},
+    packages::{PackageTransfer, TransferState},
     plan::CanarySpec,
+    reason::{Decision, Observed, Responsible},
     rollout::RolloutState,
-    why::{Decision, Probe, Who},
 };
 
 use crate::{
@@ -24,9 +24,9 @@ use crate::{
 
 const FILE: &str = "DolphinDB_Linux64_V2.00.8.12.zip";
 
-fn wish(id: &str, file: &str, what: PackageAct) -> Cmd {
+fn wish(id: &str, file: &str, what: PackageAction) -> Cmd {
     let (request_id, file) = (id.to_owned(), file.to_owned());
-    Cmd::Package(PackageWish {
+    Cmd::Package(PackageRequest {
         request_id,
         file,
         what,
@@ -37,12 +37,12 @@ fn wish(id: &str, file: &str, what: PackageAct) -> Cmd {
 
 fn add(world: &mut World, file: &str, digest: &str) -> Response {
     let id = format!("{file} {digest} {}", world.now_ms);
-    let what = PackageAct::Add { sha256: digest.repeat(32), bytes: 400 << 20 };
+    let what = PackageAction::Add { sha256: digest.repeat(32), bytes: 400 << 20 };
     world.apply(wish(&id, file, what))
 }
 
-fn says(bench: &mut Bench, number: usize, file: &str, arrival: Arrival) {
-    let one = PackageArrival { cluster: cluster(), file: file.to_owned(), arrival };
+fn says(bench: &mut Bench, number: usize, file: &str, arrival: TransferState) {
+    let one = PackageTransfer { cluster: cluster(), file: file.to_owned(), arrival };
     bench.world.view.packages.said(&host(number), 1, vec![one]);
 }
 
@@ -54,19 +54,19 @@ fn a_host_without_the_package_waits_while_it_travels() {
     assert_eq!(add(&mut bench.world, FILE, "ab"), Response::Done);
     // Its agent is too old to ask.
     bench.holds(Gate::Package, Code::AgentMissing, "db2");
-    says(&mut bench, 2, FILE, Arrival::Coming { bytes: 100 << 20 });
+    says(&mut bench, 2, FILE, TransferState::Coming { bytes: 100 << 20 });
     bench.holds(Gate::Package, Code::PackageTravels, FILE);
     let found = bench.ask(Gate::Package);
     assert!(found.reasons()[0].evidence.contains("100 of 400 MiB"), "{found:?}");
-    assert_eq!(waits(found.reasons())[0].who, Who::Itself, "nobody has to do anything");
-    says(&mut bench, 2, FILE, Arrival::There);
+    assert_eq!(waits(found.reasons())[0].who, Responsible::Itself, "nobody has to do anything");
+    says(&mut bench, 2, FILE, TransferState::There);
     bench.holds(Gate::Package, Code::PackageTravels, "db2");
-    says(&mut bench, 2, FILE, Arrival::Stuck { why: "the disk is full".to_owned() });
+    says(&mut bench, 2, FILE, TransferState::Stuck { why: "the disk is full".to_owned() });
     bench.stops(Gate::Package, Code::PackageMissing, "db2");
-    says(&mut bench, 2, FILE, Arrival::OtherPlatform);
+    says(&mut bench, 2, FILE, TransferState::OtherPlatform);
     bench.stops(Gate::Package, Code::PackageMissing, "db2");
     // Plugins that the package may bring are no reason against it meanwhile.
-    bench.host(2).plugins = Probe::Known(vec![("mysql".to_owned(), "2.00.7.4".to_owned())]);
+    bench.host(2).plugins = Observed::Known(vec![("mysql".to_owned(), "2.00.7.4".to_owned())]);
     bench.goes(Gate::Plugins);
 }
 
@@ -76,7 +76,7 @@ fn a_plan_can_be_seen_before_any_host_has_the_package() {
     assert_eq!(add(&mut bench.world, FILE, "cd"), Response::Done);
     for number in 1..=3 {
         bench.host(number).packages.clear();
-        says(&mut bench, number, FILE, Arrival::Coming { bytes: 0 });
+        says(&mut bench, number, FILE, TransferState::Coming { bytes: 0 });
     }
     let answer = bench.world.plan(&request(CanarySpec::Off));
     assert!(!answer.ready, "no rollout starts before it is there");
@@ -91,7 +91,7 @@ fn another_file_under_the_name_of_the_one_that_was_added_is_refused_by_name() {
     let mut bench = Bench::new(3);
     assert_eq!(add(&mut bench.world, FILE, "ab"), Response::Done);
     bench.goes(Gate::Package);
-    bench.host(3).packages[0].sha256 = Probe::Known("cd".repeat(32));
+    bench.host(3).packages[0].sha256 = Observed::Known("cd".repeat(32));
     bench.stops(Gate::Package, Code::PackageDiffers, &format!("db3: {FILE}"));
 }
 
@@ -105,8 +105,8 @@ fn names_lead_nowhere_and_one_name_is_one_file() {
     assert_eq!(add(&mut world, FILE, "ab"), Response::Done, "the same once more");
     assert_eq!(code(&add(&mut world, FILE, "cd")), Some(Code::PackageDiffers));
     assert_eq!(world.state.packages[FILE].sha256, "ab".repeat(32));
-    assert_eq!(world.apply(wish("r", FILE, PackageAct::Remove)), Response::Done);
-    let again = world.apply(wish("r2", FILE, PackageAct::Remove));
+    assert_eq!(world.apply(wish("r", FILE, PackageAction::Remove)), Response::Done);
+    let again = world.apply(wish("r2", FILE, PackageAction::Remove));
     assert_eq!(code(&again), Some(Code::NoSuchObject));
     assert!(world.state.packages.is_empty());
 }
@@ -115,11 +115,11 @@ fn names_lead_nowhere_and_one_name_is_one_file() {
 fn a_package_stays_as_long_as_a_rollout_needs_it() {
     let mut world = World::started(3, CanarySpec::Off);
     assert_eq!(add(&mut world, FILE, "ab"), Response::Done);
-    let early = world.apply(wish("early", FILE, PackageAct::Remove));
+    let early = world.apply(wish("early", FILE, PackageAction::Remove));
     assert_eq!(code(&early), Some(Code::WrongState));
-    world.control(Action::Abort);
+    world.control(ControlAction::Abort);
     world.until_state(RolloutState::Aborted);
-    assert_eq!(world.apply(wish("late", FILE, PackageAct::Remove)), Response::Done);
+    assert_eq!(world.apply(wish("late", FILE, PackageAction::Remove)), Response::Done);
 }
 
 #[test]
@@ -143,11 +143,11 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
         assert_eq!(needed(&bench, file), expected, "{file}");
     }
     for node in &mut bench.host(1).nodes {
-        node.version = Probe::Known(version(NEW));
+        node.version = Observed::Known(version(NEW));
     }
     assert!(!needed(&bench, FILE), "it runs it already");
     let shown = lines(&bench.world.state, &bench.world.view);
     let line = shown.iter().find(|line| line.file == FILE).unwrap();
-    let arrivals: Vec<&Arrival> = line.hosts.iter().map(|host| &host.arrival).collect();
-    assert_eq!(arrivals, [&Arrival::NotNeeded, &Arrival::Unknown]);
+    let arrivals: Vec<&TransferState> = line.hosts.iter().map(|host| &host.arrival).collect();
+    assert_eq!(arrivals, [&TransferState::NotNeeded, &TransferState::Unknown]);
 }

@@ -8,9 +8,9 @@ use grayfin_types::{
     cluster::{RaftGroup, ZoneFacts},
     host::BackupClass,
     ids::NodeRole,
-    plan::{CanarySpec, PlanAnswer, PlanRequest, RecoveryPolicy, UpgradeMode},
+    plan::{CanarySpec, PlanRequest, PlanResponse, RecoveryPolicy, UpgradeMode},
     proofs::EvidenceKind,
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     world::{World, hasher, request},
 };
 
-fn code_of(answer: &PlanAnswer, gate: &str) -> Option<Code> {
+fn code_of(answer: &PlanResponse, gate: &str) -> Option<Code> {
     let finding = answer.findings.iter().find(|f| f.gate == gate && !f.decision.passes())?;
     finding.decision.reasons().first().map(|r| r.code)
 }
@@ -55,10 +55,10 @@ fn a_plan_says_what_people_notice_while_a_host_is_down() {
 
     let cluster = bench.cluster();
     let (kind, id, members) = ("mvcc".to_owned(), "5".to_owned(), vec![alias("node3")]);
-    cluster.raft_groups = Probe::Known(vec![RaftGroup { kind, id, members }]);
+    cluster.raft_groups = Observed::Known(vec![RaftGroup { kind, id, members }]);
     let data_nodes = vec![alias("node3")];
     cluster.zones = vec![ZoneFacts { name: "east".to_owned(), replicas: 1, data_nodes }];
-    let Probe::Known(nodes) = &mut cluster.nodes else { panic!("known") };
+    let Observed::Known(nodes) = &mut cluster.nodes else { panic!("known") };
     for (name, group) in [("node1", "alone"), ("node2", "both"), ("node3", "both")] {
         let node = nodes.iter_mut().find(|node| node.spec.alias == alias(name)).unwrap();
         node.spec.role = NodeRole::ComputeNode;
@@ -77,7 +77,7 @@ fn a_plans_hash_names_its_decisions_and_not_the_size_of_a_backup() {
     world.look_around(NEW);
     let first = world.plan(&request(CanarySpec::Off)).plan.unwrap();
     let mut grown = first.clone();
-    grown.hosts[0].backup[0].bytes = Probe::Known(Some(5));
+    grown.hosts[0].backup[0].bytes = Observed::Known(Some(5));
     let mut left_out = first.hosts[0].backup[0].clone();
     left_out.class = BackupClass::Optional;
     grown.hosts[0].backup.push(left_out);
@@ -225,7 +225,7 @@ fn recovery_is_suspended_where_dolphindb_has_a_wait_and_nobody_says_otherwise() 
     };
     assert_eq!(planned(&world, None), RecoveryPolicy::Allow, "there is no wait: nothing is copied");
     let seen = world.view.clusters.get_mut(&cluster()).unwrap().facts.as_mut().unwrap();
-    seen.value.recovery_wait_ms = Probe::Known(60_000);
+    seen.value.recovery_wait_ms = Observed::Known(60_000);
     assert_eq!(planned(&world, None), RecoveryPolicy::Suspend);
     for asked in [RecoveryPolicy::Allow, RecoveryPolicy::Refuse] {
         assert_eq!(planned(&world, Some(asked)), asked);

@@ -2,12 +2,12 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    situation::lists,
-    state::commands::{Action, Control, Enrol},
+    state::commands::{Control, ControlAction, Enrol},
+    status_view::lists,
 };
 use grayfin_types::{
     Code, HostId, Token,
-    events::Body,
+    events::EventBody,
     host_sequence::Step,
     plan::{CanarySpec, PauseAfter, PlanRequest},
     rollout::{HostPhase, RolloutState},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 fn attest(world: &mut World, host: &HostId, token: Token) -> Response {
-    world.control(Action::AttestPoweredOff { host: host.clone(), token })
+    world.control(ControlAction::AttestPoweredOff { host: host.clone(), token })
 }
 
 /// The machine loses its power: no agent, no node.
@@ -35,8 +35,8 @@ fn power_off(world: &mut World, number: usize) {
 }
 
 fn told(world: &World, action: &str) -> Vec<String> {
-    let of = |body: &Body| match body {
-        Body::Operator { action: found, reason } if found == action => Some(reason.clone()),
+    let of = |body: &EventBody| match body {
+        EventBody::Operator { action: found, reason } if found == action => Some(reason.clone()),
         _ => None,
     };
     world.bodies().filter_map(of).collect()
@@ -55,7 +55,7 @@ fn an_attestation_needs_a_known_host_that_is_not_held_its_token_and_a_reason() {
     let silent = Cmd::Control(Control {
         request_id: "silent".to_owned(),
         rollout: world.id.clone(),
-        action: Action::AttestPoweredOff { host: host(5), token },
+        action: ControlAction::AttestPoweredOff { host: host(5), token },
         reason: "  ".to_owned(),
         by: "ann".to_owned(),
     });
@@ -80,7 +80,7 @@ fn a_host_that_dies_before_its_turn_blocks_until_it_is_attested_and_left_out() {
     assert_eq!(world.held(), Some(host(2)), "nothing goes on without it");
     let token = world.state.last_token;
     assert_eq!(attest(&mut world, &host(5), token), Response::Done);
-    assert_eq!(world.control(Action::Skip { host: Some(host(5)) }), Response::Done);
+    assert_eq!(world.control(ControlAction::Skip { host: Some(host(5)) }), Response::Done);
     world.until("the others are done", |w| w.granted().len() == 4);
     world.until("it ended", |w| w.state.rollouts[&w.id].state.is_final());
     assert_eq!(world.granted(), [host(2), host(3), host(4), host(1)]);
@@ -106,7 +106,7 @@ fn a_rollout_that_waits_for_a_host_declared_dead_names_the_command_that_leaves_i
     let [why] = waiting.as_slice() else { panic!("{waiting:#?}") };
     assert_eq!((why.code, why.subject.as_str()), (Code::PoweredOff, "db5"));
     assert!(why.remedy.contains("grayfin rollout skip r1 --host db5"), "{why:?}");
-    assert_eq!(world.control(Action::Skip { host: Some(host(5)) }), Response::Done);
+    assert_eq!(world.control(ControlAction::Skip { host: Some(host(5)) }), Response::Done);
     world.until_state(RolloutState::Running);
 }
 
@@ -120,7 +120,7 @@ fn a_rollout_ends_without_a_host_that_was_upgraded_and_declared_dead_since() {
     world.model.chunks.retain(|c| !c.current_on.contains(&alias("node2")));
     let token = world.state.last_token;
     assert_eq!(attest(&mut world, &host(2), token), Response::Done);
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.granted().len(), 5);
 }
@@ -147,12 +147,12 @@ fn a_broken_lock_is_recorded_and_the_next_grant_needs_a_promise_or_the_attestati
     let token = world.token();
     power_off(&mut world, 2);
     world.model.chunks.retain(|c| !c.current_on.contains(&alias("node2")));
-    assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+    assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     assert_eq!(told(&world, "break"), [format!("token {token} of `db2`: because")]);
     let by: Vec<_> = world
         .events
         .iter()
-        .filter(|e| matches!(&e.body, Body::Operator { action, .. } if action == "break"))
+        .filter(|e| matches!(&e.body, EventBody::Operator { action, .. } if action == "break"))
         .map(|e| e.by.as_str())
         .collect();
     assert_eq!(by, ["ann"]);

@@ -3,15 +3,15 @@
 use grayfin_coordinator_core::{
     Cmd, State,
     gates::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
-    state::{Proofs, TrialStage, commands::Action, rollout::Start},
+    state::{Proofs, TrialStage, commands::ControlAction, rollout::RolloutStart},
 };
 use grayfin_types::{
     Code, HostId,
     host_sequence::Step,
     plan::{CanarySpec, HostPlan, PauseAfter, Plan, PlanRequest},
-    proofs::{Compatibility, Evidence, EvidenceKind, Uses},
+    proofs::{Compatibility, Evidence, EvidenceKind, FeaturesInUse},
+    reason::Observed,
     rollout::RolloutState,
-    why::Probe,
 };
 
 use crate::{
@@ -26,14 +26,14 @@ const BEFORE: &str = "2.00.6.4";
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 
-fn uses(engines: &[&str], features: &[&str]) -> Uses {
+fn uses(engines: &[&str], features: &[&str]) -> FeaturesInUse {
     let all = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    Uses { engines: all(engines), features: all(features), stand_in: false }
+    FeaturesInUse { engines: all(engines), features: all(features), stand_in: false }
 }
 
 fn world() -> World {
     let mut world = World::new(3);
-    world.model.uses = Probe::Known(uses(&["OLAP", "TSDB"], &["streams"]));
+    world.model.uses = Observed::Known(uses(&["OLAP", "TSDB"], &["streams"]));
     for node in &mut world.model.nodes {
         node.version = version(BEFORE);
     }
@@ -62,7 +62,7 @@ fn upgraded(world: &mut World, wish: &PlanRequest, side_by_side_ms: u64) {
     assert!(answer.ready, "{:#?}", answer.findings);
     world.until_state(RolloutState::Paused);
     pass(world, side_by_side_ms, MINUTE_MS);
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -126,13 +126,14 @@ fn an_upgrade_that_lacks_anything_is_no_proof() {
         ("not for an hour", SIDE_BY_SIDE_MS - 5 * MINUTE_MS, whole),
         ("read no rows back", LONG_ENOUGH_MS, |_, wish| wish.canary = CanarySpec::Off),
         ("rows of the engine PKEY", LONG_ENOUGH_MS, |world, _| {
-            world.model.uses = Probe::Known(uses(&["OLAP", "PKEY"], &[]));
+            world.model.uses = Observed::Known(uses(&["OLAP", "PKEY"], &[]));
         }),
         ("stand-in", LONG_ENOUGH_MS, |world, _| {
-            world.model.uses = Probe::Known(Uses { stand_in: true, ..Uses::default() });
+            world.model.uses =
+                Observed::Known(FeaturesInUse { stand_in: true, ..FeaturesInUse::default() });
         }),
         ("not known what it uses", LONG_ENOUGH_MS, |world, _| {
-            world.model.uses = Probe::Unknown("nobody could be asked".to_owned());
+            world.model.uses = Observed::Unknown("nobody could be asked".to_owned());
         }),
         ("db3 ran 2.00.8.12 before", LONG_ENOUGH_MS, |world, _| {
             let new = world.model.nodes.iter_mut().filter(|node| node.host == host(3));
@@ -157,11 +158,11 @@ fn a_rollout_that_halts_or_leaves_a_host_out_is_no_proof() {
     pass(&mut world, LONG_ENOUGH_MS, MINUTE_MS);
     let left: HostId = (1..=3).map(host).find(|it| !world.granted().contains(it)).unwrap();
     world.agents.get_mut(&left).unwrap().fault = Some(Fault::Undo(Step::Backup));
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     world.until_state(RolloutState::Halted);
     assert_eq!(void(&world), "its rollout halted");
     world.agents.get_mut(&left).unwrap().fault = None;
-    world.control(Action::Retry);
+    world.control(ControlAction::Retry);
     world.finish(RolloutState::Succeeded);
     a_day(&mut world);
     assert!(!is_proven(&world));
@@ -171,8 +172,8 @@ fn a_rollout_that_halts_or_leaves_a_host_out_is_no_proof() {
     world.until_state(RolloutState::Paused);
     pass(&mut world, LONG_ENOUGH_MS, MINUTE_MS);
     let left = (1..=3).map(host).find(|it| !world.granted().contains(it));
-    world.control(Action::Skip { host: left });
-    world.control(Action::Resume);
+    world.control(ControlAction::Skip { host: left });
+    world.control(ControlAction::Resume);
     world.finish(RolloutState::Incomplete);
     assert_eq!(void(&world), "its rollout did not upgrade every host");
 }
@@ -205,7 +206,7 @@ fn next_upgrade(world: &World, evidence: Option<EvidenceKind>) -> Cmd {
     let evidence = evidence.map(|kind| Evidence { kind, source, first: false });
     let bare = Plan::bare(cluster(), version("2.00.8.13"), hosts.collect());
     let compatibility = Compatibility { evidence, ..bare.compatibility.clone() };
-    Cmd::Start(Box::new(Start {
+    Cmd::Start(Box::new(RolloutStart {
         request_id: format!("next-{}", world.now_ms),
         rollout: "next".parse().unwrap(),
         plan: Plan { compatibility, ..bare },
@@ -230,18 +231,18 @@ fn the_next_upgrade_within_the_day_ends_the_proof_and_what_was_proven_stays() {
 /// A plan for a cluster like that of the proof.
 fn planned(
     proofs: &Proofs,
-    uses: Uses,
+    uses: FeaturesInUse,
     wish: &PlanRequest,
-) -> (World, grayfin_types::plan::PlanAnswer) {
+) -> (World, grayfin_types::plan::PlanResponse) {
     let mut world = world();
-    world.model.uses = Probe::Known(uses);
+    world.model.uses = Observed::Known(uses);
     world.state.proofs = proofs.clone();
     world.look_around(NEW);
     let answer = world.plan(wish);
     (world, answer)
 }
 
-fn against(answer: &grayfin_types::plan::PlanAnswer) -> (Option<Code>, String) {
+fn against(answer: &grayfin_types::plan::PlanResponse) -> (Option<Code>, String) {
     let found = answer.findings.iter().find(|finding| finding.gate == "compat").unwrap();
     let reason = found.decision.reasons().first();
     (reason.map(|it| it.code), reason.map(|it| it.evidence.clone()).unwrap_or_default())
@@ -282,17 +283,17 @@ fn a_proof_counts_for_clusters_that_use_nothing_else_and_for_others_alone() {
         assert_eq!(code, Some(Code::CompatRisk), "a proof for less counts: {why}");
         assert!(evidence.contains(&format!("test: it works there, but trade {why}")), "{evidence}");
     }
-    let (mut world, _) = planned(&proofs, Uses::default(), &wish);
-    world.model.uses = Probe::Unknown("nobody could be asked".to_owned());
+    let (mut world, _) = planned(&proofs, FeaturesInUse::default(), &wish);
+    world.model.uses = Observed::Unknown("nobody could be asked".to_owned());
     world.look_around(NEW);
     assert_eq!(against(&world.plan(&wish)).0, Some(Code::CompatRisk), "unknown is never fine");
     let mut own = proofs.clone();
     own.proven[0].cluster = cluster();
-    let (_, answer) = planned(&own, Uses::default(), &wish);
+    let (_, answer) = planned(&own, FeaturesInUse::default(), &wish);
     assert_eq!(against(&answer).0, Some(Code::CompatRisk), "its own proof");
     let mut other = proofs;
     other.proven[0].pair.to = version("2.00.8.11");
-    let (_, answer) = planned(&other, Uses::default(), &wish);
+    let (_, answer) = planned(&other, FeaturesInUse::default(), &wish);
     assert_eq!(against(&answer).0, Some(Code::CompatRisk), "another pair");
 }
 
@@ -306,7 +307,7 @@ fn what_is_on_its_way_is_told() {
     proofs.trials.remove(&cluster());
     proofs.trials.insert("test".parse().unwrap(), trial);
     let wish = request(CanarySpec::Off);
-    let (mut world, _) = planned(&Proofs::default(), Uses::default(), &wish);
+    let (mut world, _) = planned(&Proofs::default(), FeaturesInUse::default(), &wish);
     world.state.proofs = proofs;
     let answer = world.plan(&wish);
     let (_, evidence) = against(&answer);

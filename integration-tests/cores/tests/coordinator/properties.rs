@@ -1,7 +1,9 @@
 //! Rollouts under random trouble and random operators: the rules hold at every step (the world
 //! checks them), and when the trouble ends the remedies that Grayfin names lead to an end.
 
-use grayfin_coordinator_core::{Response, situation::hosts::explain, state::commands::Action};
+use grayfin_coordinator_core::{
+    Response, state::commands::ControlAction, status_view::hosts::explain,
+};
 use grayfin_types::{
     Code,
     host_sequence::Step,
@@ -73,18 +75,19 @@ fn trouble(world: &mut World, dice: &mut Dice, seen: &mut Sometimes) {
             let pick = usize::try_from(dice.roll(3)).unwrap();
             world.model.leader = up.get(pick).or_else(|| up.first()).cloned();
         }
-        10 => drop(world.control(Action::Pause)),
-        11 => drop(world.control(Action::Resume)),
-        12 => drop(world.control(Action::Retry)),
+        10 => drop(world.control(ControlAction::Pause)),
+        11 => drop(world.control(ControlAction::Resume)),
+        12 => drop(world.control(ControlAction::Retry)),
         _ => match dice.roll(8) {
-            0 => drop(world.control(Action::Abort)),
-            1 | 2 => drop(world.control(Action::Skip { host: None })),
-            3 => drop(world.control(Action::Skip { host: Some(somebody) })),
-            4 => drop(world.control(Action::RollbackHost)),
+            0 => drop(world.control(ControlAction::Abort)),
+            1 | 2 => drop(world.control(ControlAction::Skip { host: None })),
+            3 => drop(world.control(ControlAction::Skip { host: Some(somebody) })),
+            4 => drop(world.control(ControlAction::RollbackHost)),
             5 => {
                 if let Some(lock) = world.state.locks.get(&cluster()) {
                     let token = lock.token;
-                    seen.broken |= world.control(Action::BreakLock { token }) == Response::Done;
+                    seen.broken |=
+                        world.control(ControlAction::BreakLock { token }) == Response::Done;
                 }
             }
             _ => {}
@@ -114,8 +117,8 @@ pub(crate) fn remedy(world: &mut World) {
         }
         let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
         let action = match explained.commands.iter().find_map(|c| c.split(' ').nth(2)) {
-            Some("retry") => Action::Retry,
-            Some("resume") => Action::Resume,
+            Some("retry") => ControlAction::Retry,
+            Some("resume") => ControlAction::Resume,
             Some("watch") => continue,
             other => panic!("no way on: {other:?} {explained:#?}"),
         };
@@ -134,7 +137,7 @@ fn close_broken(world: &mut World) {
             }
             world.step();
         }
-        drop(world.control(Action::Abort));
+        drop(world.control(ControlAction::Abort));
     }
     panic!("a broken lock stays: {:?}", world.state.broken);
 }

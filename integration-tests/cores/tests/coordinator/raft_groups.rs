@@ -3,8 +3,8 @@
 use grayfin_coordinator_core::gates::Gate;
 use grayfin_types::{
     Code,
-    cluster::{Behind, GroupProgress, RaftGroup},
-    why::{Decision, Probe},
+    cluster::{GroupProgress, LaggingMember, RaftGroup},
+    reason::{Decision, Observed},
 };
 
 use crate::{
@@ -20,12 +20,12 @@ fn raft_groups_keep_a_majority_of_their_configured_members() {
         id: "2".to_owned(),
         members: members.iter().map(|m| alias(m)).collect(),
     };
-    bench.cluster().raft_groups = Probe::Known(vec![group(&["node1", "node2", "node3"])]);
+    bench.cluster().raft_groups = Observed::Known(vec![group(&["node1", "node2", "node3"])]);
     bench.goes(Gate::RaftGroups);
     bench.node_down("node3");
     bench.stops(Gate::RaftGroups, Code::GroupAtRisk, "streaming group 2");
     let mut bench = Bench::new(3);
-    bench.cluster().raft_groups = Probe::Known(vec![group(&["node1", "node2"])]);
+    bench.cluster().raft_groups = Observed::Known(vec![group(&["node1", "node2"])]);
     bench.stops(Gate::RaftGroups, Code::GroupAtRisk, "streaming group 2");
     bench.hosts = vec![host(3)];
     bench.goes(Gate::RaftGroups);
@@ -41,29 +41,29 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
     let progress = GroupProgress {
         kind: kind.clone(),
         id: id.clone(),
-        leader: Probe::Known(Some(alias("node1"))),
+        leader: Observed::Known(Some(alias("node1"))),
         apart: Vec::new(),
-        behind: Probe::Known(Vec::new()),
+        behind: Observed::Known(Vec::new()),
     };
     let mut see = |change: &dyn Fn(&mut GroupProgress)| {
         let mut seen = progress.clone();
         change(&mut seen);
         let groups =
             vec![RaftGroup { kind: kind.clone(), id: id.clone(), members: members.clone() }];
-        bench.cluster().raft_groups = Probe::Known(groups);
+        bench.cluster().raft_groups = Observed::Known(groups);
         bench.cluster().group_progress = Some(vec![seen]);
         bench.ask(Gate::GroupsCaughtUp)
     };
     assert_eq!(see(&|_| {}), Decision::Pass);
     let (node, table) = (alias("node3"), "orders".to_owned());
-    let behind = Behind { node, table, has: Some(7), needs: 10 };
+    let behind = LaggingMember { node, table, has: Some(7), needs: 10 };
     let waits = [
         (
-            see(&|it| it.behind = Probe::Known(vec![behind.clone()])),
+            see(&|it| it.behind = Observed::Known(vec![behind.clone()])),
             "`node3` has the group's log up to 7",
         ),
         (see(&|it| it.apart = vec![alias("node2")]), "`node2` runs"),
-        (see(&|it| it.leader = Probe::Known(None)), "no leader"),
+        (see(&|it| it.leader = Observed::Known(None)), "no leader"),
     ];
     for (found, words) in waits {
         let [reason] = found.reasons() else { panic!("{found:?}") };
@@ -74,9 +74,9 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
     assert_eq!(see(&|it| it.behind = unknown()), Decision::Pass);
     // A group that has lost its majority has no leader: that is another check's matter.
     let mut bench = Bench::new(3);
-    bench.cluster().raft_groups = Probe::Known(vec![RaftGroup { kind, id, members }]);
+    bench.cluster().raft_groups = Observed::Known(vec![RaftGroup { kind, id, members }]);
     bench.cluster().group_progress =
-        Some(vec![GroupProgress { leader: Probe::Known(None), ..progress }]);
+        Some(vec![GroupProgress { leader: Observed::Known(None), ..progress }]);
     bench.node_down("node2");
     bench.node_down("node3");
     bench.goes(Gate::GroupsCaughtUp);

@@ -2,12 +2,12 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response, lost_state,
-    situation::hosts::explain,
-    state::commands::{Action, Enrol, LedgerSaid},
+    state::commands::{ControlAction, Enrol, LedgerClaims},
+    status_view::hosts::explain,
 };
 use grayfin_types::{
     Code, Generation, LedgerId, OrderNumber, Token,
-    events::Body,
+    events::EventBody,
     host_sequence::Step,
     lost_state::{LedgerMark, Readmit},
     plan::CanarySpec,
@@ -21,18 +21,18 @@ use crate::{
     world::{World, enrol},
 };
 
-fn prove(world: &World, number: usize) -> Result<Action, Vec<Code>> {
+fn prove(world: &World, number: usize) -> Result<ControlAction, Vec<Code>> {
     let of = (&world.state, &world.view);
     lost_state::prove(of.0, of.1, &cluster(), &host(number), world.now_ms)
         .map_err(|against| against.iter().map(|why| why.code).collect())
 }
 
-fn hello(ledger: &str, position: u64, said: Option<LedgerSaid>) -> Enrol {
+fn hello(ledger: &str, position: u64, said: Option<LedgerClaims>) -> Enrol {
     Enrol { ledger_position: position, ledger: said, ..enrol(&host(2), 1, ledger) }
 }
 
-fn said(chain: &str, proof: Option<(u64, &str)>) -> LedgerSaid {
-    LedgerSaid {
+fn said(chain: &str, proof: Option<(u64, &str)>) -> LedgerClaims {
+    LedgerClaims {
         chain: chain.to_owned(),
         proof: proof.map(|(position, chain)| LedgerMark { position, chain: chain.to_owned() }),
         ..witness::said(0, &[])
@@ -107,14 +107,14 @@ fn a_host_is_readmitted_only_when_its_state_is_proven() {
 fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
     let mut world = stale_ledger();
     // One whose ledger is the newest is left alone, and so is a held one.
-    let healthy = Action::Readmit {
+    let healthy = ControlAction::Readmit {
         host: host(1),
         ledger: LedgerId::new("ledger-db1").unwrap(),
         floor: Token(1),
         closes: None,
     };
     assert!(matches!(world.control(healthy), Response::Refused { code: Code::WrongState, .. }));
-    let held = Action::Readmit {
+    let held = ControlAction::Readmit {
         host: host(3),
         ledger: LedgerId::new("ledger-db3").unwrap(),
         floor: Token(1),
@@ -123,11 +123,11 @@ fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
     assert!(matches!(world.control(held), Response::Refused { code: Code::LockOpen, .. }));
     world.steps(100);
     let Ok(action) = prove(&world, 2) else { panic!("it is up") };
-    let Action::Readmit { floor, closes, .. } = &action else { panic!("{action:?}") };
+    let ControlAction::Readmit { floor, closes, .. } = &action else { panic!("{action:?}") };
     assert_eq!((*floor, *closes), (world.state.last_token, None));
     assert_eq!(world.control(action), Response::Done);
     let told = world.bodies().any(|body| {
-        matches!(body, Body::Operator { action, reason } if action == "readmit" && reason.contains("db2"))
+        matches!(body, EventBody::Operator { action, reason } if action == "readmit" && reason.contains("db2"))
     });
     assert!(told);
     assert!(world.state.hosts[&host(2)].stale_ledger.is_some(), "not before its agent took it in");
@@ -137,7 +137,7 @@ fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
     let readmit = readmit.unwrap();
     assert!(still.is_some() && readmit.floor == world.state.last_token && readmit.forget);
     let taken =
-        LedgerSaid { floor: readmit.floor, readmitted: Some(readmit.act), ..said("five", None) };
+        LedgerClaims { floor: readmit.floor, readmitted: Some(readmit.act), ..said("five", None) };
     let last = world.apply(Cmd::Enrol(hello("another", 5, Some(taken))));
     assert_eq!(enrolled(last), (None, None));
     assert_eq!(world.state.hosts[&host(2)].ledger_position, 5);
@@ -148,7 +148,7 @@ fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
     world.connect(&host(2));
     assert!(world.state.hosts[&host(2)].stale_ledger.is_none());
     // `db3` was given no permit meanwhile: `db2` had promised that it may be held, and that was lost.
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -162,7 +162,7 @@ fn a_host_that_is_enrolled_anew_takes_the_floor_before_it_works() {
     assert!(stale_ledger.is_some());
     assert_eq!((readmit.floor, readmit.closes), (world.state.last_token, None));
     let taken =
-        LedgerSaid { floor: readmit.floor, readmitted: Some(readmit.act), ..said("two", None) };
+        LedgerClaims { floor: readmit.floor, readmitted: Some(readmit.act), ..said("two", None) };
     let whole = Enrol { ledger_position: 2, ..anew(taken) };
     assert_eq!(enrolled(world.apply(Cmd::Enrol(whole))), (None, None));
 }
@@ -191,7 +191,7 @@ fn of_a_held_host_that_is_enrolled_anew_the_break_is_named_and_leads_on() {
             world.agents.insert(host(2), anew);
             world.connect(&host(2));
             if aborted {
-                assert_eq!(world.control(Action::Abort), Response::Done);
+                assert_eq!(world.control(ControlAction::Abort), Response::Done);
             }
             world.steps(100);
             let told = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
@@ -203,10 +203,10 @@ fn of_a_held_host_that_is_enrolled_anew_the_break_is_named_and_leads_on() {
             let nodes: Vec<_> =
                 world.model.of_host(&host(2)).map(|n| n.spec.alias.clone()).collect();
             nodes.iter().for_each(|node| world.model.set_up(node, true, world.now_ms));
-            assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+            assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
             let told = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
             if told.commands[0] == "grayfin rollout abort r1" {
-                assert_eq!(world.control(Action::Abort), Response::Done);
+                assert_eq!(world.control(ControlAction::Abort), Response::Done);
             }
             world.until_closed();
             world.start_another();
@@ -225,7 +225,7 @@ fn orders_of_before_count_no_more_after_an_enrolment_with_an_old_copy() {
     let floor = world.state.last_token;
     let copy = Enrol {
         generation: Generation(2),
-        ..hello("ledger-db2", 1, Some(LedgerSaid { floor, ..said("one", None) }))
+        ..hello("ledger-db2", 1, Some(LedgerClaims { floor, ..said("one", None) }))
     };
     let (stale_ledger, readmit) = enrolled(world.apply(Cmd::Enrol(copy)));
     assert!(stale_ledger.is_some());
@@ -237,9 +237,9 @@ fn a_host_at_work_under_a_lock_that_nobody_knows_is_brought_to_its_end_first() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db3 is held", |w| w.held() == Some(host(3)));
     let unknown = Token(77);
-    let at_work = LedgerSaid { open_lock: Some(unknown), own: unknown, ..said("ten", None) };
+    let at_work = LedgerClaims { open_lock: Some(unknown), own: unknown, ..said("ten", None) };
     assert_eq!(witness::hello(&mut world, 2, at_work.clone()), (None, None));
-    let action = Action::Readmit {
+    let action = ControlAction::Readmit {
         host: host(2),
         ledger: LedgerId::new("ledger-db2").unwrap(),
         floor: unknown,

@@ -2,8 +2,8 @@
 
 use grayfin_coordinator_core::Cmd;
 use grayfin_types::{
-    events::Body,
-    host_sequence::{Happened, Report, Step},
+    events::EventBody,
+    host_sequence::{Report, ReportKind, Step},
     plan::CanarySpec,
     rollout::RolloutState,
 };
@@ -14,7 +14,7 @@ use crate::{model::host, world::World};
 const KEPT_MAX: u64 = 16 << 20;
 
 fn kept(world: &World) -> usize {
-    world.bodies().filter(|body| matches!(body, Body::Reported { .. })).count()
+    world.bodies().filter(|body| matches!(body, EventBody::Reported { .. })).count()
 }
 
 /// Whoever has stolen a host agent's key can say as much as it likes while its host has the turn.
@@ -28,7 +28,7 @@ fn reports_without_end_fill_no_event_log_and_count_all_the_same() {
         cluster: None,
         step: Step::Backup,
         undo: false,
-        happened: Happened::Progress { done: 1, total: 2, unit: "bytes".to_owned() },
+        happened: ReportKind::Progress { done: 1, total: 2, unit: "bytes".to_owned() },
         seen: "x".repeat(4_096),
         position: 0,
         chain: String::new(),

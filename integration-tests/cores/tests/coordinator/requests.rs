@@ -1,8 +1,8 @@
 //! A request ID stands for one request.
 
 use grayfin_coordinator_core::{
-    Cmd, Response, Stamped, apply, requests,
-    state::commands::{Action, Control},
+    Cmd, Response, StampedCmd, apply, requests,
+    state::commands::{Control, ControlAction},
 };
 use grayfin_types::{
     Code,
@@ -12,7 +12,7 @@ use grayfin_types::{
 
 use crate::world::{World, hasher, request};
 
-fn ticket(world: &World, action: Action) -> Cmd {
+fn ticket(world: &World, action: ControlAction) -> Cmd {
     let (request_id, by) = ("CHG-7".to_owned(), "ann".to_owned());
     Cmd::Control(Control {
         request_id,
@@ -26,26 +26,26 @@ fn ticket(world: &World, action: Action) -> Cmd {
 #[test]
 fn an_id_that_paused_does_not_pretend_to_abort() {
     let mut world = World::started(3, CanarySpec::Off);
-    assert_eq!(world.apply(ticket(&world, Action::Pause)), Response::Done);
-    let abort = world.apply(ticket(&world, Action::Abort));
+    assert_eq!(world.apply(ticket(&world, ControlAction::Pause)), Response::Done);
+    let abort = world.apply(ticket(&world, ControlAction::Abort));
     let refused = matches!(abort, Response::Refused { code: Code::BadRequest, .. });
     assert!(refused, "another request was answered {abort:?}");
     assert_eq!(world.rollout_state(), Some(RolloutState::Paused));
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     let events = world.events.len();
-    assert_eq!(world.apply(ticket(&world, Action::Pause)), Response::Done, "a true repeat");
+    assert_eq!(world.apply(ticket(&world, ControlAction::Pause)), Response::Done, "a true repeat");
     assert_eq!(world.events.len(), events);
 }
 
 #[test]
 fn an_id_of_an_earlier_release_hides_no_request_and_its_log_means_what_it_did() {
     let mut world = World::started(3, CanarySpec::Off);
-    for action in [Action::Pause, Action::Abort] {
-        let logged = Stamped::new(0, ticket(&world, action));
+    for action in [ControlAction::Pause, ControlAction::Abort] {
+        let logged = StampedCmd::new(0, ticket(&world, action));
         assert_eq!(apply(&mut world.state, &logged, &hasher).response, Response::Done);
     }
     assert_eq!(world.rollout_state(), Some(RolloutState::Paused));
-    assert_eq!(world.apply(ticket(&world, Action::Abort)), Response::Done);
+    assert_eq!(world.apply(ticket(&world, ControlAction::Abort)), Response::Done);
     assert_eq!(world.rollout_state(), Some(RolloutState::Aborting));
     assert_eq!(world.state.request_order.len(), world.state.requests.len());
 }

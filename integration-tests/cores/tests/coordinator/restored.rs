@@ -2,10 +2,10 @@
 //! nothing down any more (S2, S3).
 
 use grayfin_coordinator_core::{
-    Cmd, Response, Stamped, State, apply, restore as apply_restore,
+    Cmd, Response, StampedCmd, State, apply, restore as apply_restore,
     state::{
         LockStage, OrderBody, OrderEntry, OrderKind,
-        commands::{Action, OrderAnswered},
+        commands::{ControlAction, OrderAnswered},
     },
 };
 use grayfin_types::{
@@ -79,10 +79,10 @@ fn what_could_not_be_undone_is_undone_by_a_retry_and_the_rollout_ends_all_the_sa
     restore(&mut world);
     mend(&mut world);
     if world.rollout_state() == Some(RolloutState::Halted) {
-        assert_eq!(world.control(Action::Retry), Response::Done);
+        assert_eq!(world.control(ControlAction::Retry), Response::Done);
     }
     world.until_state(RolloutState::Aborted);
-    match world.control(Action::Resume) {
+    match world.control(ControlAction::Resume) {
         Response::Refused { code: Code::WrongState, why } => {
             assert!(why.contains("grayfin rollout start trade --to "), "{why}");
         }
@@ -119,7 +119,7 @@ fn a_host_that_cannot_go_back_is_finished_by_a_retry() {
     };
     assert_eq!(world.apply(Cmd::OrderAnswered(answer)), Response::Done);
     world.agents.get_mut(&host(2)).unwrap().asleep = None;
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.until_state(RolloutState::Aborted);
     assert!(world.model.of_host(&host(2)).all(|n| n.up && n.version == version(NEW)));
 }
@@ -168,7 +168,7 @@ fn a_later_token_that_others_promised_away_ends_a_lock_that_a_copy_believes_in()
 #[test]
 fn no_group_is_founded_on_a_log_that_began_with_a_restore() {
     let mut state = State::default();
-    let mut take = |cmd| apply(&mut state, &Stamped::new(1, cmd), &hasher).response;
+    let mut take = |cmd| apply(&mut state, &StampedCmd::new(1, cmd), &hasher).response;
     // A restored leader has its group, and only takes the lease.
     assert_eq!(take(Cmd::Lease { coordinator: 1, term: Term(1) }), Response::Done);
     let found = take(Cmd::Found { group: "another".to_owned(), incarnation: Incarnation(1) });

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     Cmd,
-    situation::lists,
-    state::{CanaryRun, Check, WriterStatus, commands::CanaryReported},
+    state::{CanaryRun, ReadBackRound, WriterStatus, commands::CanaryReported},
+    status_view::lists,
 };
 use grayfin_types::{
     Code, OrderNumber,
-    events::Body,
+    events::EventBody,
     plan::CanarySpec,
+    reason::Reason,
     rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
-    why::Reason,
 };
 
 use crate::{
@@ -41,27 +41,28 @@ fn three_hosts_are_upgraded_one_by_one_with_the_leaders_host_last() {
 fn the_log_tells_everything_in_order() {
     let mut world = World::started(3, CANARY);
     world.finish(RolloutState::Succeeded);
-    let position = |what: &dyn Fn(&Body) -> bool| world.bodies().position(what).unwrap();
+    let position = |what: &dyn Fn(&EventBody) -> bool| world.bodies().position(what).unwrap();
     let db2 = host(2);
-    let allotted = position(&|b| matches!(b, Body::TokenAllotted { host, .. } if *host == db2));
-    let granted = position(&|b| matches!(b, Body::Granted { host, .. } if *host == db2));
-    let go = position(&|b| matches!(b, Body::Go { host, allowed: true, .. } if *host == db2));
-    let verified = position(&|b| matches!(b, Body::HostVerified { host, .. } if *host == db2));
-    let released = position(&|b| matches!(b, Body::Released { host, .. } if *host == db2));
+    let allotted =
+        position(&|b| matches!(b, EventBody::TokenAllotted { host, .. } if *host == db2));
+    let granted = position(&|b| matches!(b, EventBody::Granted { host, .. } if *host == db2));
+    let go = position(&|b| matches!(b, EventBody::Go { host, allowed: true, .. } if *host == db2));
+    let verified = position(&|b| matches!(b, EventBody::HostVerified { host, .. } if *host == db2));
+    let released = position(&|b| matches!(b, EventBody::Released { host, .. } if *host == db2));
     assert!(allotted < granted && granted < go && go < verified && verified < released);
     // Both other host agents promised before the grant.
     let promises =
-        world.bodies().take(granted).filter(|b| matches!(b, Body::Promised { .. })).count();
+        world.bodies().take(granted).filter(|b| matches!(b, EventBody::Promised { .. })).count();
     assert_eq!(promises, 2);
     let soaked = world.bodies().filter_map(|b| match b {
-        Body::HostVerified { soaked_ms, .. } => Some(*soaked_ms),
+        EventBody::HostVerified { soaked_ms, .. } => Some(*soaked_ms),
         _ => None,
     });
     assert!(soaked.into_iter().all(|ms| ms >= 2_000));
-    let last: Vec<&Body> = world.bodies().collect();
-    assert!(matches!(last.last(), Some(Body::State { state: RolloutState::Succeeded })));
+    let last: Vec<&EventBody> = world.bodies().collect();
+    assert!(matches!(last.last(), Some(EventBody::State { state: RolloutState::Succeeded })));
     let proof = world.bodies().find_map(|b| match b {
-        Body::FinalVerification { versions, ok } => Some((versions.clone(), *ok)),
+        EventBody::FinalVerification { versions, ok } => Some((versions.clone(), *ok)),
         _ => None,
     });
     let (versions, ok) = proof.unwrap();
@@ -87,7 +88,7 @@ fn a_host_that_joins_meanwhile_with_the_old_version_is_named_at_the_end() {
     });
     world.finish(RolloutState::Failed);
     let proof = world.bodies().find_map(|body| match body {
-        Body::FinalVerification { versions, ok: false } => Some(versions.clone()),
+        EventBody::FinalVerification { versions, ok: false } => Some(versions.clone()),
         _ => None,
     });
     let old = proof.unwrap().into_iter().filter(|(_, _, runs)| runs == OLD);
@@ -127,8 +128,8 @@ fn a_status_says_how_far_the_soak_is() {
         let old = lists::rollout(&world.state, rollout, None);
         assert!(old.stale);
         assert_eq!(old.waiting, std::slice::from_ref(recorded));
-        let soaks = |body: &&Body| {
-            matches!(body, Body::Waiting { reasons }
+        let soaks = |body: &&EventBody| {
+            matches!(body, EventBody::Waiting { reasons }
                 if reasons.iter().any(|why| why.code == Code::Soaking))
         };
         events = world.bodies().filter(soaks).count();
@@ -192,7 +193,7 @@ fn short_waits_are_not_told_and_long_ones_are() {
         world.damped = damped;
         world.finish(RolloutState::Succeeded);
         let waits = world.bodies().filter_map(|b| match b {
-            Body::Waiting { reasons } => reasons.first().map(|r| r.code),
+            EventBody::Waiting { reasons } => reasons.first().map(|r| r.code),
             _ => None,
         });
         waits.collect::<Vec<_>>()
@@ -243,7 +244,7 @@ fn five_hosts_with_a_leader_that_moves_during_the_rollout() {
 fn a_leader_that_moves_onto_the_host_that_is_asked_for_gives_the_token_up() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("a token is allotted", |w| {
-        w.bodies().any(|b| matches!(b, Body::TokenAllotted { .. }))
+        w.bodies().any(|b| matches!(b, EventBody::TokenAllotted { .. }))
     });
     assert!(world.held().is_none());
     // A promise is missing until the new leader is seen.
@@ -304,7 +305,7 @@ fn the_canarys_rows_are_added_up_for_each_engine() {
         writer(1, 1, &[("OLAP", 10, 0, 0), ("TSDB", 8, 0, 0)]),
         writer(2, 2, &[("OLAP", 5, 0, 0), ("TSDB", 4, 0, 0)]),
     ];
-    let read = |engines: &[_]| Check {
+    let read = |engines: &[_]| ReadBackRound {
         number: OrderNumber(1),
         result: Some(status(engines)),
         before: None,

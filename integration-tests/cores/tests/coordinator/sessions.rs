@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_coordinator_core::{View, view::Connection};
+use grayfin_coordinator_core::{View, view::AgentConnection};
 use grayfin_types::{HostId, LedgerId, plan::CanarySpec};
 
 use crate::{model::cluster, world::World};
@@ -10,7 +10,7 @@ use crate::{model::cluster, world::World};
 #[test]
 fn sessions_that_overlap_leave_the_newest_one_connected() {
     let host = HostId::new("db1").expect("a name");
-    let connection = |session| Connection {
+    let connection = |session| AgentConnection {
         session,
         since_ms: 0,
         ledger_id: LedgerId::new("ledger").expect("an id"),

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     Cmd, Response, decide,
-    situation::{canary, hosts, lists, outlook},
-    state::commands::Action,
+    state::commands::ControlAction,
+    status_view::{canary, hosts, impact, lists},
 };
 use grayfin_types::{
     Code,
-    host_sequence::{Happened, Report, Step},
-    plan::{CanarySpec, PlanAnswer},
+    host_sequence::{Report, ReportKind, Step},
+    plan::{CanarySpec, PlanResponse},
+    reason::{Observed, Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
-    situation::{CheckResult, HostGroup, Outcome, Situation, Standing},
-    why::{Probe, Reason, Who},
+    status_view::{CheckResult, HostGroup, PreflightOutcome, RolloutHealth, StatusView},
 };
 
 use crate::{
@@ -28,7 +28,7 @@ fn wall_ms(world: &World) -> u64 {
     1_700_000_000_000 + world.now_ms
 }
 
-fn now(world: &World) -> Situation {
+fn now(world: &World) -> StatusView {
     let rollout = &world.state.rollouts[&world.id];
     let live = Some((&world.view, world.now_ms));
     let status = lists::in_words(&world.state, rollout, live, wall_ms(world));
@@ -37,7 +37,7 @@ fn now(world: &World) -> Situation {
     status.situation.unwrap()
 }
 
-fn texts(now: &Situation) -> BTreeSet<String> {
+fn texts(now: &StatusView) -> BTreeSet<String> {
     now.waits.iter().map(|wait| wait.text.clone()).collect()
 }
 
@@ -72,7 +72,7 @@ fn a_rollout_says_at_every_moment_what_happens_and_how_far_it_is() {
     assert!(waits.iter().filter(|text| soaks(text)).count() > 2, "{waits:?}");
     assert!(steps.iter().any(|step| step.starts_with("up, healthy for ")), "{steps:?}");
     let ended = now(&world);
-    assert_eq!(ended.standing, Standing::Ended);
+    assert_eq!(ended.standing, RolloutHealth::Ended);
     assert!(ended.waits.is_empty() && ended.actions.is_empty() && ended.left.is_none());
 }
 
@@ -110,7 +110,7 @@ fn a_node_that_does_not_start_needs_a_person_while_it_is_still_tried() {
         cluster: None,
         step,
         undo: false,
-        happened: Happened::Failed { code: Code::StartFailed, message: why.to_owned() },
+        happened: ReportKind::Failed { code: Code::StartFailed, message: why.to_owned() },
         seen: String::new(),
         position,
         chain: String::new(),
@@ -142,9 +142,9 @@ fn a_halted_rollout_names_the_commands_that_are_accepted_and_what_they_do() {
     ] {
         let world = failing(fault);
         let now = now(&world);
-        assert_eq!(now.standing, Standing::Halted, "{now:?}");
+        assert_eq!(now.standing, RolloutHealth::Halted, "{now:?}");
         assert!(now.now.starts_with("halted, db2 "), "{}", now.now);
-        assert_ne!(now.waits[0].who, Who::Itself, "{:?}", now.waits);
+        assert_ne!(now.waits[0].who, Responsible::Itself, "{:?}", now.waits);
         let explained = hosts::explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
         let commands: Vec<_> = now.actions.iter().map(|action| action.command.clone()).collect();
         assert_eq!(commands, explained.commands);
@@ -178,7 +178,11 @@ fn what_halted_a_rollout_is_told_in_its_own_words_and_needs_a_person() {
     let rollout = world.id.clone();
     world.apply(Cmd::Halt { rollout, reason });
     let now = now(&world);
-    assert_eq!((now.standing, now.waits[0].who), (Standing::Halted, Who::You), "{now:?}");
+    assert_eq!(
+        (now.standing, now.waits[0].who),
+        (RolloutHealth::Halted, Responsible::You),
+        "{now:?}"
+    );
     assert_eq!(now.waits[0].text, "ctl2: the cluster has not become healthy in 1h 00m");
     assert_eq!(now.now, "halted, db2 is up, but not every check passes");
 }
@@ -186,13 +190,13 @@ fn what_halted_a_rollout_is_told_in_its_own_words_and_needs_a_person() {
 #[test]
 fn a_host_that_gets_its_old_version_back_is_not_said_to_be_upgraded() {
     let mut world = failing(Fault::Fail(Step::Backup));
-    assert_eq!(world.control(Action::RollbackHost), Response::Done);
+    assert_eq!(world.control(ControlAction::RollbackHost), Response::Done);
     let back = now(&world);
     assert_eq!(back.now, "halted, undoing the upgrade of db2");
     assert_eq!(back.hosts[0].step, "undoing: backing up");
-    assert_ne!(back.standing, Standing::Halted, "its agent is at work");
+    assert_ne!(back.standing, RolloutHealth::Halted, "its agent is at work");
     let halted = back.waits.iter().find(|wait| wait.code == Code::StartFailed).unwrap();
-    assert!(halted.who == Who::Itself && halted.remedy.contains("db2"), "{halted:?}");
+    assert!(halted.who == Responsible::Itself && halted.remedy.contains("db2"), "{halted:?}");
 
     // The host agent does the same by itself when a step fails.
     let mut world = World::started(3, CanarySpec::Off);
@@ -211,13 +215,13 @@ fn no_time_is_promised_to_a_rollout_that_pauses_or_ends() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_at_work(2);
     assert!(now(&world).left.is_some());
-    assert_eq!(world.control(Action::Pause), Response::Done);
+    assert_eq!(world.control(ControlAction::Pause), Response::Done);
     let pauses = now(&world);
     assert_eq!(pauses.now, "upgrading db2, host 1 of 3; then it pauses");
     assert!(pauses.left.is_none() && pauses.limit_ms.is_some(), "{pauses:?}");
     let timed: Vec<_> = pauses.hosts.iter().map(|host| host.left_ms.is_some()).collect();
     assert_eq!(timed, [true, false, false], "{pauses:?}");
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     let ends = now(&world);
     assert!(ends.left.is_none() && ends.hosts.iter().all(|host| host.left_ms.is_none()));
 }
@@ -225,9 +229,9 @@ fn no_time_is_promised_to_a_rollout_that_pauses_or_ends() {
 #[test]
 fn hosts_that_run_the_new_version_need_no_preparing() {
     let mut world = World::started(3, CanarySpec::Off);
-    assert_eq!(world.control(Action::Skip { host: Some(host(3)) }), Response::Done);
+    assert_eq!(world.control(ControlAction::Skip { host: Some(host(3)) }), Response::Done);
     world.finish(RolloutState::Incomplete);
-    assert_eq!(now(&world).waits[0].who, Who::You, "nobody else starts it again");
+    assert_eq!(now(&world).waits[0].who, Responsible::You, "nobody else starts it again");
     world.start_another();
     let now = now(&world);
     assert_eq!(now.now, "preparing the hosts, 0 of 1 ready");
@@ -239,18 +243,18 @@ fn hosts_that_run_the_new_version_need_no_preparing() {
 fn a_host_agent_that_is_away_needs_a_person_and_a_pause_too() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_state(RolloutState::Running);
-    world.control(Action::Pause);
+    world.control(ControlAction::Pause);
     world.step();
     let paused = now(&world);
-    assert_eq!(paused.standing, Standing::NeedsPerson, "{paused:?}");
+    assert_eq!(paused.standing, RolloutHealth::NeedsPerson, "{paused:?}");
     assert_eq!(paused.actions[0].command, "grayfin rollout resume r1");
-    world.control(Action::Resume);
+    world.control(ControlAction::Resume);
     world.until_at_work(2);
     world.disconnect(&host(2));
     world.until("it is missed", |w| !w.state.rollouts[&w.id].waiting.is_empty());
     let now = now(&world);
     let wait = now.waits.iter().find(|wait| wait.code == Code::AgentMissing).unwrap();
-    assert_eq!((now.standing, wait.who), (Standing::NeedsPerson, Who::HostAdmin));
+    assert_eq!((now.standing, wait.who), (RolloutHealth::NeedsPerson, Responsible::HostAdmin));
     assert!(wait.remedy.contains("`systemctl start grayfin-agent` on db2"), "{}", wait.remedy);
     let at_last = format!("`grayfin lock break trade --token {}`", world.token());
     assert!(wait.remedy.ends_with(&at_last), "{}", wait.remedy);
@@ -308,7 +312,7 @@ fn the_engines_that_rows_were_read_back_from_are_named() {
     assert_eq!(refused, "0 lost of 8 rows read back; none in TSDB: it cannot be made");
 }
 
-fn answer(world: &mut World, to: &str) -> PlanAnswer {
+fn answer(world: &mut World, to: &str) -> PlanResponse {
     world.look_around(to);
     let mut asked = request(CanarySpec::Off);
     to.clone_into(&mut asked.target);
@@ -319,21 +323,21 @@ fn answer(world: &mut World, to: &str) -> PlanAnswer {
 fn a_preflight_says_what_stands_in_the_way_or_that_there_is_nothing_to_do() {
     let mut world = World::new(3);
     let ready = answer(&mut world, NEW).preflight.unwrap();
-    assert_eq!(ready.outcome, Outcome::Ready, "{ready:?}");
+    assert_eq!(ready.outcome, PreflightOutcome::Ready, "{ready:?}");
     assert!(ready.checks.len() > 20 && ready.hosts.len() == 3 && ready.time.is_some());
     assert!(ready.checks.iter().all(|check| check.result == CheckResult::Pass));
     world.disconnect(&host(3));
     let missing = answer(&mut world, NEW).preflight.unwrap();
-    assert_eq!(missing.outcome, Outcome::Block);
+    assert_eq!(missing.outcome, PreflightOutcome::Block);
     let first = &missing.checks[0];
     assert_eq!((first.result, first.code), (CheckResult::Block, Some(Code::AgentMissing)));
-    assert!(first.who == Some(Who::HostAdmin) && first.remedy.contains("db3"), "{first:?}");
+    assert!(first.who == Some(Responsible::HostAdmin) && first.remedy.contains("db3"), "{first:?}");
     world.connect(&host(3));
     for node in &mut world.model.nodes {
         node.version = version(NEW);
     }
     let done = answer(&mut world, NEW).preflight.unwrap();
-    assert_eq!(done.outcome, Outcome::NothingToDo);
+    assert_eq!(done.outcome, PreflightOutcome::NothingToDo);
     assert_eq!(done.text, format!("Nothing to do: all 9 nodes run {NEW}"));
 }
 
@@ -342,7 +346,7 @@ fn only_a_database_that_is_known_to_serve_can_wait_until_the_morning() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_at_work(1);
     let judge = |world: &World, view: &grayfin_coordinator_core::View, later_ms| {
-        outlook::of(&world.state, view, &world.state.rollouts[&world.id], world.now_ms + later_ms)
+        impact::of(&world.state, view, &world.state.rollouts[&world.id], world.now_ms + later_ms)
     };
     let changed = |change: &dyn Fn(&mut grayfin_types::cluster::ClusterFacts)| {
         let mut view = world.view.clone();
@@ -354,7 +358,7 @@ fn only_a_database_that_is_known_to_serve_can_wait_until_the_morning() {
     };
     let down = |is_down: fn(&str) -> bool| {
         changed(&|facts| {
-            let Probe::Known(nodes) = &mut facts.nodes else { unreachable!() };
+            let Observed::Known(nodes) = &mut facts.nodes else { unreachable!() };
             nodes.iter_mut().for_each(|node| node.up = !is_down(node.spec.alias.as_str()));
         })
     };

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    situation::hosts::explain,
     state::{
-        Staging,
-        commands::{Action, OrderAnswered},
+        StagingProgress,
+        commands::{ControlAction, OrderAnswered},
     },
+    status_view::hosts::explain,
 };
 use grayfin_types::{
     Code, Generation, HostId, Token,
-    events::Body,
-    host_sequence::{Happened, Step},
+    events::EventBody,
+    host_sequence::{ReportKind, Step},
     plan::CanarySpec,
     rollout::RolloutState,
 };
@@ -27,7 +27,10 @@ use crate::{
 /// Hosts that were told to be prepared, or are.
 fn told(world: &World) -> BTreeSet<HostId> {
     let hosts = world.state.rollouts[&world.id].hosts.iter();
-    hosts.filter(|run| run.staging != Staging::Waiting).map(|run| run.host.clone()).collect()
+    hosts
+        .filter(|run| run.staging != StagingProgress::Waiting)
+        .map(|run| run.host.clone())
+        .collect()
 }
 
 /// Something of the site restarts a host's data node.
@@ -53,15 +56,15 @@ fn after_the_baseline_one_host_is_prepared_and_watched_and_then_the_others_are()
     let watched_ms = world.now_ms - began_ms;
     assert!(watched_ms >= policy().stage_watch_ms, "{watched_ms} ms");
     world.finish(RolloutState::Succeeded);
-    let position = |what: &dyn Fn(&Body) -> bool| world.bodies().position(what).unwrap();
-    let baseline = position(&|body| matches!(body, Body::Baseline { .. }));
+    let position = |what: &dyn Fn(&EventBody) -> bool| world.bodies().position(what).unwrap();
+    let baseline = position(&|body| matches!(body, EventBody::Baseline { .. }));
     let staged = position(&|body| {
-        matches!(body, Body::Reported { report }
-            if report.step == Step::Stage && report.happened == Happened::Started)
+        matches!(body, EventBody::Reported { report }
+            if report.step == Step::Stage && report.happened == ReportKind::Started)
     });
     assert!(baseline < staged, "the baseline shows what was there without us");
-    let waits = |body: &Body| {
-        matches!(body, Body::Waiting { reasons }
+    let waits = |body: &EventBody| {
+        matches!(body, EventBody::Waiting { reasons }
             if reasons.iter().any(|why| why.code == Code::StagingWatched))
     };
     assert!(world.bodies().any(waits), "and why the others wait is told");
@@ -82,7 +85,7 @@ fn nodes_that_are_restarted_where_the_first_host_is_prepared_halt_the_rollout() 
     assert_eq!(told_now.commands, ["grayfin rollout resume r1", "grayfin rollout abort r1"]);
 
     // An operator goes on, and it was not over: still one host at a time.
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.until_staging(&host(3));
     assert_eq!(told(&world), [host(2), host(3)].into());
     world.model.set_up(&crate::model::alias("node3"), false, world.now_ms);
@@ -91,7 +94,7 @@ fn nodes_that_are_restarted_where_the_first_host_is_prepared_halt_the_rollout() 
     assert!(why.evidence.contains("`node3` has ended"), "{why:?}");
 
     // The next one waits until it is up again.
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.steps(100);
     assert_eq!(told(&world), [host(2), host(3)].into());
     world.model.set_up(&crate::model::alias("node3"), true, world.now_ms);
@@ -105,7 +108,7 @@ fn leaving_out_another_host_does_not_go_on_after_nodes_were_restarted() {
     world.until_staging(&host(2));
     restart(&mut world, "node2");
     world.until_state(RolloutState::Halted);
-    assert_eq!(world.control(Action::Skip { host: Some(host(4)) }), Response::Done);
+    assert_eq!(world.control(ControlAction::Skip { host: Some(host(4)) }), Response::Done);
     assert_eq!(world.rollout_state(), Some(RolloutState::Halted));
     assert_eq!(halted(&world), Code::StagingDisturbed);
 }
@@ -124,7 +127,7 @@ fn without_a_watch_all_hosts_are_prepared_at_once() {
 fn who_was_prepared_by_an_earlier_rollout_is_not_the_one_that_is_watched() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_staging(&host(2));
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
     world.start_another();
     world.until("somebody is prepared", |w| !told(w).is_empty());
@@ -137,7 +140,7 @@ fn a_host_that_cannot_be_seen_is_watched_until_it_can() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_staging(&host(2));
     world.until("it is prepared", |w| {
-        w.state.rollouts[&w.id].host(&host(2)).unwrap().staging == Staging::Done
+        w.state.rollouts[&w.id].host(&host(2)).unwrap().staging == StagingProgress::Done
     });
     world.disconnect(&host(2));
     world.steps(100);
@@ -169,7 +172,7 @@ fn an_abort_is_not_halted_by_a_host_that_cannot_be_prepared() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_staging(&host(2));
     let number = world.state.hosts[&host(2)].outboxes[&cluster()].pending[0].number;
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     let refused = OrderAnswered {
         host: host(2),
         cluster: cluster(),

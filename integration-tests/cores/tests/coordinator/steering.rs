@@ -2,9 +2,9 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    situation::{hosts::explain, lists},
     state::PermitRecord,
-    state::commands::{Action, Control, OrderAnswered},
+    state::commands::{Control, ControlAction, OrderAnswered},
+    status_view::{hosts::explain, lists},
 };
 use grayfin_types::{
     Code, Token,
@@ -48,7 +48,7 @@ fn a_host_whose_agent_refused_the_lock_goes_on_with_a_retry() {
     world.agents.get_mut(&host(2)).unwrap().floor = token;
     world.until_state(RolloutState::Halted);
     assert_eq!(world.agents[&host(2)].runs, 0);
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
     assert_eq!((world.halts(), world.granted().len()), (1, 4));
 }
@@ -60,7 +60,7 @@ fn a_retry_that_meets_a_machine_that_restarts_is_not_lost() {
         let mut world = failing(Fault::Undo(Step::Backup));
         mend(&mut world);
         world.disconnect(&host(2));
-        assert_eq!(world.control(Action::Retry), Response::Done);
+        assert_eq!(world.control(ControlAction::Retry), Response::Done);
         let (agent, now_ms) = (world.agents.get_mut(&host(2)).unwrap(), world.now_ms);
         agent.restarted(&mut world.model, now_ms);
         world.connect(&host(2));
@@ -92,8 +92,8 @@ fn a_kept_retry_counts_in_its_own_turn_only() {
 #[test]
 fn a_host_that_restarts_just_when_its_lock_is_to_be_closed_comes_up_first() {
     let wishes = [
-        (Action::Skip { host: None }, RolloutState::Incomplete),
-        (Action::Abort, RolloutState::Aborted),
+        (ControlAction::Skip { host: None }, RolloutState::Incomplete),
+        (ControlAction::Abort, RolloutState::Aborted),
     ];
     for (wish, end) in wishes {
         let mut world = failing(Fault::Undo(Step::Stop));
@@ -112,7 +112,7 @@ fn a_host_that_restarts_just_when_its_lock_is_to_be_closed_comes_up_first() {
 fn a_host_that_is_up_again_is_not_called_down_when_it_cannot_be_left_out() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_phase(2, HostPhase::Recovering);
-    let answer = world.control(Action::Skip { host: None });
+    let answer = world.control(ControlAction::Skip { host: None });
     let Response::Refused { why, .. } = answer else { panic!("{answer:?}") };
     assert!(why.starts_with("`db2` is up"), "{why}");
 }
@@ -125,7 +125,7 @@ fn an_abort_at_any_moment_ends_with_every_host_up_and_none_held() {
         if world.state.rollouts[&world.id].state.is_final() {
             break;
         }
-        assert_eq!(world.control(Action::Abort), Response::Done);
+        assert_eq!(world.control(ControlAction::Abort), Response::Done);
         let granted = world.granted().len();
         world.until("it ended", |w| w.state.rollouts[&w.id].state.is_final());
         world.check_log();
@@ -140,12 +140,12 @@ fn an_abort_at_any_moment_ends_with_every_host_up_and_none_held() {
 fn a_pause_lets_the_present_host_finish_and_takes_no_other() {
     let mut world = World::started(3, CANARY);
     world.until("db2 is held", |w| w.held() == Some(host(2)));
-    assert_eq!(world.control(Action::Pause), Response::Done);
+    assert_eq!(world.control(ControlAction::Pause), Response::Done);
     world.until_phase(2, HostPhase::Done);
     world.steps(100);
     assert_eq!(world.granted(), [host(2)]);
     assert_eq!(world.rollout_state(), Some(RolloutState::Paused));
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -159,7 +159,7 @@ fn a_rollout_pauses_by_itself_as_planned() {
         for done in 1..=pauses {
             world.until_state(RolloutState::Paused);
             assert_eq!(world.granted().len(), done);
-            assert_eq!(world.control(Action::Resume), Response::Done);
+            assert_eq!(world.control(ControlAction::Resume), Response::Done);
         }
         world.finish(RolloutState::Succeeded);
     }
@@ -174,9 +174,9 @@ fn a_host_that_is_left_out_does_not_pause_a_rollout_again() {
     assert!(world.start(&wish).ready);
     world.until_state(RolloutState::Paused);
     world.agents.get_mut(&host(3)).unwrap().fault = Some(Fault::Refuse);
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.until_state(RolloutState::Halted);
-    assert_eq!(world.control(Action::Skip { host: None }), Response::Done);
+    assert_eq!(world.control(ControlAction::Skip { host: None }), Response::Done);
     world.finish(RolloutState::Incomplete);
     assert_eq!(world.granted(), [host(2), host(3), host(1)]);
 }
@@ -185,9 +185,9 @@ fn a_host_that_is_left_out_does_not_pause_a_rollout_again() {
 fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
     let mut world = failing(Fault::Fail(Step::Start));
     let token = world.token();
-    let stale = world.control(Action::BreakLock { token: Token(token.0 + 1) });
+    let stale = world.control(ControlAction::BreakLock { token: Token(token.0 + 1) });
     assert_eq!(code(&stale), Some(Code::TokenStale));
-    assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+    assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     assert_eq!(world.rollout_state(), Some(RolloutState::Failed));
     assert_eq!(world.state.broken.len(), 1);
     assert_eq!(world.agents[&host(2)].open_lock(), Some(token), "nothing was closed");
@@ -203,7 +203,7 @@ fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
     assert_eq!(explained.commands, ["grayfin rollout abort r1"]);
     assert_eq!(lists::holds(&world.state)[1].state, "broken");
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.until_closed();
     world.start_another();
     world.finish(RolloutState::Succeeded);
@@ -213,7 +213,7 @@ fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
 /// An abort goes back if a person has restored its metadata.
 #[test]
 fn a_retry_finishes_the_host_of_a_broken_lock_that_cannot_go_back() {
-    for (act, runs) in [(Action::Retry, NEW), (Action::Abort, OLD)] {
+    for (act, runs) in [(ControlAction::Retry, NEW), (ControlAction::Abort, OLD)] {
         let mut world = failing(Fault::Fail(Step::Upgrade));
         mend(&mut world);
         let rollout = world.state.rollouts.get_mut(&world.id).unwrap();
@@ -225,7 +225,7 @@ fn a_retry_finishes_the_host_of_a_broken_lock_that_cannot_go_back() {
         *why = Code::UndoImpossible;
         run.noted(&failed);
         let token = world.token();
-        assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+        assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
         let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
         assert_eq!(explained.commands, ["grayfin rollout retry r1", "grayfin rollout abort r1"]);
         assert_eq!(world.control(act), Response::Done);
@@ -242,13 +242,13 @@ fn a_repeated_request_does_nothing_new() {
     let pause = Cmd::Control(Control {
         request_id: "once".to_owned(),
         rollout: world.id.clone(),
-        action: Action::Pause,
+        action: ControlAction::Pause,
         reason: "lunch".to_owned(),
         by: "ann".to_owned(),
     });
     assert_eq!(world.apply(pause.clone()), Response::Done);
     let events = world.events.len();
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     // The client did not get the answer and asks again, late.
     assert_eq!(world.apply(pause), Response::Done);
     assert_ne!(world.rollout_state(), Some(RolloutState::Paused));
@@ -262,7 +262,7 @@ fn a_second_rollout_of_a_cluster_is_refused() {
     let first = world.id.clone();
     world.id = "r2".parse().unwrap();
     assert!(!world.plan(&request(CanarySpec::Off)).ready);
-    let start = grayfin_coordinator_core::state::rollout::Start {
+    let start = grayfin_coordinator_core::state::rollout::RolloutStart {
         request_id: "second".to_owned(),
         rollout: world.id.clone(),
         plan: world.state.rollouts[&first].plan.clone(),
@@ -297,7 +297,7 @@ fn an_abort_goes_on_without_rows_that_a_host_cannot_read_back() {
     };
     world.until("rows are to be read back", |w| asked(w).is_some());
     let (host, number) = asked(&world).unwrap();
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     let refused = OrderAnswered {
         host,
         cluster: cluster(),
@@ -331,7 +331,7 @@ fn a_canary_that_every_host_refused_is_tried_again_by_what_its_reason_names() {
     for command in ["grayfin rollout pause r1", "grayfin rollout resume r1"] {
         assert!(why.remedy.contains(command), "{why:?}");
     }
-    assert_eq!(world.control(Action::Pause), Response::Done);
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Pause), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.finish(RolloutState::Succeeded);
 }

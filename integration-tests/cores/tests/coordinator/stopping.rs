@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use grayfin_types::{ids::NodeRole, plan::CanarySpec, why::Probe};
+use grayfin_types::{ids::NodeRole, plan::CanarySpec, reason::Observed};
 
 use crate::{
     model::{NEW, alias, cluster, version},
@@ -19,7 +19,7 @@ fn deaf() -> World {
     let facts = world.view.hosts.values_mut().filter_map(|host| host.facts.get_mut(&cluster()));
     for node in facts.flat_map(|seen| &mut Arc::make_mut(seen).value.nodes) {
         if node.spec.role == NodeRole::Controller {
-            node.version = Probe::Known(version("3.00.4.1"));
+            node.version = Observed::Known(version("3.00.4.1"));
             // One was told so in its configuration.
             node.lan_cluster = Some(node.spec.alias != alias("ctl2"));
         }

@@ -2,17 +2,17 @@
 
 use grayfin_coordinator_core::{
     Response, State, View, restore,
-    situation::{hosts::explain, lists},
-    state::commands::Action,
+    state::commands::ControlAction,
+    status_view::{hosts::explain, lists},
 };
 use grayfin_types::{
     Code, Incarnation,
-    events::Body,
+    events::EventBody,
     host_sequence::Step,
     plan::{CanarySpec, RecoveryPolicy},
+    reason::{Observed, Reason},
     rollout::RolloutState,
-    temporary_settings::Effect,
-    why::{Probe, Reason},
+    temporary_settings::TemporarySetting,
 };
 
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
 /// A world in which recovery is suspended for each host, and the site's restart interval is 60 s.
 fn suspending() -> World {
     let mut world = World::new(3);
-    world.model.restart_interval_s = Probe::Known(60);
+    world.model.restart_interval_s = Observed::Known(60);
     let mut wish = request(CanarySpec::Off);
     wish.recovery = Some(RecoveryPolicy::Suspend);
     let answer = world.start(&wish);
@@ -56,10 +56,10 @@ fn every_controller_has_them_before_a_host_is_held_and_none_when_it_is_done() {
     down(&mut world);
     assert_eq!(world.model.changed(), ["ctl1", "ctl3"]);
     world.finish(RolloutState::Succeeded);
-    let words = |body: &Body| match body {
-        Body::Debt { debt, state, .. } => Some(format!("{debt} {state}")),
-        Body::Granted { host, .. } => Some(format!("granted {host}")),
-        Body::HostVerified { host, .. } => Some(format!("verified {host}")),
+    let words = |body: &EventBody| match body {
+        EventBody::Debt { debt, state, .. } => Some(format!("{debt} {state}")),
+        EventBody::Granted { host, .. } => Some(format!("granted {host}")),
+        EventBody::HostVerified { host, .. } => Some(format!("verified {host}")),
         _ => None,
     };
     let story: Vec<String> = world.bodies().filter_map(words).collect();
@@ -76,10 +76,10 @@ fn every_controller_has_them_before_a_host_is_held_and_none_when_it_is_done() {
 #[test]
 fn the_events_name_a_controller_that_goes_without_a_setting() {
     let mut world = suspending();
-    world.agents.get_mut(&host(3)).unwrap().unsupported = Some(Effect::SuspendedRecovery);
+    world.agents.get_mut(&host(3)).unwrap().unsupported = Some(TemporarySetting::SuspendedRecovery);
     down(&mut world);
-    let words = |body: &Body| match body {
-        Body::Debt { debt, state, detail, .. } if state != "recorded" => {
+    let words = |body: &EventBody| match body {
+        EventBody::Debt { debt, state, detail, .. } if state != "recorded" => {
             Some(format!("{debt} {state}: {detail}"))
         }
         _ => None,
@@ -150,7 +150,7 @@ fn nothing_goes_down_before_a_controller_that_forgot_them_has_them_again() {
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap();
     assert!(!run.disturbed() && run.last_go.is_none(), "it went down unprotected");
     all(&mut world, false);
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -201,7 +201,7 @@ fn a_failed_host_keeps_them_until_it_is_up_or_nothing_came_of_it_for_too_long() 
     assert!(is_restored(&world), "made again for nobody");
     assert_eq!(world.held(), Some(host(2)));
     world.agents.get_mut(&host(2)).unwrap().fault = None;
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
     assert!(is_restored(&world));
 }
@@ -216,7 +216,7 @@ fn a_failed_host_that_runs_again_does_not_keep_them() {
     world.until("they are restored", is_restored);
     assert_eq!(world.held(), Some(host(2)));
     world.agents.get_mut(&host(2)).unwrap().fault = None;
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
     assert!(is_restored(&world));
 }
@@ -230,16 +230,16 @@ fn nothing_more_of_a_failed_host_goes_down_before_they_are_there_again() {
     world.now_ms += 10_000_000;
     world.until("they are given up", is_restored);
     let permits = |w: &World| {
-        w.bodies().filter(|body| matches!(body, Body::Go { allowed: true, .. })).count()
+        w.bodies().filter(|body| matches!(body, EventBody::Go { allowed: true, .. })).count()
     };
     let before = permits(&world);
     all(&mut world, true);
     world.agents.get_mut(&host(2)).unwrap().fault = None;
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.until_state(RolloutState::Halted);
     assert_eq!(permits(&world), before, "it went down unprotected");
     all(&mut world, false);
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -261,21 +261,21 @@ fn recovery_stays_suspended_while_the_others_have_no_room_for_a_failed_host() {
 fn an_abort_and_a_break_restore_what_is_changed() {
     let mut world = suspending();
     down(&mut world);
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
     assert!(is_restored(&world));
 
     let mut world = suspending();
     down(&mut world);
     let token = world.token();
-    assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+    assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     world.until("they are restored after the end", is_restored);
 }
 
 /// It is known by what each controller says of itself, not by what the leading one says.
 #[test]
 fn a_restart_interval_that_is_off_or_cannot_be_read_is_left_alone() {
-    for seen in [Probe::Known(0), Probe::Unknown("not asked".to_owned())] {
+    for seen in [Observed::Known(0), Observed::Unknown("not asked".to_owned())] {
         let mut world = World::new(3);
         world.model.restart_interval_s = seen;
         assert!(world.start(&request(CanarySpec::Off)).ready);
@@ -290,7 +290,7 @@ fn a_dead_agents_controller_is_waited_for_until_its_host_is_declared_dead() {
     let mut world = suspending();
     down(&mut world);
     world.disconnect(&host(3));
-    assert_eq!(world.control(Action::Abort), Response::Done);
+    assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.steps(600);
     assert_eq!(world.rollout_state(), Some(RolloutState::Aborting));
     let open = open(&world);
@@ -301,7 +301,7 @@ fn a_dead_agents_controller_is_waited_for_until_its_host_is_declared_dead() {
         "{why:?}"
     );
     let token = world.state.last_token;
-    let attested = world.control(Action::AttestPoweredOff { host: host(3), token });
+    let attested = world.control(ControlAction::AttestPoweredOff { host: host(3), token });
     assert_eq!(attested, Response::Done);
     world.finish(RolloutState::Aborted);
 }
@@ -333,14 +333,14 @@ fn debts_that_older_coordinators_stored_are_restored() {
     world.view = View::default();
     let asked = world.state.asked(&cluster());
     assert_eq!(asked.lock, Some(world.token()), "the host that is down keeps them");
-    let interval = Effect::RestartInterval { original_s: 60 };
-    assert_eq!(asked.changes, [Effect::SuspendedRecovery, interval]);
+    let interval = TemporarySetting::RestartInterval { original_s: 60 };
+    assert_eq!(asked.changes, [TemporarySetting::SuspendedRecovery, interval]);
     let outboxes = world.state.hosts.values().flat_map(|host| host.outboxes.values());
     assert!(outboxes.into_iter().all(|outbox| outbox.pending.is_empty()), "nobody takes them");
     let again = serde_json::to_string(&world.state).unwrap();
     assert_eq!(serde_json::from_str::<State>(&again).unwrap(), world.state);
 
-    world.model.restart_interval_s = Probe::Known(60);
+    world.model.restart_interval_s = Observed::Known(60);
     for number in 1..=3 {
         let controller = world.model.controller(&host(number)).unwrap();
         (controller.suspended, controller.interval_s) = (true, Some(0));
@@ -348,7 +348,7 @@ fn debts_that_older_coordinators_stored_are_restored() {
     }
     world.restart_coordinator();
     let token = world.token();
-    assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
+    assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     world.until("every controller is restored", is_restored);
 }
 
@@ -362,8 +362,8 @@ fn how_many_copies_wait_is_told_before_recovery_goes_on() {
     // Those to the host itself bring it up to date.
     world.model.copies_to = vec![(alias("node2"), 2), (alias("node3"), 7)];
     world.until("recovery goes on", |w| w.state.asked(&cluster()).lock.is_none());
-    let told = |body: &Body| match body {
-        Body::Debt { debt: 1, state, detail, .. } if state == "ends" => Some(detail.clone()),
+    let told = |body: &EventBody| match body {
+        EventBody::Debt { debt: 1, state, detail, .. } if state == "ends" => Some(detail.clone()),
         _ => None,
     };
     let told: Vec<String> = world.bodies().filter_map(told).collect();

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
-    Cmd, Response, Stamped, State, apply,
+    Cmd, Response, StampedCmd, State, apply,
     state::{
-        Admits, TOKEN_SHOWN_MS, TOKENS_KEPT,
-        joining::{Admission, Join, Party},
+        TOKEN_SHOWN_MS, TOKENS_KEPT, TokenScope,
+        joining::{Admission, Join, Joiner},
     },
 };
 use grayfin_types::{Code, Generation, HostId, Incarnation};
@@ -32,12 +32,12 @@ impl Group {
     }
 
     fn apply(&mut self, cmd: Cmd) -> Response {
-        let applied = apply(&mut self.state, &Stamped::new(self.now_ms, cmd), &hasher);
+        let applied = apply(&mut self.state, &StampedCmd::new(self.now_ms, cmd), &hasher);
         assert!(applied.violations.is_empty(), "{:?}", applied.violations);
         applied.response
     }
 
-    fn offer(&mut self, id: &str, admits: Admits) -> Response {
+    fn offer(&mut self, id: &str, admits: TokenScope) -> Response {
         self.apply(Cmd::Admission(Admission::Offer {
             id: id.to_owned(),
             secret: format!("hash of {id}"),
@@ -47,7 +47,7 @@ impl Group {
         }))
     }
 
-    fn join(&mut self, token: &str, key: &str, party: Party) -> Response {
+    fn join(&mut self, token: &str, key: &str, party: Joiner) -> Response {
         self.apply(Cmd::Admission(Admission::Join(Join {
             token: token.to_owned(),
             secret: format!("hash of {token}"),
@@ -57,9 +57,9 @@ impl Group {
     }
 
     /// Makes a token and joins with it.
-    fn take_in(&mut self, party: Party) -> Response {
+    fn take_in(&mut self, party: Joiner) -> Response {
         let id = format!("t{}", self.state.joining.tokens.len());
-        assert_eq!(self.offer(&id, Admits::Host(None)), Response::Done);
+        assert_eq!(self.offer(&id, TokenScope::Host(None)), Response::Done);
         self.join(&id, &id, party)
     }
 
@@ -73,8 +73,8 @@ impl Group {
     }
 }
 
-fn party(name: &HostId, machine: &str, replace: bool) -> Party {
-    Party::Host {
+fn party(name: &HostId, machine: &str, replace: bool) -> Joiner {
+    Joiner::Host {
         name: name.clone(),
         machine: machine.to_owned(),
         addresses: BTreeSet::from([format!("address of {name}")]),
@@ -94,7 +94,7 @@ fn a_token_is_good_for_one_and_for_its_time() {
     let mut group = Group::new();
     let one = || party(&host(1), "m1", false);
     assert!(refused(group.join("a", "k1", one())).contains("do not know this token"));
-    group.offer("a", Admits::Host(None));
+    group.offer("a", TokenScope::Host(None));
     let wrong = Admission::Join(Join {
         token: "a".to_owned(),
         secret: "another".to_owned(),
@@ -109,7 +109,7 @@ fn a_token_is_good_for_one_and_for_its_time() {
     assert!(refused(group.join("a", "k2", one())).contains("was used by `db1`"));
     assert_eq!(group.state.generation_of(&host(1)), Some(Generation(1)));
 
-    group.offer("b", Admits::Host(None));
+    group.offer("b", TokenScope::Host(None));
     group.now_ms += HOUR_MS;
     let late = refused(group.join("b", "k", party(&host(2), "m2", false)));
     assert!(late.contains("has expired"), "{late}");
@@ -121,16 +121,16 @@ fn who_has_joined_gets_the_same_answer_again_and_nothing_else() {
     let mut group = Group::new();
     let one = || party(&host(1), "m1", false);
     assert_eq!(group.take_in(party(&host(2), "m2", false)), Response::Done);
-    group.offer("a", Admits::Host(None));
-    group.offer("c", Admits::Coordinator);
+    group.offer("a", TokenScope::Host(None));
+    group.offer("c", TokenScope::Coordinator);
     assert_eq!(group.join("a", "k", one()), Response::Done);
-    assert_eq!(group.join("c", "k", Party::Coordinator(2)), Response::Done);
+    assert_eq!(group.join("c", "k", Joiner::Coordinator(2)), Response::Done);
     for (token, as_another) in
-        [("a", party(&host(2), "m1", false)), ("a", Party::Coordinator(3)), ("c", one())]
+        [("a", party(&host(2), "m1", false)), ("a", Joiner::Coordinator(3)), ("c", one())]
     {
         assert!(refused(group.join(token, "k", as_another)).contains("was used by"), "{token}");
     }
-    assert_eq!(group.join("c", "k", Party::Coordinator(3)), Response::Done);
+    assert_eq!(group.join("c", "k", Joiner::Coordinator(3)), Response::Done);
     assert!(!group.state.joining.coordinators.contains(&3), "it has its number");
 
     // What was stolen from a machine is of no use once another one has its place.
@@ -138,20 +138,20 @@ fn who_has_joined_gets_the_same_answer_again_and_nothing_else() {
     assert_eq!(group.take_in(party(&host(1), "new", true)), Response::Done);
     assert!(refused(group.join("a", "k", one())).contains("was used by `db1`"));
     group.now_ms += HOUR_MS;
-    assert!(refused(group.join("c", "k", Party::Coordinator(2))).contains("was used by"));
+    assert!(refused(group.join("c", "k", Joiner::Coordinator(2))).contains("was used by"));
 }
 
 #[test]
 fn a_token_is_good_for_what_it_was_made_for_and_can_be_taken_back() {
     let mut group = Group::new();
-    group.offer("a", Admits::Host(Some(host(1))));
+    group.offer("a", TokenScope::Host(Some(host(1))));
     let other = refused(group.join("a", "k", party(&host(2), "m2", false)));
     assert!(other.contains("for host `db1`, not for `db2`"), "{other}");
-    assert!(refused(group.join("a", "k", Party::Coordinator(2))).contains("is for a host"));
-    group.offer("c", Admits::Coordinator);
+    assert!(refused(group.join("a", "k", Joiner::Coordinator(2))).contains("is for a host"));
+    group.offer("c", TokenScope::Coordinator);
     let host_with_it = refused(group.join("c", "k", party(&host(2), "m2", false)));
     assert!(host_with_it.contains("is for a coordinator"), "{host_with_it}");
-    assert_eq!(group.join("c", "k", Party::Coordinator(2)), Response::Done);
+    assert_eq!(group.join("c", "k", Joiner::Coordinator(2)), Response::Done);
 
     let withdraw =
         |id: &str| Cmd::Admission(Admission::Withdraw { id: id.to_owned(), by: "ann".to_owned() });
@@ -165,13 +165,13 @@ fn a_token_is_good_for_what_it_was_made_for_and_can_be_taken_back() {
 fn tokens_are_forgotten_a_week_after_their_end_and_there_are_not_too_many() {
     let mut group = Group::new();
     for number in 0..TOKENS_KEPT {
-        assert_eq!(group.offer(&format!("t{number}"), Admits::Host(None)), Response::Done);
+        assert_eq!(group.offer(&format!("t{number}"), TokenScope::Host(None)), Response::Done);
     }
-    assert!(refused(group.offer("more", Admits::Host(None))).contains("grayfin token revoke"));
+    assert!(refused(group.offer("more", TokenScope::Host(None))).contains("grayfin token revoke"));
     group.now_ms += HOUR_MS + TOKEN_SHOWN_MS - 1;
-    assert!(matches!(group.offer("more", Admits::Host(None)), Response::Refused { .. }));
+    assert!(matches!(group.offer("more", TokenScope::Host(None)), Response::Refused { .. }));
     group.now_ms += 1;
-    assert_eq!(group.offer("more", Admits::Host(None)), Response::Done);
+    assert_eq!(group.offer("more", TokenScope::Host(None)), Response::Done);
     assert_eq!(group.state.joining.tokens.len(), 1);
 }
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use grayfin_coordinator_core::{
     Cmd, Response, gates,
-    situation::hosts::explain,
     state::{
         CanaryPhase, LockStage,
-        commands::{Action, Enrol},
+        commands::{ControlAction, Enrol},
     },
+    status_view::hosts::explain,
 };
 use grayfin_types::{
     Code, HostId,
-    events::Body,
+    events::EventBody,
     host_sequence::{SequenceState, Step},
     plan::CanarySpec,
     rollout::{HostPhase, RolloutState},
@@ -133,7 +133,7 @@ fn a_bad_sample_and_a_new_leader_begin_the_soak_again() {
     world.steps(10);
     world.model.leader = Some(alias("ctl3"));
     world.finish(RolloutState::Succeeded);
-    let verified = world.events.iter().find(|e| matches!(e.body, Body::HostVerified { .. }));
+    let verified = world.events.iter().find(|e| matches!(e.body, EventBody::HostVerified { .. }));
     let verified_ms = verified.unwrap().at_ms - 1_700_000_000_000;
     // One second of the second soak was lost to the leader's change; then 2 s, and caught up.
     assert!(verified_ms >= again_ms + 1_000 + 2_000, "{verified_ms} {again_ms}");
@@ -206,7 +206,7 @@ fn a_controller_that_dies_while_a_data_node_stops_denies_the_next_go() {
     world.until_state(RolloutState::Halted);
     assert!(world.model.of_host(&host(2)).all(|n| n.up), "what was stopped is brought back");
     let denied = world.bodies().find_map(|b| match b {
-        Body::Go { allowed: false, reasons, .. } => Some(reasons.clone()),
+        EventBody::Go { allowed: false, reasons, .. } => Some(reasons.clone()),
         _ => None,
     });
     assert_eq!(denied.unwrap()[0].code, Code::QuorumAtRisk);
@@ -222,7 +222,7 @@ fn a_missing_row_halts_with_the_lock_kept() {
     assert_eq!(world.state.rollouts[&world.id].canary.total(None).lost, 3);
     // It was a slow replica after all: read back again.
     world.agents.get_mut(&host(1)).unwrap().rows_lost = 0;
-    assert_eq!(world.control(Action::Resume), Response::Done);
+    assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -288,7 +288,7 @@ fn nothing_goes_down_after_another_host_lost_its_promise_with_its_ledger() {
     world.disconnect(&host(2));
     world.agents.get_mut(&host(2)).unwrap().position = whole;
     world.connect(&host(2));
-    assert_eq!(world.control(Action::Retry), Response::Done);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
 }
 
@@ -306,7 +306,7 @@ fn no_close_is_decided_for_a_host_whose_ledger_is_old() {
     world.steps(300);
     assert_eq!(world.held(), Some(host(3)));
     assert!(codes(&world).contains(&Code::StaleLedger), "{:?}", codes(&world));
-    assert!(!matches!(world.control(Action::Skip { host: None }), Response::Done));
+    assert!(!matches!(world.control(ControlAction::Skip { host: None }), Response::Done));
     // The newest copy is found and put back: all is well.
     world.disconnect(&host(3));
     world.agents.get_mut(&host(3)).unwrap().position = whole;
@@ -382,7 +382,7 @@ fn a_canary_whose_host_lost_its_ledger_is_given_up_and_an_abort_ends() {
     world.until("the canary writes", |w| writer(w).is_some() && w.held().is_some());
     let host = writer(&world).unwrap();
     world.disconnect(&host);
-    world.control(Action::Abort);
+    world.control(ControlAction::Abort);
     world.step();
     // It comes back with another ledger before it is missed: it is read-only, and is told nothing.
     world.agents.get_mut(&host).unwrap().ledger = "another".to_owned();

@@ -3,20 +3,20 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     gates::Gate,
-    situation::hosts::explain,
     state::{
         FINISHED_KEPT, TURNS_KEPT,
-        commands::{Action, TurnChange},
-        rollout::Start,
+        commands::{ControlAction, TurnChange},
+        rollout::RolloutStart,
     },
+    status_view::hosts::explain,
     turns::{RENEWAL_TIMEOUT_MS, ToolExit},
 };
 use grayfin_types::{
     Code, RolloutId, Token,
-    host_sequence::{Happened, Report, SequenceState, Step},
-    plan::{CanarySpec, Plan, PlanRequest, Turn},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
+    plan::{CanarySpec, MaintenanceTurn, Plan, PlanRequest},
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
-    why::Reason,
 };
 
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
 
 fn wish(boot_id: Option<&str>) -> PlanRequest {
     let boot_id = boot_id.map(str::to_owned);
-    let turn = Turn { host: host(1), tool: "ssh".to_owned(), boot_id, renews: true };
+    let turn = MaintenanceTurn { host: host(1), tool: "ssh".to_owned(), boot_id, renews: true };
     PlanRequest { turn: Some(turn), ..request(CanarySpec::Off) }
 }
 
@@ -35,7 +35,7 @@ fn start(world: &mut World, id: &str, plan: &Plan) {
     world.now_ms += 1;
     world.id = RolloutId::new(id).unwrap();
     let (request_id, rollout, by) = (id.to_owned(), world.id.clone(), "ann".to_owned());
-    let start = Start { request_id, rollout, plan: plan.clone(), findings: Vec::new(), by };
+    let start = RolloutStart { request_id, rollout, plan: plan.clone(), findings: Vec::new(), by };
     assert!(matches!(world.apply(Cmd::Start(Box::new(start))), Response::Started { .. }));
 }
 
@@ -46,7 +46,7 @@ fn report(world: &mut World, state: SequenceState) {
         cluster: None,
         step: Step::Join,
         undo: false,
-        happened: Happened::State { state },
+        happened: ReportKind::State { state },
         seen: String::new(),
         position: 0,
         chain: String::new(),
@@ -87,7 +87,7 @@ fn turns_and_upgrades_each_keep_their_own_history() {
             start(&mut world, &format!("{name}{number}"), plan);
             let rollout = world.id.clone();
             world.apply(Cmd::Turn { rollout: rollout.clone(), change: TurnChange::Track });
-            world.control(Action::Abort);
+            world.control(ControlAction::Abort);
             assert_eq!(world.apply(Cmd::FinishAbort { rollout }), Response::Done);
         }
     }
@@ -147,12 +147,12 @@ fn a_lent_turn_whose_client_is_silent_stays_and_asks_for_a_person() {
 #[test]
 fn a_halted_turn_says_so_and_goes_on_when_it_is_ended_again() {
     let mut world = lent();
-    assert_eq!(world.control(Action::GiveBack), Response::Done);
+    assert_eq!(world.control(ControlAction::GiveBack), Response::Done);
     let (step, code, message) = (Step::Join, Code::Internal, "it died".to_owned());
     report(&mut world, SequenceState::Failed { step, code, message, first_start: false });
     let heard = next_hears(&world).remove(0);
     assert!(heard.evidence.ends_with("is not over: halted, the nodes are not up"), "{heard:?}");
-    assert_eq!(world.control(Action::GiveBack), Response::Done);
+    assert_eq!(world.control(ControlAction::GiveBack), Response::Done);
     assert_eq!(world.rollout_state(), Some(RolloutState::Running));
     assert_eq!(world.phase(1), HostPhase::Working { step: Step::Join });
 }
@@ -161,9 +161,12 @@ fn a_halted_turn_says_so_and_goes_on_when_it_is_ended_again() {
 fn ending_the_turn_of_a_dead_host_orders_nothing() {
     let mut world = lent();
     let token = world.token();
-    assert_eq!(world.control(Action::BreakLock { token }), Response::Done);
-    assert_eq!(world.control(Action::AttestPoweredOff { host: host(1), token }), Response::Done);
-    assert_eq!(world.control(Action::GiveBack), Response::Done);
+    assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
+    assert_eq!(
+        world.control(ControlAction::AttestPoweredOff { host: host(1), token }),
+        Response::Done
+    );
+    assert_eq!(world.control(ControlAction::GiveBack), Response::Done);
     assert!(!world.state.hosts.get(&host(1)).unwrap().awaits_answers());
 }
 
@@ -175,7 +178,7 @@ fn in_the_log_of_an_older_build_a_reboot_still_ends_a_turn() {
     assert_eq!(world.phase(1), HostPhase::Working { step: Step::Stop });
     let mut older = World::new(3);
     for stored in &world.stored {
-        let stamped: grayfin_coordinator_core::Stamped = serde_json::from_str(stored).unwrap();
+        let stamped: grayfin_coordinator_core::StampedCmd = serde_json::from_str(stored).unwrap();
         if !matches!(stamped.cmd, Cmd::Turn { .. }) {
             older.apply(stamped.cmd);
         }

@@ -2,17 +2,17 @@
 
 use grayfin_coordinator_core::{
     Response,
-    situation::lists,
-    state::commands::Action,
+    state::commands::ControlAction,
+    status_view::lists,
     vouching::{self, Request},
 };
 use grayfin_types::{
     HostId,
-    events::Body,
+    events::EventBody,
     plan::CanarySpec,
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
     vouch::VouchedFact,
-    why::Reason,
 };
 
 use crate::{
@@ -64,7 +64,7 @@ fn each_host_needs_a_word_of_its_own_and_its_agent_is_told_under_its_lock() {
         for run in &rollout.hosts {
             assert_eq!(world.agents[&run.host].vouched, [(run.token.unwrap(), fact)]);
         }
-        let logged = |body: &&Body| matches!(body, Body::Operator { action, reason } if action.contains("???") && reason == "checked by hand");
+        let logged = |body: &&EventBody| matches!(body, EventBody::Operator { action, reason } if action.contains("???") && reason == "checked by hand");
         assert_eq!(world.bodies().filter(logged).count(), 3);
         let now = lists::in_words(&world.state, rollout, None, 0).situation.unwrap().now;
         assert!(now.ends_with("; an operator vouched for db2, db3, db1"), "{now}");
@@ -141,8 +141,8 @@ fn in_any_sequence_no_host_is_done_without_its_own_word() {
             let host = host(usize::try_from(dice.roll(3)).unwrap() + 1);
             match dice.roll(10) {
                 0 => world.restart_coordinator(),
-                1 => drop(world.control(Action::Pause)),
-                2 | 3 => drop(world.control(Action::Resume)),
+                1 => drop(world.control(ControlAction::Pause)),
+                2 | 3 => drop(world.control(ControlAction::Resume)),
                 4..=6 if vouch(&mut world, &host, fact.name()) == Response::Done => {
                     accepted.push(host);
                 }

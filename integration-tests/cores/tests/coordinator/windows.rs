@@ -6,18 +6,18 @@ use grayfin_coordinator_core::{
     Cmd, Response,
     permit::{Request, permit},
     state::{
-        commands::{Action, GoDecided},
-        fleet::FleetAct,
+        commands::{ControlAction, PermitDecision},
+        fleet::FleetAction,
     },
-    view::Opening,
+    view::OpenWindow,
 };
 use grayfin_types::{
     Code,
-    events::Body,
+    events::EventBody,
     host_sequence::Step,
     plan::CanarySpec,
+    reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
-    why::{Probe, Reason},
     windows::{Selector, Span},
 };
 
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// What the driver does with the windows that it has worked out.
-pub(crate) fn tell(world: &mut World, openings: Vec<Opening>) {
+pub(crate) fn tell(world: &mut World, openings: Vec<OpenWindow>) {
     world.view.fleet.openings.insert(cluster(), Arc::new(openings));
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn tell(world: &mut World, openings: Vec<Opening>) {
 fn freeze(world: &mut World) {
     let from_ms = 1_700_000_000_000 + world.now_ms;
     let (until_ms, select) = (from_ms + 3_600_000, Selector::default());
-    wish(world, FleetAct::Freeze { from_ms, until_ms, select });
+    wish(world, FleetAction::Freeze { from_ms, until_ms, select });
     world.view.fleet.wall_ms = from_ms;
 }
 
@@ -65,7 +65,7 @@ fn a_host_of_which_a_node_dies_while_files_are_copied_goes_down_only_beside_whol
             world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Undo(Step::Backup));
             world.until_state(RolloutState::Halted);
             world.agents.get_mut(&host(2)).unwrap().fault = None;
-            assert_eq!(world.control(Action::Retry), Response::Done);
+            assert_eq!(world.control(ControlAction::Retry), Response::Done);
         }
         world.until_phase(2, HostPhase::Working { step: Step::Guard });
         first_permit(&mut world);
@@ -76,7 +76,7 @@ fn a_host_of_which_a_node_dies_while_files_are_copied_goes_down_only_beside_whol
         world.until_state(RolloutState::Halted);
         let names = |why: &Reason| why.code == Code::NodeDown && why.subject == "agent3";
         let denied = world.bodies().any(|body| match body {
-            Body::Go { allowed: false, reasons, .. } => reasons.iter().any(names),
+            EventBody::Go { allowed: false, reasons, .. } => reasons.iter().any(names),
             _ => false,
         });
         assert!(denied, "tried before: {tried_before}");
@@ -97,7 +97,7 @@ fn a_host_that_comes_too_late_for_its_window_has_its_turn_again_in_the_next_one(
     world.until("its turn is over", |w| w.held().is_none());
     assert_eq!((world.rollout_state(), world.halts()), (Some(RolloutState::Running), 0));
     let span = Span { from_ms: 0, until_ms: u64::MAX };
-    tell(&mut world, vec![Opening { span, begins: String::new() }]);
+    tell(&mut world, vec![OpenWindow { span, begins: String::new() }]);
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.halts(), 0);
 }
@@ -108,9 +108,9 @@ fn a_host_that_clients_miss_already_is_not_turned_back_when_its_window_closes() 
     let mut world = World::started(3, CanarySpec::Off);
     world.until_phase(2, HostPhase::Working { step: Step::Stop });
     let facts = world.view.clusters.get_mut(&cluster()).unwrap().facts.as_mut().unwrap();
-    let Probe::Known(nodes) = &mut facts.value.nodes else { panic!("the nodes are known") };
+    let Observed::Known(nodes) = &mut facts.value.nodes else { panic!("the nodes are known") };
     for node in nodes {
-        (node.up, node.answers) = (true, Probe::Known(true));
+        (node.up, node.answers) = (true, Observed::Known(true));
     }
     freeze(&mut world);
     tell(&mut world, Vec::new());
@@ -139,7 +139,7 @@ fn a_host_that_was_late_and_may_go_after_all_is_not_tried_again_when_it_fails() 
         "the campaign is paused",
         "`grayfin fleet resume`",
     );
-    let denied = GoDecided {
+    let denied = PermitDecision {
         rollout: world.id.clone(),
         host: host(2),
         token: world.token(),

@@ -4,9 +4,9 @@
 use grayfin_coordinator_core::{
     Cmd, Response, State, decide, locks,
     state::{
-        GroupAct, LockStage,
-        commands::{Enrol, LedgerSaid},
-        joining::{Admission, CoordinatorsWish},
+        GroupAction, LockStage,
+        commands::{Enrol, LedgerClaims},
+        joining::{Admission, GroupChangeRequest},
     },
 };
 use grayfin_types::{HostId, Token, lost_state::Readmit, plan::CanarySpec};
@@ -16,8 +16,8 @@ use crate::{
     world::{World, enrol},
 };
 
-pub(crate) fn said(own: u64, promised_for: &[(usize, u64)]) -> LedgerSaid {
-    LedgerSaid {
+pub(crate) fn said(own: u64, promised_for: &[(usize, u64)]) -> LedgerClaims {
+    LedgerClaims {
         chain: "chain".to_owned(),
         proof: None,
         floor: Token(0),
@@ -30,7 +30,7 @@ pub(crate) fn said(own: u64, promised_for: &[(usize, u64)]) -> LedgerSaid {
 }
 
 /// What a host agent says first, with its ledger as it is known.
-pub(crate) fn greeting(world: &mut World, host: &HostId, said: LedgerSaid) -> Enrol {
+pub(crate) fn greeting(world: &mut World, host: &HostId, said: LedgerClaims) -> Enrol {
     let known = world.state.hosts.get_mut(host).unwrap();
     // What was heard of it is not the point here.
     known.mark = None;
@@ -44,7 +44,7 @@ pub(crate) fn greeting(world: &mut World, host: &HostId, said: LedgerSaid) -> En
 pub(crate) fn hello(
     world: &mut World,
     number: usize,
-    said: LedgerSaid,
+    said: LedgerClaims,
 ) -> (Option<String>, Option<Readmit>) {
     let greeting = greeting(world, &host(number), said);
     match world.apply(Cmd::Enrol(greeting)) {
@@ -81,9 +81,9 @@ fn the_word_of_a_host_agent_whose_certificate_was_revoked_counts_no_more() {
     assert_eq!(hello(&mut world, 1, said(0, &[(2, 7)])).0, None);
     assert_eq!(hello(&mut world, 3, said(0, &[(1, 7)])).0, None);
     assert!(hello(&mut world, 2, said(0, &[])).0.is_some());
-    let revoke = CoordinatorsWish {
+    let revoke = GroupChangeRequest {
         request_id: "r".to_owned(),
-        what: GroupAct::Revoke,
+        what: GroupAction::Revoke,
         id: 0,
         address: String::new(),
         certificate: "2a".to_owned(),
@@ -141,7 +141,7 @@ fn an_enrolment_proves_nothing_and_an_operators_act_does() {
         panic!("it takes a floor over")
     };
     assert_eq!((readmit.floor, readmit.proven()), (Token(7), false));
-    let taken = LedgerSaid { floor: Token(7), readmitted: Some(readmit.act), ..said(0, &[]) };
+    let taken = LedgerClaims { floor: Token(7), readmitted: Some(readmit.act), ..said(0, &[]) };
     let Response::Enrolled { stale_ledger, .. } = world.apply(anew(taken)) else { panic!() };
     assert!(stale_ledger.is_some_and(|why| why.contains("token 7")), "it may still be half-way");
 }
@@ -149,7 +149,7 @@ fn an_enrolment_proves_nothing_and_an_operators_act_does() {
 #[test]
 fn a_host_agent_that_knows_by_itself_is_believed() {
     let mut world = World::new(3);
-    let lost = LedgerSaid { lost: Some("a mark says more".to_owned()), ..said(0, &[]) };
+    let lost = LedgerClaims { lost: Some("a mark says more".to_owned()), ..said(0, &[]) };
     assert!(hello(&mut world, 2, lost).0.unwrap().contains("a mark says more"));
 }
 

@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
-    Applied, Cmd, Response, Stamped, State, View, apply, decide, permit, plan, requests,
+    Applied, Cmd, Response, StampedCmd, State, View, apply, decide, permit, plan, requests,
     state::{
-        LockStage, Staging,
-        commands::{Action, Control, Enrol},
-        rollout::Start,
+        LockStage, StagingProgress,
+        commands::{Control, ControlAction, Enrol},
+        rollout::RolloutStart,
     },
-    view::{Connection, Fence},
+    view::{AgentConnection, Fence},
 };
 use grayfin_types::{
     Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
-    events::{Body, Event},
+    events::{Event, EventBody},
     host_sequence::Step,
-    plan::{CanarySpec, PlanAnswer, PlanRequest, Policy},
+    plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
     rollout::{HostPhase, RolloutState},
 };
 
@@ -154,16 +154,16 @@ impl World {
     pub(crate) fn apply(&mut self, cmd: Cmd) -> Response {
         let request_digest = requests::digest(&cmd, &hasher);
         let stamped =
-            Stamped { request_digest, ..Stamped::new(1_700_000_000_000 + self.now_ms, cmd) };
+            StampedCmd { request_digest, ..StampedCmd::new(1_700_000_000_000 + self.now_ms, cmd) };
         // A command survives its way through the log.
         let stored = serde_json::to_string(&stamped).unwrap();
-        let stamped: Stamped = serde_json::from_str(&stored).unwrap();
+        let stamped: StampedCmd = serde_json::from_str(&stored).unwrap();
         self.stored.push(stored);
         let Applied { response, events, violations, .. } =
             apply(&mut self.state, &stamped, &hasher);
         assert!(violations.is_empty(), "{violations:?}");
         for event in &events {
-            if let Body::Granted { host, .. } = &event.body {
+            if let EventBody::Granted { host, .. } = &event.body {
                 let leads = self.model.leader.clone().unwrap();
                 let of = self.model.nodes.iter().find(|n| n.spec.alias == leads).unwrap();
                 if &of.host == host {
@@ -194,7 +194,7 @@ impl World {
         };
         self.agents.get_mut(host).unwrap().resend(committed_position);
         self.sessions += 1;
-        let connection = Connection {
+        let connection = AgentConnection {
             session: self.sessions,
             since_ms: self.now_ms,
             ledger_id,
@@ -387,15 +387,15 @@ impl World {
     }
 
     /// Makes a plan from what is seen now.
-    pub(crate) fn plan(&self, request: &PlanRequest) -> PlanAnswer {
+    pub(crate) fn plan(&self, request: &PlanRequest) -> PlanResponse {
         plan::build(&self.state, &self.view, request, &self.policy, &hasher, self.now_ms)
     }
 
-    pub(crate) fn start(&mut self, request: &PlanRequest) -> PlanAnswer {
+    pub(crate) fn start(&mut self, request: &PlanRequest) -> PlanResponse {
         self.look_around(NEW);
         let answer = self.plan(request);
         if answer.ready {
-            let start = Start {
+            let start = RolloutStart {
                 request_id: format!("start-{}", self.id),
                 rollout: self.id.clone(),
                 plan: answer.plan.clone().unwrap(),
@@ -408,7 +408,7 @@ impl World {
         answer
     }
 
-    pub(crate) fn control(&mut self, action: Action) -> Response {
+    pub(crate) fn control(&mut self, action: ControlAction) -> Response {
         self.requests += 1;
         self.apply(Cmd::Control(Control {
             request_id: format!("control-{}", self.requests),
@@ -467,7 +467,7 @@ impl World {
     /// Runs until a host's agent is told to prepare it.
     pub(crate) fn until_staging(&mut self, host: &HostId) {
         self.until("it is to be prepared", |w| {
-            w.state.rollouts[&w.id].host(host).unwrap().staging == Staging::Ordered
+            w.state.rollouts[&w.id].host(host).unwrap().staging == StagingProgress::Ordered
         });
     }
 
@@ -500,14 +500,14 @@ impl World {
         assert_eq!(own.last().map(|e| e.seq), Some(self.state.rollouts[&self.id].last_seq));
     }
 
-    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> {
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = &EventBody> {
         self.events.iter().filter(|e| e.rollout == self.id).map(|e| &e.body)
     }
 
     pub(crate) fn granted(&self) -> Vec<HostId> {
         self.bodies()
             .filter_map(|body| match body {
-                Body::Granted { host, .. } => Some(host.clone()),
+                EventBody::Granted { host, .. } => Some(host.clone()),
                 _ => None,
             })
             .collect()
@@ -516,7 +516,7 @@ impl World {
     /// How often the rollout was halted.
     pub(crate) fn halts(&self) -> usize {
         self.bodies()
-            .filter(|body| matches!(body, Body::State { state: RolloutState::Halted }))
+            .filter(|body| matches!(body, EventBody::State { state: RolloutState::Halted }))
             .count()
     }
 

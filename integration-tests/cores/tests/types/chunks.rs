@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     NodeAlias,
-    cluster::{ChunkFacts, Loss, Others, Placement, Spread},
+    cluster::{ChunkFacts, Placement, ReplicaLoss, Spread, UnlistedChunks},
 };
 
 /// A small generator: the same seed gives the same run.
@@ -74,7 +74,7 @@ fn scanned(chunks: &[BTreeSet<NodeAlias>], up: &BTreeSet<NodeAlias>, widest: usi
     ChunkFacts {
         total: chunks.len().try_into().unwrap(),
         placements: placements.into_iter().map(placement).collect(),
-        others: (!groups.is_empty()).then_some(Others { groups, nodes }),
+        others: (!groups.is_empty()).then_some(UnlistedChunks { groups, nodes }),
         ..ChunkFacts::default()
     }
 }
@@ -162,5 +162,5 @@ fn many_places_are_counted_and_a_few_named() {
     let facts = ChunkFacts { total: 25, placements, ..ChunkFacts::default() };
     let losses = facts.without(|_| true, &hosts());
     assert_eq!((losses[0].lost.len(), losses[0].more), (10, 15));
-    assert_eq!(losses[1], Loss::default());
+    assert_eq!(losses[1], ReplicaLoss::default());
 }

@@ -2,9 +2,9 @@
 
 use grayfin_types::{
     Code, HostId,
-    packages::{Arrival, PackageArrival, file_name, parse_download_name, parse_name},
-    situation::{HostGroup, Situation, Standing},
-    why::Who,
+    packages::{PackageTransfer, TransferState, file_name, parse_download_name, parse_name},
+    reason::Responsible,
+    status_view::{HostGroup, RolloutHealth, StatusView},
 };
 
 #[test]
@@ -21,9 +21,9 @@ fn what_a_newer_coordinator_adds_is_passed_over() {
     let text = r#"{"at_ms":5,"standing":"sleeps","now":"dreaming","moon":"full",
         "waits":[{"code":"GF0699","text":"sheep","who":"shepherd","remedy":""}],
         "hosts":[{"host":"db1","group":"in_bed","step":"asleep"}]}"#;
-    let read: Situation = serde_json::from_str(text).unwrap();
-    assert_eq!((read.standing, read.now.as_str()), (Standing::Other, "dreaming"));
-    assert_eq!((read.waits[0].who, read.waits[0].code), (Who::Somebody, Code::Internal));
+    let read: StatusView = serde_json::from_str(text).unwrap();
+    assert_eq!((read.standing, read.now.as_str()), (RolloutHealth::Other, "dreaming"));
+    assert_eq!((read.waits[0].who, read.waits[0].code), (Responsible::Somebody, Code::Internal));
     assert_eq!(read.hosts[0].group, HostGroup::Other);
     assert!(read.actions.is_empty() && read.left.is_none());
 }
@@ -71,11 +71,11 @@ fn a_download_may_have_what_browsers_add_to_its_name() {
 #[test]
 fn what_a_newer_host_agent_says_of_a_package_is_unknown_and_no_error() {
     let said = r#"{"cluster":"trade","file":"f","arrival":"beamed","by":"whom"}"#;
-    let said: PackageArrival = serde_json::from_str(said).unwrap();
-    assert_eq!(said.arrival, Arrival::Unknown);
-    let coming = PackageArrival { arrival: Arrival::Coming { bytes: 7 }, ..said };
+    let said: PackageTransfer = serde_json::from_str(said).unwrap();
+    assert_eq!(said.arrival, TransferState::Unknown);
+    let coming = PackageTransfer { arrival: TransferState::Coming { bytes: 7 }, ..said };
     let text = serde_json::to_string(&coming).unwrap();
-    assert_eq!(serde_json::from_str::<PackageArrival>(&text).unwrap(), coming, "{text}");
+    assert_eq!(serde_json::from_str::<PackageTransfer>(&text).unwrap(), coming, "{text}");
 }
 
 #[test]

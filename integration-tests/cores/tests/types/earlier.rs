@@ -3,7 +3,7 @@
 
 use grayfin_types::{
     events::Event,
-    plan::PlanAnswer,
+    plan::PlanResponse,
     rollout::{Explanation, HostLine, LockStatus, RolloutStatus},
 };
 use serde_json::{Value, json};
@@ -120,8 +120,8 @@ fn documents_have_every_field_that_they_had() {
             "gates": findings(),
         })
     );
-    let plan = include_str!("../../../hostile/corpus/documents/plan-answer");
-    stays!(PlanAnswer, serde_json::from_str(plan).unwrap());
+    let plan = include_str!("../../../fuzzing/corpus/documents/plan-answer");
+    stays!(PlanResponse, serde_json::from_str(plan).unwrap());
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use grayfin_types::{
     DdbVersion,
     known_problems::{
-        Condition, Outcome, Severity, Test, VersionVerdict, controller_outlives_sigterm,
-        has_release, knowledge,
+        Condition, ConditionResult, SettingPredicate, Severity, VersionVerdict,
+        controller_outlives_sigterm, has_release, knowledge,
     },
 };
 
@@ -102,32 +102,40 @@ fn controllers_that_do_not_end_are_known_by_version_and_setting() {
 
 #[test]
 fn a_size_is_held_against_half_of_the_memory() {
-    let test = |is: Test, pairs: &'static [(&str, &str)]| {
+    let test = |is: SettingPredicate, pairs: &'static [(&str, &str)]| {
         let get = move |key: &str| {
             pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| (*value).to_owned())
         };
         Condition { key: "OLAPCacheEngineSize".to_owned(), is }.outcome(&get)
     };
-    let with = |pairs| test(Test::AboveHalfOfMemory, pairs);
-    assert_eq!(with(&[("OLAPCacheEngineSize", "4"), ("maxMemSize", "8")]), Outcome::No);
-    assert_eq!(with(&[("OLAPCacheEngineSize", "4.5"), ("maxMemSize", "8")]), Outcome::Yes);
-    assert_eq!(with(&[("chunkCacheEngineMemSize", "5"), ("maxMemSize", "8")]), Outcome::Yes);
-    assert_eq!(with(&[("maxMemSize", "8")]), Outcome::No);
-    assert_eq!(with(&[("OLAPCacheEngineSize", "0")]), Outcome::No);
-    assert!(matches!(with(&[("OLAPCacheEngineSize", "4GB")]), Outcome::Unknown(_)));
+    let with = |pairs| test(SettingPredicate::AboveHalfOfMemory, pairs);
+    assert_eq!(with(&[("OLAPCacheEngineSize", "4"), ("maxMemSize", "8")]), ConditionResult::No);
+    assert_eq!(with(&[("OLAPCacheEngineSize", "4.5"), ("maxMemSize", "8")]), ConditionResult::Yes);
+    assert_eq!(
+        with(&[("chunkCacheEngineMemSize", "5"), ("maxMemSize", "8")]),
+        ConditionResult::Yes
+    );
+    assert_eq!(with(&[("maxMemSize", "8")]), ConditionResult::No);
+    assert_eq!(with(&[("OLAPCacheEngineSize", "0")]), ConditionResult::No);
+    assert!(matches!(with(&[("OLAPCacheEngineSize", "4GB")]), ConditionResult::Unknown(_)));
     // Half of a memory without a limit is told by nobody.
-    let unlimited = |pairs| test(Test::WithoutMemoryLimit, pairs);
-    assert_eq!(with(&[("OLAPCacheEngineSize", "4")]), Outcome::No);
-    assert_eq!(unlimited(&[("OLAPCacheEngineSize", "4")]), Outcome::Yes);
-    assert_eq!(unlimited(&[("OLAPCacheEngineSize", "4"), ("maxMemSize", "8")]), Outcome::No);
-    assert_eq!(unlimited(&[]), Outcome::No);
+    let unlimited = |pairs| test(SettingPredicate::WithoutMemoryLimit, pairs);
+    assert_eq!(with(&[("OLAPCacheEngineSize", "4")]), ConditionResult::No);
+    assert_eq!(unlimited(&[("OLAPCacheEngineSize", "4")]), ConditionResult::Yes);
+    assert_eq!(
+        unlimited(&[("OLAPCacheEngineSize", "4"), ("maxMemSize", "8")]),
+        ConditionResult::No
+    );
+    assert_eq!(unlimited(&[]), ConditionResult::No);
 }
 
 #[test]
 fn numbers_are_switches_too() {
-    let publishes = Condition { key: "maxPubConnections".to_owned(), is: Test::On };
-    for (value, outcome) in [("64", Outcome::Yes), ("0", Outcome::No), ("", Outcome::No)] {
+    let publishes = Condition { key: "maxPubConnections".to_owned(), is: SettingPredicate::On };
+    for (value, outcome) in
+        [("64", ConditionResult::Yes), ("0", ConditionResult::No), ("", ConditionResult::No)]
+    {
         assert_eq!(publishes.outcome(&|_| Some(value.to_owned())), outcome, "{value:?}");
     }
-    assert!(matches!(publishes.outcome(&|_| Some("many".to_owned())), Outcome::Unknown(_)));
+    assert!(matches!(publishes.outcome(&|_| Some("many".to_owned())), ConditionResult::Unknown(_)));
 }

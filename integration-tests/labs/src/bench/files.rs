@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use grayfin_agent::{
-    backup::{BeforeStop, Header, Store, Taking, copy_before_stop, take},
-    files::{Control, RealDisk, Space},
-    host::state_folders::{InstallationSource, NodeSource, Part, select},
+    backup::{BackupHeader, BackupRequest, BackupStore, PrecopyRequest, copy_before_stop, take},
+    files::{DiskSpace, IoControl, RealDisk},
+    host::state_folders::{BackupSource, InstallationSource, NodeSource, select},
 };
 use grayfin_types::{ClusterId, HostId, Token, host::NodeSpec, ids::NodeRole, text::millis};
 
@@ -59,7 +59,7 @@ enum Cache {
 /// An installation of which only files are there.
 struct Place {
     root: PathBuf,
-    parts: Vec<Part>,
+    parts: Vec<BackupSource>,
 }
 
 /// What was copied while the nodes ran.
@@ -74,7 +74,7 @@ struct Early {
 pub(super) fn measure(folder: &Path, amount: &Amount, times: usize) -> anyhow::Result<Vec<Row>> {
     // The files, what was copied of them early, and what `cp` makes.
     let needed = amount.files.saturating_mul(amount.bytes).saturating_mul(3).saturating_add(SPARE);
-    let free = Space::of(folder)?.free_bytes;
+    let free = DiskSpace::of(folder)?.free_bytes;
     let (needed_mib, free_mib) = (needed >> 20, free >> 20);
     ensure!(
         free >= needed,
@@ -211,9 +211,9 @@ impl Place {
     /// Copies everything, as a host agent does before the nodes stop.
     fn copy_early(&self, amount: &Amount) -> anyhow::Result<Early> {
         let (host, cluster): (HostId, ClusterId) = ("host1".parse()?, "bench".parse()?);
-        let (control, backups) = (Control::default(), self.backups());
+        let (control, backups) = (IoControl::default(), self.backups());
         let begun = Instant::now();
-        let copied = copy_before_stop(&BeforeStop {
+        let copied = copy_before_stop(&PrecopyRequest {
             disk: &RealDisk,
             control: &control,
             backup_dir: &backups,
@@ -259,7 +259,7 @@ impl Place {
         turn: u64,
     ) -> anyhow::Result<u64> {
         let (host, cluster): (HostId, ClusterId) = ("host1".parse()?, "bench".parse()?);
-        let (control, backups) = (Control::default(), self.backups());
+        let (control, backups) = (IoControl::default(), self.backups());
         if backups.join(NAME).exists() {
             self.put_back(early)?;
         }
@@ -271,7 +271,7 @@ impl Place {
             // It was written last, and so is in memory in any case.
             drop(fs::read(early.folder.join(name))?);
         }
-        let header = Header {
+        let header = BackupHeader {
             name: NAME.to_owned(),
             cluster,
             host,
@@ -283,7 +283,7 @@ impl Place {
             parts: Vec::new(),
         };
         let begun = Instant::now();
-        take(&Taking {
+        take(&BackupRequest {
             disk: &RealDisk,
             control: &control,
             backup_dir: &backups,
@@ -298,8 +298,8 @@ impl Place {
     /// Proves that it was a backup that was measured.
     fn verify(&self) -> anyhow::Result<()> {
         let folder = self.backups();
-        let store = Store { disk: &RealDisk, folder: &folder };
-        store.verify(NAME, &Control::default()).map(drop).context("verify the backup")
+        let store = BackupStore { disk: &RealDisk, folder: &folder };
+        store.verify(NAME, &IoControl::default()).map(drop).context("verify the backup")
     }
 }
 

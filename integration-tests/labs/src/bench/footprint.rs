@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use grayfin_agent::ledger::{self, Ledger};
-use grayfin_agent::testing::{ForgetfulFile, take_turn};
+use grayfin_agent::testing::{LossyFile, take_turn};
 use grayfin_types::{HostId, plan::Plan};
 use standin::package::Release;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -103,7 +103,7 @@ async fn ledgers(lab: &Lab, turns: usize) -> anyhow::Result<impl Iterator<Item =
 
 /// Returns the file of a ledger that has seen so many turns of every host.
 fn written(host: &HostId, plan: &Plan, turns: usize) -> anyhow::Result<Vec<u8>> {
-    let file = ForgetfulFile::default();
+    let file = LossyFile::default();
     let ledger = Ledger::open_on(Box::new(file.clone()), Path::new(ledger::FILE), host)?;
     (0..turns).try_for_each(|_| take_turn(&ledger, plan))?;
     Ok(file.bytes())

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     HostId, NodeAlias,
-    events::{Body, Event},
-    host_sequence::{Happened, Report, Step, node_state},
+    events::{Event, EventBody},
+    host_sequence::{Report, ReportKind, Step, node_state},
     ids::NodeRole,
 };
 
@@ -87,44 +87,44 @@ pub(super) fn turns(events: &[Event]) -> Vec<Turn> {
     for event in events {
         let at = event.at_ms;
         match &event.body {
-            Body::Started { plan } => {
+            EventBody::Started { plan } => {
                 let nodes = plan.hosts.iter().flat_map(|host| &host.nodes);
                 unnoticed
                     .extend(nodes.filter(|it| it.role == NodeRole::DdbAgent).map(|it| &it.alias));
             }
-            Body::TokenAllotted { host, .. } => {
+            EventBody::TokenAllotted { host, .. } => {
                 let mut next = Open { since: at, ..Open::default() };
                 next.turn.host = host.to_string();
                 next.turn.before_token = at.saturating_sub(released_ms.unwrap_or(at));
                 open = Some(next);
             }
-            Body::Granted { .. } => advance(&mut open, at, |turn| &mut turn.promises),
-            Body::Reported { report } => {
+            EventBody::Granted { .. } => advance(&mut open, at, |turn| &mut turn.promises),
+            EventBody::Reported { report } => {
                 if let Some(open) = &mut open {
                     reported(open, at, report, &unnoticed);
                 }
             }
-            Body::HostVerified { .. } => advance(&mut open, at, |turn| &mut turn.gates),
-            Body::Released { host, .. } => {
+            EventBody::HostVerified { .. } => advance(&mut open, at, |turn| &mut turn.gates),
+            EventBody::Released { host, .. } => {
                 advance(&mut open, at, |turn| &mut turn.close);
                 if let Some(open) = open.take().filter(|open| is(host, &open.turn)) {
                     done.push(open.turn);
                 }
                 released_ms = Some(at);
             }
-            Body::Gates { .. }
-            | Body::Baseline { .. }
-            | Body::Promised { .. }
-            | Body::Go { .. }
-            | Body::LeaderChanged { .. }
-            | Body::Waiting { .. }
-            | Body::Skipped { .. }
-            | Body::Operator { .. }
-            | Body::Canary { .. }
-            | Body::State { .. }
-            | Body::FinalVerification { .. }
-            | Body::Debt { .. }
-            | Body::Lease { .. } => {}
+            EventBody::Gates { .. }
+            | EventBody::Baseline { .. }
+            | EventBody::Promised { .. }
+            | EventBody::Go { .. }
+            | EventBody::LeaderChanged { .. }
+            | EventBody::Waiting { .. }
+            | EventBody::Skipped { .. }
+            | EventBody::Operator { .. }
+            | EventBody::Canary { .. }
+            | EventBody::State { .. }
+            | EventBody::FinalVerification { .. }
+            | EventBody::Debt { .. }
+            | EventBody::Lease { .. } => {}
         }
     }
     done
@@ -151,7 +151,7 @@ fn reported(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSe
     let at = report.at_ms.min(heard_ms).max(open.since);
     let passed = at.saturating_sub(open.since);
     match &report.happened {
-        Happened::Started => {
+        ReportKind::Started => {
             if open.begun {
                 open.turn.between_steps += passed;
             } else {
@@ -160,23 +160,23 @@ fn reported(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSe
             open.begun = true;
             open.since = at;
         }
-        Happened::Finished { .. } => {
+        ReportKind::Finished { .. } => {
             *open.turn.steps.entry(report.step).or_default() += passed;
             open.turn.ended_ms.insert(report.step, at);
             open.since = at;
         }
-        Happened::Node { alias, state }
+        ReportKind::Node { alias, state }
             if state == node_state::STOPPING && !unnoticed.contains(alias) =>
         {
             open.turn.told_ms.get_or_insert(report.at_ms);
         }
-        Happened::Node { state, .. } if state == node_state::READY => {
+        ReportKind::Node { state, .. } if state == node_state::READY => {
             open.turn.ready_ms = Some(report.at_ms);
         }
-        Happened::Progress { .. }
-        | Happened::Failed { .. }
-        | Happened::Node { .. }
-        | Happened::State { .. } => {}
+        ReportKind::Progress { .. }
+        | ReportKind::Failed { .. }
+        | ReportKind::Node { .. }
+        | ReportKind::State { .. } => {}
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
         name.parse().unwrap()
     }
 
-    fn report(name: &str, at_ms: u64, step: Step, happened: Happened) -> Body {
+    fn report(name: &str, at_ms: u64, step: Step, happened: ReportKind) -> EventBody {
         let report = Report {
             host: host(name),
             token: Token(7),
@@ -203,22 +203,22 @@ mod tests {
             chain: String::new(),
             at_ms,
         };
-        Body::Reported { report }
+        EventBody::Reported { report }
     }
 
-    fn one(name: &str, from: u64) -> Vec<(u64, Body)> {
-        let finished = Happened::finished(0);
+    fn one(name: &str, from: u64) -> Vec<(u64, EventBody)> {
+        let finished = ReportKind::finished(0);
         let (id, token) = (host(name), Token(7));
         vec![
-            (from + 10, Body::TokenAllotted { host: id.clone(), token }),
-            (from + 30, Body::Granted { host: id.clone(), token, reason: String::new() }),
+            (from + 10, EventBody::TokenAllotted { host: id.clone(), token }),
+            (from + 30, EventBody::Granted { host: id.clone(), token, reason: String::new() }),
             // Heard late: what the agent says counts.
-            (from + 90, report(name, from + 35, Step::Guard, Happened::Started)),
+            (from + 90, report(name, from + 35, Step::Guard, ReportKind::Started)),
             (from + 90, report(name, from + 60, Step::Guard, finished.clone())),
-            (from + 90, report(name, from + 62, Step::Join, Happened::Started)),
+            (from + 90, report(name, from + 62, Step::Join, ReportKind::Started)),
             (from + 100, report(name, from + 99, Step::Join, finished)),
-            (from + 150, Body::HostVerified { host: id.clone(), soaked_ms: 0 }),
-            (from + 157, Body::Released { host: id, token }),
+            (from + 150, EventBody::HostVerified { host: id.clone(), soaked_ms: 0 }),
+            (from + 157, EventBody::Released { host: id, token }),
         ]
     }
 
@@ -226,9 +226,9 @@ mod tests {
     fn every_millisecond_of_a_lock_is_in_one_part() {
         let mut bodies = one("host43", 1_000);
         // Another host's staging report changes nothing.
-        bodies.insert(4, (1_095, report("host44", 1_050, Step::Stage, Happened::Started)));
+        bodies.insert(4, (1_095, report("host44", 1_050, Step::Stage, ReportKind::Started)));
         bodies.extend(one("host44", 2_000));
-        bodies.push((3_000, Body::State { state: RolloutState::Verifying }));
+        bodies.push((3_000, EventBody::State { state: RolloutState::Verifying }));
         let events: Vec<Event> = (1..)
             .zip(bodies)
             .map(|(seq, (at_ms, body))| Event {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use grayfin_language::Language;
-use grayfin_proto::command_line::Wish;
+use grayfin_proto::command_line::LanguageOption;
 use grayfin_types::rollout::RolloutStatus;
 
 use crate::observer::Report;
@@ -70,7 +70,7 @@ pub struct Arguments {
     pub output: PathBuf,
     /// The language.
     #[command(flatten)]
-    pub wish: Wish,
+    pub wish: LanguageOption,
 }
 
 /// Collects what held and what did not, and prints it as it comes.
@@ -90,7 +90,10 @@ impl Verdict {
         match result {
             Ok(seen) => {
                 self.held += 1;
-                say(&format!("  ok    {}", grayfin_language::say(&format!("{claim}: {seen}"))));
+                say(&format!(
+                    "  ok    {}",
+                    grayfin_language::translate(&format!("{claim}: {seen}"))
+                ));
             }
             Err(error) => {
                 self.failed.push(claim.to_owned());
@@ -108,7 +111,7 @@ impl Verdict {
 /// Prints one line for the person in front of it.
 #[expect(clippy::print_stdout, reason = "the demo's output is what it is for")]
 pub(crate) fn say(text: &str) {
-    println!("{}", grayfin_language::say(text));
+    println!("{}", grayfin_language::translate(text));
 }
 
 /// What became of one run.

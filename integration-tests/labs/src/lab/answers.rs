@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use grayfin_proto::{
     MESSAGE_MAX,
-    certificate_files::Files,
+    certificate_files::TlsFiles,
     documents,
     v1::{Document, Empty, RolloutName, operator_client::OperatorClient},
 };
@@ -87,7 +87,7 @@ impl Lab {
     /// An operator's connection to each coordinator, in the order of their numbers.
     pub(crate) fn operators(&self) -> anyhow::Result<Vec<Operator>> {
         let pki = self.paths.pki();
-        let files = Files {
+        let files = TlsFiles {
             ca: pki.join("ca.pem"),
             cert: pki.join("operator.pem"),
             key: pki.join("operator.key"),

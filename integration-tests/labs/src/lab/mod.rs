@@ -10,9 +10,9 @@ mod answers;
 mod config;
 mod control;
 mod database;
+mod fault_injection;
 mod fresh;
 pub(crate) mod grayfin;
-mod harm;
 mod health;
 mod names;
 pub(crate) mod net;
@@ -70,7 +70,7 @@ pub struct Lab {
     keeps_files: bool,
     /// One in front of each coordinator, if the options say so and this program brought it up.
     relays: Vec<Relay>,
-    memory: harm::Memory,
+    memory: fault_injection::Memory,
     /// Connections to the coordinators, made when something is asked first.
     operators: Mutex<Vec<answers::Operator>>,
 }
@@ -98,7 +98,7 @@ impl Lab {
 
     fn new(paths: Paths, spec: Spec, ours: bool) -> Self {
         let (owned, operators) = (Mutex::default(), Mutex::default());
-        let (relays, memory) = (Vec::new(), harm::Memory::default());
+        let (relays, memory) = (Vec::new(), fault_injection::Memory::default());
         let keeps_files = false;
         Self { paths, spec, owned, ours, keeps_files, relays, memory, operators }
     }

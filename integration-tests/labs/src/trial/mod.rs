@@ -2,7 +2,7 @@
 //!
 //! Nothing is taken for granted here. What fails is written down, and the trial goes on with what is left.
 
-mod looks;
+mod probes;
 mod questions;
 mod record;
 
@@ -31,7 +31,7 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     let temporary = crate::lab::temporary("grayfin-trial-")?;
     let folder = arguments.dir.clone().unwrap_or_else(|| temporary.path().to_owned());
     let mut trial = Trial::new([old, new], &std::path::absolute(&folder)?);
-    let looked = looks::packages(&mut trial, [old, new]);
+    let looked = probes::packages(&mut trial, [old, new]);
     trial.note("read the packages", looked);
 
     let mut options = Options { vendor: vendor.clone(), ..Options::default() };
@@ -75,11 +75,11 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
 async fn up(trial: &mut Trial, folder: &std::path::Path, options: &Options) -> Option<Lab> {
     let lab = trial.note("start the cluster", Box::pin(Lab::up_for_test(folder, options)).await);
     match &lab {
-        Some(lab) => looks::names(lab, trial).await,
+        Some(lab) => probes::names(lab, trial).await,
         None => {
             // What the nodes have said is all that there is.
             if let Ok(lab) = Lab::open(folder) {
-                looks::logs(&lab, trial, false);
+                probes::logs(&lab, trial, false);
                 trial.note("take the lab down", lab.down());
             }
             say("   If the licence allows too few nodes, use `--one-host`, or `--licence FILE`.");
@@ -93,7 +93,7 @@ async fn play(lab: &Lab, trial: &mut Trial, is_alone: bool) {
         trial.note("make tables, jobs and stream tables", demo::site::furnish(lab).await);
     }
     say("2. asking what a rollout asks, and what only a real server can answer …");
-    looks::doctor(lab, trial, "before").await;
+    probes::doctor(lab, trial, "before").await;
     Box::pin(questions::of_running(lab, trial)).await;
     say("3. stopping and starting the nodes of one host by hand …");
     let restarted = Box::pin(questions::of_restart(lab, trial)).await;
@@ -101,11 +101,11 @@ async fn play(lab: &Lab, trial: &mut Trial, is_alone: bool) {
     say("4. upgrading …");
     let upgraded = Box::pin(upgrade(lab, trial, is_alone)).await;
     trial.note("upgrade", upgraded);
-    looks::doctor(lab, trial, "after").await;
-    looks::logs(lab, trial, true);
-    let listed = looks::folders(lab, trial);
+    probes::doctor(lab, trial, "after").await;
+    probes::logs(lab, trial, true);
+    let listed = probes::folders(lab, trial);
     trial.note("list the folders", listed);
-    let talked = looks::dialogue(lab, trial).await;
+    let talked = probes::dialogue(lab, trial).await;
     trial.note("run upgrade.sh on a copy", talked);
 }
 

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use standin::config::Role;
 use standin_lang::value::{Value, format::text};
 
-use super::{Trial, looks};
+use super::{Trial, probes};
 use crate::ddb::Ddb;
 use crate::hostns::Finished;
 use crate::topology::Node;
@@ -203,7 +203,7 @@ async fn stop(lab: &Lab, trial: &mut Trial, role: Role) -> anyhow::Result<()> {
         .ended(number)
         .await?
         .map(|done| how_it_ended(&Finished { timed_out: !ends, ..done }));
-    let thing = format!("the end of a {}", looks::words(role));
+    let thing = format!("the end of a {}", probes::words(role));
     trial.see(&thing, "on SIGTERM", how.as_deref().unwrap_or("its parent has taken the exit code"));
     Ok(())
 }
@@ -293,7 +293,7 @@ pub(super) fn starts_said(lab: &Lab) -> BTreeMap<u8, usize> {
     let said = |log: String| MARKERS.iter().map(|it| log.matches(it).count()).sum();
     lab.cluster()
         .with_role(Role::Controller)
-        .map(|it| (it.host, said(looks::log(lab, it))))
+        .map(|it| (it.host, said(probes::log(lab, it))))
         .collect()
 }
 

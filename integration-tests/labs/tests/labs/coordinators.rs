@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use grayfin_types::{
-    events::{Body, Event},
+    events::{Event, EventBody},
     rollout::HostPhase,
 };
 use integration_tests::hostns::Command;
@@ -55,7 +55,7 @@ async fn wait_in_a_host(lab: &Lab, id: &str) -> anyhow::Result<()> {
 
 fn leads_seen(events: &[Event]) -> Vec<u64> {
     let lease = |event: &Event| {
-        if let Body::Lease { coordinator, .. } = event.body { Some(coordinator) } else { None }
+        if let EventBody::Lease { coordinator, .. } = event.body { Some(coordinator) } else { None }
     };
     events.iter().filter_map(lease).collect()
 }
@@ -146,7 +146,7 @@ async fn the_group_grows_to_five_and_shrinks_to_three_while_a_rollout_runs() {
         changed?;
         let acts = events?
             .iter()
-            .filter(|e| matches!(&e.body, Body::Operator { action, .. } if action.starts_with("coordinator ")))
+            .filter(|e| matches!(&e.body, EventBody::Operator { action, .. } if action.starts_with("coordinator ")))
             .count();
         ensure!(acts > 0, "the event log does not tell of the changes");
         let seen = observer.stop();

@@ -296,7 +296,7 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         ensure!(mended.contains("now has access"), "{mended}");
         let identity = Identity::Operator("old".to_owned());
         let ended =
-            certificates::Terms { identity: &identity, clusters: &[], life: Duration::ZERO };
+            certificates::CertParams { identity: &identity, clusters: &[], life: Duration::ZERO };
         certificates::issue_as(&own(1)?.join("etc/grayfin/ca"), &ended, &own(1)?.join("home/old"))?;
 
         // The first host says what only a person knows: the cluster's name and an account.

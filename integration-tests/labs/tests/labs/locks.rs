@@ -11,8 +11,8 @@ use grayfin_proto::certificates::{self, Identity};
 use grayfin_types::{
     Code, Generation,
     host_sequence::SequenceState,
+    reason::Reason,
     rollout::{RolloutState, RolloutStatus},
-    why::Reason,
 };
 use integration_tests::suite::{
     self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, ROLLOUT_LIMIT, TO,

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use grayfin_types::{
     Code,
-    notices::{Notice, Occasion},
-    packages::{Arrival, PackageLine},
+    notices::{Notice, NoticeKind},
+    packages::{PackageLine, TransferState},
     rollout::RolloutState,
 };
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
@@ -72,7 +72,7 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
         ensure!(added.code == Some(0), "{}", suite::words(&added));
         let lines: Vec<PackageLine> = serde_json::from_str(&added.out)?;
         let line = lines.first().context("the package is listed")?;
-        ensure!(line.hosts.iter().all(|host| host.arrival == Arrival::There), "{line:?}");
+        ensure!(line.hosts.iter().all(|host| host.arrival == TransferState::There), "{line:?}");
         lab.wait_ready(TO, &CANARY).await?;
 
         let observer = lab.observer()?;
@@ -89,7 +89,7 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
         });
         let told = told.await?;
         ensure!(
-            (told.event, told.state) == (Occasion::Ended, Some(RolloutState::Succeeded)),
+            (told.event, told.state) == (NoticeKind::Ended, Some(RolloutState::Succeeded)),
             "{told:?}"
         );
 

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use grayfin_types::{
     Code,
-    events::{Body, Event},
+    events::{Event, EventBody},
     rollout::{HostPhase, RolloutState, RolloutStatus},
 };
 use integration_tests::suite::{self, CANARY, Changed, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
@@ -61,7 +61,7 @@ async fn recovers(lab: &Lab, id: &str, host: &str) -> anyhow::Result<()> {
 async fn ends_and_begins_again(lab: &Lab, id: &str, data: &str) -> anyhow::Result<()> {
     lab.clear_fault(data, Kind::NeverFinishRecovery)?;
     let soaks = |status: &RolloutStatus| {
-        let well = |it: &grayfin_types::why::Reason| it.evidence.starts_with("healthy for");
+        let well = |it: &grayfin_types::reason::Reason| it.evidence.starts_with("healthy for");
         waits_for(status, Code::Soaking) && status.waiting.iter().any(well)
     };
     lab.wait_status(id, "to soak", soaks).await?;
@@ -129,7 +129,7 @@ async fn told_each_time(lab: &Lab, id: &str) -> anyhow::Result<()> {
     let events: Result<Vec<Event>, _> =
         watched.out.lines().map(|line| serde_json::from_slice(line.as_bytes())).collect();
     let recovering = |event: &&Event| {
-        matches!(&event.body, Body::Waiting { reasons }
+        matches!(&event.body, EventBody::Waiting { reasons }
             if reasons.iter().any(|it| it.code == Code::ChunksRecovering))
     };
     let told = events?.iter().filter(recovering).count();

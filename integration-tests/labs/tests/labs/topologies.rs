@@ -6,7 +6,7 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::{
-    plan::PlanAnswer,
+    plan::PlanResponse,
     rollout::{RolloutState, RolloutStatus},
 };
 use integration_tests::observer::Report;
@@ -73,7 +73,7 @@ async fn controllers_on_hosts_of_their_own() {
     suite::in_lab(&options, async |lab| {
         let status = whole_rollout(lab, &[]).await?;
         // The host of the controller that led at the start is the last one.
-        let answer: PlanAnswer =
+        let answer: PlanResponse =
             lab.preflight("2.00.9.4", &["--accept-compat-risk", "a look"]).await?;
         let plan = answer.plan.context("a plan")?;
         let last = plan.hosts.last().context("a last host")?;

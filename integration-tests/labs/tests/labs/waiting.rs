@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use grayfin_types::{
     Code,
-    events::{Body, Event},
+    events::{Event, EventBody},
     host_sequence::SequenceState,
     rollout::{HostPhase, LockStatus, RolloutState, RolloutStatus},
 };
@@ -69,7 +69,7 @@ fn ensure_chain(lines: &[String]) -> anyhow::Result<Vec<Event>> {
         previous.clone_from(&event.hash);
     }
     let last = events.last().context("there are events")?;
-    let ended = matches!(&last.body, Body::State { state } if state.is_final());
+    let ended = matches!(&last.body, EventBody::State { state } if state.is_final());
     ensure!(ended, "the last event is not the end: {last:?}");
     Ok(events)
 }
@@ -131,7 +131,8 @@ async fn recovering_chunks_are_waited_for_and_two_watchers_see_the_same() {
         let later = Watcher::start(lab, &id, from)?.lines().await?;
         ensure!(Some(later.as_slice()) == one.get(middle..), "from {from} on it is another story");
         // People are told the same of the canary once.
-        let told = events.iter().filter(|event| !matches!(event.body, Body::Canary { .. })).count();
+        let told =
+            events.iter().filter(|event| !matches!(event.body, EventBody::Canary { .. })).count();
         let plain = lab.cli(&["rollout", "watch", &id]).await?;
         ensure!(plain.code == Some(0) && plain.out.lines().count() >= told, "{plain:?}");
         Ok(())

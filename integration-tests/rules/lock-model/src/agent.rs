@@ -4,27 +4,29 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_agent_core::{
-    Body, Entry, State,
+    EntryBody, LedgerEntry, State,
     entries::{self, Authority, Event, Order, Task},
-    fence::{self, Promise, Readmission, Verdict},
-    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome, Success},
+    fence::{self, OrderVerdict, PromiseVerdict, ReadmissionVerdict},
+    host_sequence::{
+        self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure, Success,
+    },
 };
 use grayfin_coordinator_core::state::OrderKind;
 use grayfin_types::{
     Code, Incarnation, OrderNumber, Term, Token,
-    host_sequence::{Happened, Step},
+    host_sequence::{ReportKind, Step},
     lost_state::{Readmit, RecoveryAct},
     plan::Plan,
 };
 
 use crate::{
-    deeds::act,
-    intern::{Interner, Memo},
-    rules::Rule,
-    words::{
+    actions::act,
+    display::{
         Asked, CLUSTERS, GROUP, Message, Told, cluster, cluster_number, cluster_of, host, is_turn,
         plan, rollout, small, turn,
     },
+    intern::{Interner, Memo},
+    rules::Rule,
 };
 
 /// A sequence has far fewer turns than this; more would be an endless loop.
@@ -173,14 +175,14 @@ impl Life {
     }
 
     /// Records an entry. False when the fold finds it illegal.
-    fn write(&mut self, body: Body, exact: bool) -> bool {
-        let entry = Entry { at_ms: 0, body };
+    fn write(&mut self, body: EntryBody, exact: bool) -> bool {
+        let entry = LedgerEntry { at_ms: 0, body };
         if self.state.apply(&entry).is_err() {
             return false;
         }
         let made = entries::report_of(&host(self.host), self.state.position, "", &entry);
         if let Some(made) = made
-            && let Happened::State { state } = &made.happened
+            && let ReportKind::State { state } = &made.happened
         {
             let next = self.reports.len().saturating_add(1);
             let counted = u16::try_from(next).unwrap_or(u16::MAX);
@@ -196,7 +198,7 @@ impl Life {
 
     fn event(&mut self, event: Event, exact: bool) -> bool {
         let Some(token) = self.state.open_lock() else { return false };
-        self.write(Body::Sequence { token, event }, exact)
+        self.write(EntryBody::Sequence { token, event }, exact)
     }
 }
 
@@ -307,7 +309,7 @@ impl Agents {
             orders: BTreeMap::new(),
             forget: false,
         };
-        if let Readmission::Record(body) =
+        if let ReadmissionVerdict::Record(body) =
             fence::readmission(&life.state, by, &readmit, true, &life.boot_id())
         {
             life.write(*body, self.exact);
@@ -318,10 +320,10 @@ impl Agents {
         let by = authority(message.incarnation, message.term);
         let token = Token(message.token.into());
         match fence::promise(&life.state, &by, &cluster(of), token, None) {
-            Promise::Record(_) if self.rule == Some(Rule::PromiseKept) => true,
-            Promise::Record(body) => life.write(body, self.exact),
-            Promise::Already => true,
-            Promise::Refuse(refusal) => {
+            PromiseVerdict::Record(_) if self.rule == Some(Rule::PromiseKept) => true,
+            PromiseVerdict::Record(body) => life.write(body, self.exact),
+            PromiseVerdict::Already => true,
+            PromiseVerdict::Refuse(refusal) => {
                 self.rule == Some(Rule::NoPromiseWhileOpen) && refusal.code == Code::LockOpen
             }
         }
@@ -344,7 +346,7 @@ impl Agents {
             task: task(kind, of, life.host, self.tool),
         };
         match fence::order(&life.state, &order, &life.boot_id()) {
-            Verdict::Record(body, answer) => {
+            OrderVerdict::Record(body, answer) => {
                 let (floor, lock) = (life.state.floor, life.state.lock.clone());
                 if !life.write(*body, self.exact) {
                     return Reply::Order { yes: false, told: None, fresh: false };
@@ -360,11 +362,11 @@ impl Agents {
                 let told = answer.state.as_ref().map(Told::of);
                 Reply::Order { yes: answer.accepted, told, fresh: answer.accepted }
             }
-            Verdict::Repeat(answer) => {
+            OrderVerdict::Repeat(answer) => {
                 let told = answer.state.as_ref().map(Told::of);
                 Reply::Order { yes: answer.accepted, told, fresh: false }
             }
-            Verdict::Refuse(_) => Reply::Order { yes: false, told: None, fresh: false },
+            OrderVerdict::Refuse(_) => Reply::Order { yes: false, told: None, fresh: false },
         }
     }
 
@@ -377,19 +379,22 @@ impl Agents {
             let seen = Circumstances { boot_id: &boot_id, outcome: outcome.take() };
             let (down, is_turn) = (lock.disturbed(), lock.is_turn());
             match host_sequence::next(lock, &seen) {
-                Action::Rest => return,
-                Action::Write(event) => {
+                NextAction::Rest => return,
+                NextAction::Write(event) => {
                     if !life.event(event, self.exact) {
                         return;
                     }
                 }
-                Action::Check(step) => {
+                NextAction::Check(step) => {
                     let fails = fate == Fate::Fails && step == Step::Guard;
-                    let checked =
-                        if fails { Checked::Refused(failure(step)) } else { Checked::Ready };
-                    outcome = Some(Outcome::Checked(step, checked));
+                    let checked = if fails {
+                        PrecheckResult::Refused(failure(step))
+                    } else {
+                        PrecheckResult::Ready
+                    };
+                    outcome = Some(ActionOutcome::Checked(step, checked));
                 }
-                Action::Run { intents, step, .. } => {
+                NextAction::Run { intents, step, .. } => {
                     if !intents.into_iter().all(|intent| life.event(intent, self.exact)) {
                         return;
                     }
@@ -405,15 +410,15 @@ impl Agents {
                         Fate::Well | Fate::Restart => needs_go,
                     };
                     let ran = if fails { Err(failure(step)) } else { Ok(success()) };
-                    outcome = Some(Outcome::Ran(step, ran));
+                    outcome = Some(ActionOutcome::Ran(step, ran));
                 }
-                Action::Undo { intent, step, .. } => {
+                NextAction::Undo { intent, step, .. } => {
                     if !life.event(intent, self.exact) {
                         return;
                     }
                     let fails = fate == Fate::UndoFails;
                     let undid = if fails { Err(failure(step)) } else { Ok(success()) };
-                    outcome = Some(Outcome::Undid(step, undid));
+                    outcome = Some(ActionOutcome::Undid(step, undid));
                 }
             }
         }
@@ -423,7 +428,7 @@ impl Agents {
 fn made(of: u8, ledger: u8) -> Life {
     let id = format!("ledger-{of}-{ledger}").parse().expect("a word is a ledger's id");
     let mut life = Life { host: of, ledger, boot: 1, state: State::default(), reports: Vec::new() };
-    life.write(Body::Made { ledger: id, host: host(of) }, true);
+    life.write(EntryBody::Made { ledger: id, host: host(of) }, true);
     life
 }
 
@@ -456,8 +461,8 @@ fn task(kind: OrderKind, of: u8, to: u8, tool: bool) -> Task {
     }
 }
 
-fn failure(step: Step) -> Failure {
-    Failure { step, code: Code::StopFailed, message: String::new() }
+fn failure(step: Step) -> StepFailure {
+    StepFailure { step, code: Code::StopFailed, message: String::new() }
 }
 
 const fn success() -> Success {

@@ -3,11 +3,11 @@
 use grayfin_coordinator_core::state::LockStage;
 
 use crate::{
+    actions::{Act, Deed},
     agent::{Fate, Input, Reply},
-    deeds::{Act, Deed},
+    display::{Told, cluster_number, host_number, small},
     model::{Happening, Protocol},
     rules::Rule,
-    words::{Told, cluster_number, host_number, small},
     world::World,
 };
 

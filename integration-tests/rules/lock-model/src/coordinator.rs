@@ -6,21 +6,21 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, Response, Stamped, State, View, apply, decide,
-    state::{HostLock, LockStage, OrderKind, commands::TurnChange, rollout::Start},
+    Cmd, Response, StampedCmd, State, View, apply, decide,
+    state::{HostLock, LockStage, OrderKind, commands::TurnChange, rollout::RolloutStart},
     turns::ToolExit,
-    view::Connection,
+    view::AgentConnection,
 };
 use grayfin_types::{Incarnation, Seq, Term, Token, plan::Plan, rollout::RolloutState, rule};
 
 use crate::{
-    deeds::{Act, Deed, command},
-    intern::{Interner, Memo},
-    rules::{Bounds, Rule},
-    words::{
+    actions::{Act, Deed, command},
+    display::{
         self, Asked, CLUSTERS, GROUP, Told, cluster, cluster_number, cluster_of, host, host_number,
         rollout, rollout_number, rollout_of, small,
     },
+    intern::{Interner, Memo},
+    rules::{Bounds, Rule},
 };
 
 /// What a coordinator wants to send.
@@ -165,7 +165,7 @@ impl Coordinators {
     /// Tells whether the client gives its turn back after a signal.
     pub fn trusts_signal(&self) -> bool {
         rule::set(self.left_out);
-        ToolExit::Signalled.is_proof(&words::turn().tool)
+        ToolExit::Signalled.is_proof(&display::turn().tool)
     }
 
     /// Does a deed.
@@ -208,21 +208,21 @@ impl Coordinators {
 }
 
 fn run(state: &mut State, cmd: Cmd) -> Response {
-    let applied = apply(state, &Stamped::new(1, cmd), &|_| "#".to_owned());
+    let applied = apply(state, &StampedCmd::new(1, cmd), &|_| "#".to_owned());
     assert!(applied.violations.is_empty(), "{:?}", applied.violations);
     applied.response
 }
 
 /// Starts a rollout and takes it through staging, which disturbs nothing.
 fn start(state: &mut State, number: u8, tool: bool) -> bool {
-    let turn = words::is_turn(number, tool).then(words::turn);
+    let turn = display::is_turn(number, tool).then(display::turn);
     let of = cluster_of(number);
     let hosts: Vec<_> = state.hosts_of(&cluster(of)).map(|e| e.host.clone()).collect();
     let stage = Cmd::Stage { rollout: rollout(number), hosts: hosts.clone(), watched: None };
-    let begin = Start {
+    let begin = RolloutStart {
         request_id: format!("start-{number}"),
         rollout: rollout(number),
-        plan: Plan { turn, ..words::plan(of, hosts.into_iter()) },
+        plan: Plan { turn, ..display::plan(of, hosts.into_iter()) },
         findings: Vec::new(),
         by: "ann".to_owned(),
     };
@@ -294,7 +294,7 @@ fn strip(state: &mut State, exact: bool) {
 fn wants(state: &State) -> BTreeSet<Want> {
     let mut view = View::default();
     for enrolment in state.hosts.values() {
-        let connection = Connection {
+        let connection = AgentConnection {
             session: 1,
             since_ms: 0,
             ledger_id: enrolment.ledger_id.clone(),

@@ -59,13 +59,13 @@
 //! model lists the bounds that were checked, up to ten million states, and what is violated if a rule is left out
 //! (`without=`).
 
+pub mod actions;
 pub mod agent;
 mod carry;
 pub mod coordinator;
-pub mod deeds;
+pub mod display;
 pub mod intern;
 pub mod model;
 pub mod properties;
 pub mod rules;
-pub mod words;
 pub mod world;

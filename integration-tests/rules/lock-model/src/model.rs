@@ -1,17 +1,17 @@
 //! The model as the checker sees it: which actions there are, and what each leads to.
 
-use grayfin_agent_core::host_sequence::{Phase, Progress};
+use grayfin_agent_core::host_sequence::{Phase, StepProgress};
 use grayfin_coordinator_core::state::OrderKind;
 use grayfin_types::host_sequence::Step;
 use stateright::{Model, Property};
 
 use crate::{
+    actions::{Act, Deed},
     agent::{Agents, Fate, Input, Reply},
     coordinator::Coordinators,
-    deeds::{Act, Deed},
+    display::{Asked, HOSTS, Message, cluster_of, small},
     properties,
     rules::{Bounds, Rule},
-    words::{Asked, HOSTS, Message, cluster_of, small},
     world::{Host, Left, Tool, World},
 };
 
@@ -243,7 +243,7 @@ impl Protocol {
             out.push(Happening::Hello(group, number));
             return;
         }
-        let enrolled = state.state.hosts.get(&crate::words::host(number));
+        let enrolled = state.state.hosts.get(&crate::display::host(number));
         if enrolled.is_some_and(|e| e.stale_ledger.is_some()) {
             out.push(Happening::Readmit(group, number));
         }
@@ -256,7 +256,7 @@ impl Protocol {
         let waits = agent.state.lock.as_ref().is_some_and(|lock| {
             lock.phase == Phase::Forward
                 && !lock.disturbed()
-                && matches!(lock.steps.get(&Step::Quiesce), Some(Progress::Begun(_)))
+                && matches!(lock.steps.get(&Step::Quiesce), Some(StepProgress::Begun(_)))
         });
         let (Some(of), Some(token)) = (agent.held_for(), agent.open()) else { return };
         let known = state.lock(of) == Some((token, number, true));

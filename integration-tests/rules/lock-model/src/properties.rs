@@ -3,8 +3,8 @@
 use stateright::Property;
 
 use crate::{
+    display::{Asked, TOOL_HOST, small},
     model::Protocol,
-    words::{Asked, TOOL_HOST, small},
     world::{Host, Tool, World},
 };
 

@@ -1,6 +1,6 @@
 //! A state of the model: who knows what, what is on its way, and what is true.
 
-use crate::words::{HOSTS, Message};
+use crate::display::{HOSTS, Message};
 
 /// A host, its agent, and what is true of it whatever anybody has written down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

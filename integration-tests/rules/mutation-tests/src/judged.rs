@@ -76,7 +76,7 @@ pub const JUDGED: &[Judged] = &[
         "s4-guard-once",
         "grayfin-agent/it",
         "steps::a_guard_that_refuses_half_way_spares_the_controller",
-        "on an `Ok` value: Seen(\"no process of the installation runs\")",
+        "on an `Ok` value: StepSummary(\"no process of the installation runs\")",
     ),
     judged(
         "s4-stays-down",
@@ -87,7 +87,7 @@ pub const JUDGED: &[Judged] = &[
     judged(
         "s4-any-marker",
         "grayfin-agent/grayfin_agent",
-        "probe::for_steps::tests::only_a_marker_behind_the_mark_counts",
+        "probe::node_control::tests::only_a_marker_behind_the_mark_counts",
         "failed: written before",
     ),
     judged(
@@ -123,7 +123,7 @@ pub const JUDGED: &[Judged] = &[
     judged(
         "s7-fewer-is-fine",
         "grayfin-agent/grayfin_agent",
-        "probe::chunks::kept::tests::each_chunk_needs_what_it_had_and_others_the_factor",
+        "probe::chunks::baseline::tests::each_chunk_needs_what_it_had_and_others_the_factor",
         "one has lost a replica",
     ),
     judged(

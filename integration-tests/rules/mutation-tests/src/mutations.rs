@@ -2,8 +2,8 @@
 //!
 //! A new one is a row here: its name, which begins with the safety rule, and what it breaks. Then:
 //!
-//! 1. Name the rule beside its condition in the code: `rule("controller-quorum", stay * 2 > all.len())`. A mutation makes
-//!    this true. Where breaking takes more than a condition, ask `broken` by that name. Gates are broken by their own names.
+//! 1. Name the rule beside its condition in the code: `check_rule("controller-quorum", stay * 2 > all.len())`. A mutation makes
+//!    this true. Where breaking takes more than a condition, ask `mutant_active` by that name. Gates are broken by their own names.
 //! 2. `cargo sim mutations --find 3000 NAME` looks for a seed that finds it: write that into the simulator's
 //!    `tests/mutations.txt`. One that is `rare` there is only found by such a search: repeat it before a release. A change
 //!    of the cores moves what happens in every seed; without a name the command prints the file anew.

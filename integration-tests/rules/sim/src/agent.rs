@@ -4,8 +4,8 @@
 //! can end before and after every write and in the middle of every action.
 
 use grayfin_agent_core::{
-    Body, Entry, HostLock, State, entries, fold,
-    host_sequence::{Checked, Failure, Outcome, Success},
+    EntryBody, HostLock, LedgerEntry, State, entries, fold,
+    host_sequence::{ActionOutcome, PrecheckResult, StepFailure, Success},
 };
 use grayfin_types::{Code, Generation, HostId, LedgerId, OrderNumber, host_sequence::Step};
 
@@ -134,7 +134,7 @@ pub struct HostAgent {
     /// Grows with each new ledger.
     pub line: u64,
     /// The ledger.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<LedgerEntry>,
     /// Its fold.
     pub state: State,
     /// Writes of this host so far; never the same number twice.
@@ -155,9 +155,9 @@ pub struct HostAgent {
     /// Work was open when it began.
     pub resumes: bool,
     /// The last outcome of this life.
-    pub outcome: Option<Outcome>,
+    pub outcome: Option<ActionOutcome>,
     /// The same for staging.
-    pub staged: Option<(OrderNumber, Result<Success, Failure>)>,
+    pub staged: Option<(OrderNumber, Result<Success, StepFailure>)>,
     /// What it is at.
     pub call: Option<Call>,
     /// Requests for a permit so far.
@@ -228,8 +228,8 @@ impl HostAgent {
     pub fn new_ledger(&mut self) {
         self.line += 1;
         let ledger = LedgerId::new(format!("{}-l{}", self.id, self.line)).expect("a plain name");
-        let body = Body::Made { ledger, host: self.id.clone() };
-        self.entries = vec![Entry { at_ms: 0, body }];
+        let body = EntryBody::Made { ledger, host: self.id.clone() };
+        self.entries = vec![LedgerEntry { at_ms: 0, body }];
         self.state = fold(&self.entries).expect("the first entry fits");
         self.writes += 1;
         self.chain = vec![self.writes];
@@ -271,7 +271,7 @@ impl World {
     }
 
     /// Writes an entry, durably; the process may die before or after.
-    pub(crate) fn append(&mut self, h: usize, body: Body) -> Written {
+    pub(crate) fn append(&mut self, h: usize, body: EntryBody) -> Written {
         let place = self.dies_at_write(h);
         if let Some(place) = place.filter(|place| place.side == Side::Before) {
             self.tally.note("host agent killed before a write");
@@ -279,12 +279,12 @@ impl World {
             return Written::Died;
         }
         let holds = self.agents[h].state.lock.is_some();
-        let reserved = matches!(body, Body::Sequence { .. }) && holds;
+        let reserved = matches!(body, EntryBody::Sequence { .. }) && holds;
         if self.cluster.hosts[h].full && !reserved {
             self.tally.note("ledger full");
             return Written::Full;
         }
-        let entry = Entry { at_ms: self.wall_ms(h), body };
+        let entry = LedgerEntry { at_ms: self.wall_ms(h), body };
         let before = self.agents[h].state.lock.clone();
         if self.agents[h].state.apply(&entry).is_err() {
             self.tally.note("write refused by the core: an order came between");
@@ -295,7 +295,8 @@ impl World {
         self.agents[h].writes += 1;
         let write = self.agents[h].writes;
         self.agents[h].chain.push(write);
-        let proven = matches!(&entry.body, Body::Readmitted { readmit, .. } if readmit.proven());
+        let proven =
+            matches!(&entry.body, EntryBody::Readmitted { readmit, .. } if readmit.proven());
         self.agents[h].mark(proven);
         self.judge_entry(h, before.as_ref(), &entry.body);
         if let Some(place) = place {
@@ -420,24 +421,24 @@ impl World {
     }
 
     /// A call ended: its outcome is the core's business.
-    pub(crate) fn ended(&mut self, h: usize, result: Result<Checked, (Code, String)>) {
+    pub(crate) fn ended(&mut self, h: usize, result: Result<PrecheckResult, (Code, String)>) {
         let Some(call) = self.agents[h].call.take() else { return };
         let step = call.step;
-        let failed = |(code, message)| Failure { step, code, message };
+        let failed = |(code, message)| StepFailure { step, code, message };
         let success = Success { seen: "done".to_owned(), took_ms: 1 };
         let agent = &mut self.agents[h];
         match call.what {
             What::Check => {
-                let found = result.unwrap_or_else(|e| Checked::Refused(failed(e)));
-                agent.outcome = Some(Outcome::Checked(step, found));
+                let found = result.unwrap_or_else(|e| PrecheckResult::Refused(failed(e)));
+                agent.outcome = Some(ActionOutcome::Checked(step, found));
             }
             What::Run => {
                 let ran = result.map(|_| success).map_err(failed);
-                agent.outcome = Some(Outcome::Ran(step, ran));
+                agent.outcome = Some(ActionOutcome::Ran(step, ran));
             }
             What::Undo => {
                 let undid = result.map(|_| success).map_err(failed);
-                agent.outcome = Some(Outcome::Undid(step, undid));
+                agent.outcome = Some(ActionOutcome::Undid(step, undid));
             }
             What::Stage => {
                 agent.staged = Some((call.order, result.map(|_| success).map_err(failed)));
@@ -458,23 +459,23 @@ impl World {
 }
 
 /// An entry in a few words, for the trace.
-fn brief(body: &Body) -> String {
+fn brief(body: &EntryBody) -> String {
     match body {
-        Body::Ordered { order, answer, .. } => {
+        EntryBody::Ordered { order, answer, .. } => {
             let accepted = if answer.accepted { "accepts" } else { "refuses" };
             let task = format!("{:?}", order.task);
             let name: String = task.chars().take_while(|c| c.is_alphanumeric()).collect();
             format!("{accepted} order {} {name} token {}", order.number, order.token)
         }
-        Body::Made { .. }
-        | Body::Raised { .. }
-        | Body::Welcomed { .. }
-        | Body::Promised { .. }
-        | Body::Readmitted { .. }
-        | Body::Staging { .. }
-        | Body::CanaryAnswered { .. }
-        | Body::Temporary { .. }
-        | Body::Effect { .. }
-        | Body::Sequence { .. } => format!("{body:?}").chars().take(160).collect(),
+        EntryBody::Made { .. }
+        | EntryBody::Raised { .. }
+        | EntryBody::Welcomed { .. }
+        | EntryBody::Promised { .. }
+        | EntryBody::Readmitted { .. }
+        | EntryBody::Staging { .. }
+        | EntryBody::CanaryAnswered { .. }
+        | EntryBody::Temporary { .. }
+        | EntryBody::Effect { .. }
+        | EntryBody::Sequence { .. } => format!("{body:?}").chars().take(160).collect(),
     }
 }

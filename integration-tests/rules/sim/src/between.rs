@@ -8,7 +8,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Decision, Response,
-    state::{LockStage, Rollout, Stage, commands::Action, fleet::FleetCmd},
+    state::{CampaignStage, LockStage, Rollout, commands::ControlAction, fleet::FleetCmd},
 };
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId, Seq, Token, ids::NodeRole, rollout::RolloutState,
@@ -26,7 +26,7 @@ pub(crate) struct Other {
 
 /// Tells whether a command is told to every rollout.
 fn is_for_all(cmd: &Cmd) -> bool {
-    let readmits = |action: &Action| matches!(action, Action::Readmit { .. });
+    let readmits = |action: &ControlAction| matches!(action, ControlAction::Readmit { .. });
     matches!(
         cmd,
         Cmd::Found { .. }
@@ -142,7 +142,7 @@ impl World {
         self.truth.expect("S1", now == before || is_for_all(cmd), || {
             format!("{cmd:?} is about one cluster and changed another: {before:?}, now {now:?}")
         });
-        if let Cmd::Fleet(FleetCmd::Advance { to: Stage::Over, .. }) = cmd
+        if let Cmd::Fleet(FleetCmd::Advance { to: CampaignStage::Over, .. }) = cmd
             && *answer == Response::Done
         {
             self.tally.note("campaign ended by itself");

@@ -7,26 +7,26 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{PlanToMake, decide, found},
+    fleet::{PendingPlan, decide, found},
     plan,
     state::{
         Fleet,
-        fleet::{FleetAct, FleetCmd, FleetWish, Launch, Steer},
-        rollout::Start,
+        fleet::{CampaignAction, CampaignSpec, FleetAction, FleetChangeRequest, FleetCmd},
+        rollout::RolloutStart,
     },
-    view::Opening,
+    view::OpenWindow,
 };
 use grayfin_types::{
     CampaignId, ClusterId,
-    fleet::{ClusterSettings, ClusterState, Settings, Strategy, Terms, Wave},
+    fleet::{ClusterSettings, ClusterState, FleetConfig, RolloutOptions, Strategy, Wave},
     windows::{Selector, Span},
 };
 
 use crate::{
     cluster::{NEW, version},
-    dice::Dice,
     group::hasher,
     operator::policy,
+    rng::Dice,
     world::World,
 };
 
@@ -81,7 +81,7 @@ impl Wishes {
 }
 
 /// What is declared of the clusters.
-fn declared(clusters: &[ClusterId], partners: bool) -> Settings {
+fn declared(clusters: &[ClusterId], partners: bool) -> FleetConfig {
     let one = |(at, id): (usize, &ClusterId)| {
         let partner = clusters.get(1).filter(|_| partners && at == 0);
         let settings = ClusterSettings {
@@ -92,16 +92,16 @@ fn declared(clusters: &[ClusterId], partners: bool) -> Settings {
         (id.clone(), settings)
     };
     let wave = Wave { at_once: 2, tolerate: 3, ..Wave::of_all("all") };
-    let settings = Settings {
+    let settings = FleetConfig {
         clusters: clusters.iter().enumerate().map(one).collect(),
         strategies: BTreeMap::from([(STRATEGY.to_owned(), Strategy { waves: vec![wave] })]),
-        ..Settings::default()
+        ..FleetConfig::default()
     };
     settings.with_mutual_partners()
 }
 
 /// Returns the times in which hosts of a cluster may be taken down: all but its freezes.
-fn openings(fleet: &Fleet, cluster: &ClusterId) -> Vec<Opening> {
+fn openings(fleet: &Fleet, cluster: &ClusterId) -> Vec<OpenWindow> {
     let mut spans = Vec::new();
     let mut from_ms = 0;
     for freeze in fleet.freezes_of(cluster) {
@@ -110,7 +110,7 @@ fn openings(fleet: &Fleet, cluster: &ClusterId) -> Vec<Opening> {
     }
     spans.push(Span { from_ms, until_ms: u64::MAX });
     let open = spans.into_iter().filter(|span| span.from_ms < span.until_ms);
-    open.map(|span| Opening { span, begins: String::new() }).collect()
+    open.map(|span| OpenWindow { span, begins: String::new() }).collect()
 }
 
 impl World {
@@ -134,21 +134,21 @@ impl World {
         let to_launch = wishes.campaign && state.fleet.newest().is_none() && now_ms < LAUNCHED_MS;
         if state.fleet.settings() != Some(&settings) {
             let what = if partners { "clusters declared to be partners" } else { "fleet declared" };
-            self.fleet_wish(FleetAct::Declare { settings: Box::new(settings) }, what);
+            self.fleet_wish(FleetAction::Declare { settings: Box::new(settings) }, what);
         } else if to_launch && all_there {
-            let launch = Launch {
+            let launch = CampaignSpec {
                 campaign: CampaignId::new(format!("c{now_ms}")).expect("a short plain name"),
                 target: version(NEW),
                 strategy: STRATEGY.to_owned(),
-                terms: Terms::default(),
+                terms: RolloutOptions::default(),
             };
-            self.fleet_wish(FleetAct::Launch(Box::new(launch)), "campaign started");
+            self.fleet_wish(FleetAction::Launch(Box::new(launch)), "campaign started");
         } else if let Some(freeze) = wishes.freeze.filter(|it| now_ms >= it.at_ms) {
             let from_ms = self.clock_ms();
             let until_ms = from_ms + freeze.lasts_ms;
             let name = freeze.cluster.map(|id| format!("name={id}")).unwrap_or_default();
             let select: Selector = name.parse().expect("a label and its value");
-            let act = FleetAct::Freeze { from_ms, until_ms, select };
+            let act = FleetAction::Freeze { from_ms, until_ms, select };
             if self.fleet_wish(act, "windows closed in the middle")
                 && let Some(among) = &mut self.fleet
             {
@@ -158,8 +158,8 @@ impl World {
     }
 
     /// True if the coordinators did it.
-    fn fleet_wish(&mut self, act: FleetAct, what: &'static str) -> bool {
-        let wish = FleetWish {
+    fn fleet_wish(&mut self, act: FleetAction, what: &'static str) -> bool {
+        let wish = FleetChangeRequest {
             request_id: format!("{what}, {} at {} ms", self.cluster.id, self.now_ms),
             act,
             reason: "because".to_owned(),
@@ -190,16 +190,16 @@ impl World {
         }
         let cluster = self.cluster.id.clone();
         let (steer, what) = if long {
-            (Steer::Stop, "campaign stopped")
+            (CampaignAction::Stop, "campaign stopped")
         } else if held {
-            (Steer::Resume, "campaign resumed")
+            (CampaignAction::Resume, "campaign resumed")
         } else if over {
             // Its own operator upgrades it.
-            (Steer::Skip { cluster }, "cluster left out of its campaign")
+            (CampaignAction::Skip { cluster }, "cluster left out of its campaign")
         } else {
-            (Steer::Retry { cluster }, "cluster taken up again by its campaign")
+            (CampaignAction::Retry { cluster }, "cluster taken up again by its campaign")
         };
-        self.fleet_wish(FleetAct::Steer { campaign: None, steer }, what);
+        self.fleet_wish(FleetAction::Steer { campaign: None, steer }, what);
     }
 
     /// Tells whether a campaign upgrades this cluster, or is about to.
@@ -222,7 +222,7 @@ impl World {
         let group = &mut self.groups[g];
         let fleet = &group.state.fleet;
         let bounded = among.clusters.iter().filter(|id| fleet.is_bounded(id));
-        let openings: BTreeMap<ClusterId, Arc<Vec<Opening>>> =
+        let openings: BTreeMap<ClusterId, Arc<Vec<OpenWindow>>> =
             bounded.map(|id| (id.clone(), Arc::new(openings(fleet, id)))).collect();
         let view = &mut group.replicas[r].view.fleet;
         (view.wall_ms, view.openings) = (wall_ms, openings);
@@ -252,7 +252,7 @@ impl World {
     }
 
     /// Makes a plan for this cluster. Its rollout starts if nothing stands against it.
-    fn attend(&mut self, campaign: CampaignId, PlanToMake { request, start }: PlanToMake) {
+    fn attend(&mut self, campaign: CampaignId, PendingPlan { request, start }: PendingPlan) {
         let Some(r) = self.groups[0].leader else { return };
         let now_ms = self.now_ms;
         let group = &mut self.groups[0];
@@ -270,7 +270,7 @@ impl World {
         let plan = answer.plan.filter(|_| start && answer.ready && !found.done && !found.blocked);
         let cmd = if let Some(plan) = plan {
             let rollout = self.next_rollout();
-            let start = Start {
+            let start = RolloutStart {
                 request_id: format!("start-{rollout}"),
                 rollout,
                 plan,

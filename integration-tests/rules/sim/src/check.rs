@@ -2,7 +2,7 @@
 //! time.
 
 use grayfin_agent_core::{
-    Body, HostLock,
+    EntryBody, HostLock,
     entries::{Event, Task},
 };
 use grayfin_types::{Code, Token, host_sequence::Step};
@@ -18,13 +18,13 @@ const PERMIT_FRESH_MS: u64 = 200;
 
 impl World {
     /// Judges what a host agent just made durable.
-    pub(crate) fn judge_entry(&mut self, h: usize, before: Option<&HostLock>, body: &Body) {
+    pub(crate) fn judge_entry(&mut self, h: usize, before: Option<&HostLock>, body: &EntryBody) {
         let position = self.agents[h].entries.len() as u64;
         self.judge_authority(h, before, body);
         let truth = &mut self.truth.hosts[h];
         truth.ledger_max = truth.ledger_max.max(position);
         match body {
-            Body::Promised { token, authority, .. } => {
+            EntryBody::Promised { token, authority, .. } => {
                 let new = (authority.incarnation.0, authority.term.0);
                 let old = std::cmp::max(truth.authority, new);
                 let older = old != new;
@@ -38,7 +38,7 @@ impl World {
                 });
                 self.tally.note("promise given");
             }
-            Body::Ordered { order, answer, .. } if answer.accepted => {
+            EntryBody::Ordered { order, answer, .. } if answer.accepted => {
                 let new = (order.authority.incarnation.0, order.authority.term.0);
                 let truth = &mut self.truth.hosts[h];
                 let old = std::cmp::max(truth.authority, new);
@@ -51,22 +51,22 @@ impl World {
                 self.truth.expect("S8", !again, || format!("order {} ran twice", order.number));
                 self.judge_order(h, before, &order.task, order.token);
             }
-            Body::Sequence { token, event } => self.judge_event(h, before, *token, event),
-            Body::Raised { authority } | Body::Welcomed { authority, .. } => {
+            EntryBody::Sequence { token, event } => self.judge_event(h, before, *token, event),
+            EntryBody::Raised { authority } | EntryBody::Welcomed { authority, .. } => {
                 let new = (authority.incarnation.0, authority.term.0);
                 let truth = &mut self.truth.hosts[h];
                 truth.authority = std::cmp::max(truth.authority, new);
             }
-            Body::Readmitted { readmit, authority } => {
+            EntryBody::Readmitted { readmit, authority } => {
                 let (readmit, by) = (readmit.clone(), (authority.incarnation.0, authority.term.0));
                 self.judge_readmitted(h, &readmit, by);
             }
-            Body::Made { .. }
-            | Body::Ordered { .. }
-            | Body::Staging { .. }
-            | Body::CanaryAnswered { .. }
-            | Body::Temporary { .. }
-            | Body::Effect { .. } => {}
+            EntryBody::Made { .. }
+            | EntryBody::Ordered { .. }
+            | EntryBody::Staging { .. }
+            | EntryBody::CanaryAnswered { .. }
+            | EntryBody::Temporary { .. }
+            | EntryBody::Effect { .. } => {}
         }
     }
 

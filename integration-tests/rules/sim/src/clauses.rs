@@ -1,6 +1,6 @@
 //! More rules as predicates over the truth: one for each clause that has a mutation of its own.
 
-use grayfin_agent_core::{Body, HostLock};
+use grayfin_agent_core::{EntryBody, HostLock};
 use grayfin_coordinator_core::{
     Cmd, Response,
     state::{CanaryPhase, LockStage},
@@ -205,19 +205,24 @@ impl World {
     }
 
     /// S2: an incarnation is raised by an operator's act; a newer term turns no sequence round.
-    pub(crate) fn judge_authority(&mut self, h: usize, before: Option<&HostLock>, body: &Body) {
+    pub(crate) fn judge_authority(
+        &mut self,
+        h: usize,
+        before: Option<&HostLock>,
+        body: &EntryBody,
+    ) {
         let by = match body {
-            Body::Raised { authority }
-            | Body::Welcomed { authority, .. }
-            | Body::Promised { authority, .. }
-            | Body::Readmitted { authority, .. } => authority,
-            Body::Ordered { order, .. } => &order.authority,
-            Body::Made { .. }
-            | Body::Staging { .. }
-            | Body::CanaryAnswered { .. }
-            | Body::Temporary { .. }
-            | Body::Effect { .. }
-            | Body::Sequence { .. } => return,
+            EntryBody::Raised { authority }
+            | EntryBody::Welcomed { authority, .. }
+            | EntryBody::Promised { authority, .. }
+            | EntryBody::Readmitted { authority, .. } => authority,
+            EntryBody::Ordered { order, .. } => &order.authority,
+            EntryBody::Made { .. }
+            | EntryBody::Staging { .. }
+            | EntryBody::CanaryAnswered { .. }
+            | EntryBody::Temporary { .. }
+            | EntryBody::Effect { .. }
+            | EntryBody::Sequence { .. } => return,
         };
         // A ledger that is empty knows nobody, and believes whom it meets first.
         let (met, _) = self.truth.hosts[h].authority;
@@ -227,7 +232,7 @@ impl World {
         });
         let now = self.lock(h).map(|lock| (lock.token, lock.wanted, lock.phase.clone()));
         let was = before.map(|lock| (lock.token, lock.wanted, lock.phase.clone()));
-        let greeted = matches!(body, Body::Raised { .. } | Body::Welcomed { .. });
+        let greeted = matches!(body, EntryBody::Raised { .. } | EntryBody::Welcomed { .. });
         self.truth.expect("S2", !greeted || now == was, || {
             format!("a newer authority changed a sequence from {was:?} to {now:?}")
         });

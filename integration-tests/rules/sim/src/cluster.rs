@@ -8,7 +8,7 @@ use grayfin_types::{
     ClusterId, DdbVersion, HostId, NodeAlias, Token, host::NodeSpec, ids::NodeRole,
 };
 
-use crate::{dice::Dice, facts::FACTOR, lists::Kept, site::Starts};
+use crate::{facts::FACTOR, lists::Kept, rng::Dice, site::Starts};
 
 /// What hosts run before.
 pub const OLD: &str = "2.00.8.10";

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    state::{CanaryPhase, LockStage, Rollout, commands::Action},
+    state::{CanaryPhase, LockStage, Rollout, commands::ControlAction},
 };
 use grayfin_types::{HostId, RolloutId, Token, rollout::RolloutState};
 
@@ -112,7 +112,7 @@ impl World {
         let Some(h) = self.host_index(host) else { return };
         let broken = matches!(
             cmd,
-            Cmd::Control(c) if matches!(c.action, Action::BreakLock { .. })
+            Cmd::Control(c) if matches!(c.action, ControlAction::BreakLock { .. })
         );
         if !broken {
             self.judge_turn_released(h, token);

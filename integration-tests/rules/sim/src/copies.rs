@@ -1,6 +1,6 @@
 //! Copies of the coordinators: backups that are put back, and clones that nobody told of.
 
-use grayfin_coordinator_core::{Cmd, State, restore, state::GroupAct};
+use grayfin_coordinator_core::{Cmd, State, restore, state::GroupAction};
 use grayfin_types::{Incarnation, lost_state::RecoveryAct};
 
 use crate::{
@@ -36,7 +36,7 @@ impl World {
             group: state.group.clone(),
             from: state.incarnation,
             to: Incarnation(highest + 1),
-            act: GroupAct::Restore.to_string(),
+            act: GroupAction::Restore.to_string(),
             reason: "because".to_owned(),
             at_ms: self.now_ms,
         };

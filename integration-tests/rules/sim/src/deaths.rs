@@ -1,6 +1,6 @@
 //! Deaths at every place: an undisturbed run is repeated, and each time something strikes before or after
 //! another write or commit, or in the middle of a step; and then somebody dies once more, in the recovery
-//! from that. What strikes is in [`crate::blows`].
+//! from that. What strikes is in [`crate::injected_faults`].
 //!
 //! Seeds draw their deaths; here none is left out. A place is counted from the beginning of the run, or
 //! from the place before it, so that a run with the same places is the same run.
@@ -33,7 +33,7 @@ use grayfin_types::host_sequence::Step;
 
 use crate::{
     agent::{StepFault, What},
-    blows::Blow,
+    injected_faults::Blow,
     late::LATE_FROM,
     run::{Outcome, play},
     tally::Tally,

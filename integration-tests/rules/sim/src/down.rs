@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use grayfin_agent_core::{Body, HostLock, entries::Event};
+use grayfin_agent_core::{EntryBody, HostLock, entries::Event};
 use grayfin_coordinator_core::permit::Request;
 use grayfin_types::{Code, NodeAlias, ids::NodeRole};
 use serde_json::json;
@@ -36,7 +36,7 @@ impl World {
         let token = self.lock(h)?.token;
         let value = json!(self.cluster.hosts[h].units_on);
         let event = Event::Captured { key: "units".to_owned(), value };
-        match self.append(h, Body::Sequence { token, event }) {
+        match self.append(h, EntryBody::Sequence { token, event }) {
             Written::Yes => None,
             Written::Illegal | Written::Full => Some(fail(Code::Internal, "not recorded")),
             Written::Died => Some(Flow::Died),
@@ -148,7 +148,7 @@ impl World {
         }
         let Some(token) = self.lock(h).map(|lock| lock.token) else { return Flow::Died };
         let event = Event::GoingDown { nodes: self.aliases(nodes), marks: Vec::new() };
-        match self.append(h, Body::Sequence { token, event }) {
+        match self.append(h, EntryBody::Sequence { token, event }) {
             Written::Yes => {}
             Written::Illegal | Written::Full => return fail(Code::Aborted, "turned round"),
             Written::Died => return Flow::Died,

@@ -1,8 +1,8 @@
 //! What steps do on the model's machines: the contract of the real executor, in small pieces between
 //! which the process can die.
 
-use grayfin_agent_core::host_sequence::{Checked, HostLock};
-use grayfin_types::{Code, Token, host_sequence::Step, ids::NodeRole, rule::rule};
+use grayfin_agent_core::host_sequence::{HostLock, PrecheckResult};
+use grayfin_types::{Code, Token, host_sequence::Step, ids::NodeRole, rule::check_rule};
 use serde_json::Value;
 
 use crate::{
@@ -24,7 +24,7 @@ pub(crate) enum Flow {
     /// Go on after so many milliseconds.
     Wait(u64),
     /// The call is over.
-    Done(Result<Checked, (Code, String)>),
+    Done(Result<PrecheckResult, (Code, String)>),
     /// The process is dead.
     Died,
 }
@@ -34,7 +34,7 @@ pub(crate) fn fail(code: Code, why: &str) -> Flow {
 }
 
 /// The call is over, and all went well.
-pub(crate) const FINE: Flow = Flow::Done(Ok(Checked::Ready));
+pub(crate) const FINE: Flow = Flow::Done(Ok(PrecheckResult::Ready));
 
 impl World {
     /// One piece of the call that runs.
@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    fn check(&self, h: usize, step: Step) -> Result<Checked, (Code, String)> {
+    fn check(&self, h: usize, step: Step) -> Result<PrecheckResult, (Code, String)> {
         let host = &self.cluster.hosts[h];
         let done = match step {
             Step::Stage => host.staged,
@@ -199,17 +199,19 @@ impl World {
             Step::Upgrade => {
                 if self.cluster.runs(h) {
                     let why = "processes run while none may".to_owned();
-                    return Ok(Checked::Refused(grayfin_agent_core::host_sequence::Failure {
-                        step,
-                        code: Code::ProcessAppeared,
-                        message: why,
-                    }));
+                    return Ok(PrecheckResult::Refused(
+                        grayfin_agent_core::host_sequence::StepFailure {
+                            step,
+                            code: Code::ProcessAppeared,
+                            message: why,
+                        },
+                    ));
                 }
                 host.tree == Tree::New
             }
             Step::Start => host.tree == Tree::New && self.cluster.all_up(h),
         };
-        Ok(if done { Checked::AlreadyDone } else { Checked::Ready })
+        Ok(if done { PrecheckResult::AlreadyDone } else { PrecheckResult::Ready })
     }
 
     fn stage(&mut self, h: usize, call: &Call) -> Flow {
@@ -358,7 +360,7 @@ impl World {
     /// What was told to end is waited for, and started again then (S4).
     fn told_are_gone(&mut self, h: usize, call: &mut Call) -> Option<Flow> {
         let ending = self.cluster.of_host(h).any(|n| self.cluster.nodes[n].ending());
-        if rule("ended-before-up-again", !ending) {
+        if check_rule("ended-before-up-again", !ending) {
             return None;
         }
         self.tally.note("undo waited for a node on its way down");
@@ -426,7 +428,7 @@ impl World {
         if self.cluster.runs(h) || self.cluster.of_host(h).any(comes) {
             return fail(Code::ProcessAppeared, "processes run while none may");
         }
-        if !rule("start-changed-nothing", !self.cluster.hosts[h].rewritten) {
+        if !check_rule("start-changed-nothing", !self.cluster.hosts[h].rewritten) {
             self.tally.note("failed start had changed the metadata");
             return fail(Code::UndoImpossible, "the metadata was rewritten");
         }

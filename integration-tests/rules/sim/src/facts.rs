@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     HostId, NodeAlias,
     cluster::{
-        ChunkFacts, ClusterFacts, ClusterNode, Placement, RaftGroup, ShortChunks, UnsettledChunk,
+        ChunkFacts, ClusterFacts, ClusterNode, Placement, RaftGroup, UnderReplicatedChunks,
+        UnsettledChunk,
     },
     host::{
-        AgentStanding, BackupClass, BackupPart, HostFacts, MemoryObject, NodeFacts, PackageFacts,
+        AgentStatus, BackupClass, BackupPart, HostFacts, MemoryObject, NodeFacts, PackageFacts,
         ProcessIdentity, ProcessState, VolumeFacts,
     },
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::cluster::{Cluster, NEW, Node, OLD, Tree, version};
@@ -67,16 +68,16 @@ pub fn cluster_facts(cluster: &Cluster, from: &HostId, look: u64, blur: Blur) ->
     let chunks = leader.filter(|_| blur != Blur::NoChunks).map(|_| chunk_facts(cluster));
     ClusterFacts {
         look,
-        leader: named.clone().map_or_else(|| Probe::Unknown(unknown()), Probe::Known),
+        leader: named.clone().map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
         leader_votes: votes.collect(),
-        nodes: nodes.map_or_else(|| Probe::Unknown(unknown()), Probe::Known),
-        replication_factor: Probe::Known(cluster.factor),
-        recovery_wait_ms: Probe::Known(if cluster.crowded { 60_000 } else { 0 }),
-        recovery_tasks: Probe::Known(
+        nodes: nodes.map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
+        replication_factor: Observed::Known(cluster.factor),
+        recovery_wait_ms: Observed::Known(if cluster.crowded { 60_000 } else { 0 }),
+        recovery_tasks: Observed::Known(
             cluster.chunks.iter().filter(|c| recovering(cluster, c)).count() as u64,
         ),
-        chunks: chunks.map_or_else(|| Probe::Unknown(unknown()), Probe::Known),
-        raft_groups: Probe::Known(vec![RaftGroup {
+        chunks: chunks.map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
+        raft_groups: Observed::Known(vec![RaftGroup {
             id: "1".to_owned(),
             kind: "streaming".to_owned(),
             members: cluster
@@ -85,28 +86,28 @@ pub fn cluster_facts(cluster: &Cluster, from: &HostId, look: u64, blur: Blur) ->
                 .map(|n| cluster.nodes[*n].spec.alias.clone())
                 .collect(),
         }]),
-        ..played::cluster(&cluster.id, from)
+        ..fakes::cluster(&cluster.id, from)
     }
 }
 
 fn cluster_node(node: &Node, blur: Blur) -> ClusterNode {
     let known = |value| match blur {
-        Blur::NoAnswers => Probe::Unknown(UNKNOWN.to_owned()),
+        Blur::NoAnswers => Observed::Unknown(UNKNOWN.to_owned()),
         Blur::Clear
         | Blur::NoLeader
         | Blur::NoChunks
         | Blur::OneDissents
         | Blur::AllDissent
-        | Blur::Ghosts => Probe::Known(value),
+        | Blur::Ghosts => Observed::Known(value),
     };
     ClusterNode {
         spec: node.spec.clone(),
         up: node.up || blur == Blur::Ghosts,
         answers: known(node.up),
         version: if node.up {
-            Probe::Known(node.version.clone())
+            Observed::Known(node.version.clone())
         } else {
-            Probe::Unknown(UNKNOWN.to_owned())
+            Observed::Unknown(UNKNOWN.to_owned())
         },
     }
 }
@@ -151,7 +152,7 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
         chunk.state != "RECOVERING" && chunk.replica_count < cluster.factor
     };
     let short: Vec<&UnsettledChunk> = unsettled.iter().filter(short).collect();
-    let short = ShortChunks {
+    let short = UnderReplicatedChunks {
         chunks: short.len() as u64,
         complete: short.len() as u64,
         example: short.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
@@ -170,12 +171,12 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
 }
 
 /// What a host agent sees of its own host.
-pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStanding, look: u64) -> HostFacts {
+pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u64) -> HostFacts {
     let machine = &cluster.hosts[host];
     let installed = match machine.tree {
-        Tree::Old => Probe::Known(version(OLD)),
-        Tree::New => Probe::Known(version(NEW)),
-        Tree::Half => Probe::Unknown("the installation is half-way".to_owned()),
+        Tree::Old => Observed::Known(version(OLD)),
+        Tree::New => Observed::Known(version(NEW)),
+        Tree::Half => Observed::Unknown("the installation is half-way".to_owned()),
     };
     let volume = |purpose: &str| VolumeFacts {
         path: format!("/{purpose}"),
@@ -198,9 +199,9 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStanding, look:
             file: format!("DolphinDB_Linux64_V{NEW}.zip"),
             version: version(NEW),
             bytes: 1 << 20,
-            sha256: Probe::Known("ab".repeat(32)),
-            intact: Probe::Known(true),
-            unpacked_bytes: Probe::Known(4 << 20),
+            sha256: Observed::Known("ab".repeat(32)),
+            intact: Observed::Known(true),
+            unpacked_bytes: Observed::Known(4 << 20),
             plugins: Vec::new(),
         }],
         backup: vec![BackupPart {
@@ -208,10 +209,10 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStanding, look:
             class: BackupClass::Must,
             what: "controller Raft log and snapshots".to_owned(),
             path: "/ddb/raft".to_owned(),
-            bytes: Probe::Known(Some(1 << 20)),
+            bytes: Observed::Known(Some(1 << 20)),
         }],
-        memory: Probe::Known(memory(cluster, host)),
-        ..played::host(&cluster.id, &machine.id)
+        memory: Observed::Known(memory(cluster, host)),
+        ..fakes::host(&cluster.id, &machine.id)
     }
 }
 
@@ -246,11 +247,16 @@ fn node_facts(cluster: &Cluster, node: usize) -> NodeFacts {
         } else {
             ProcessState::Absent
         },
-        version: if one.up { Probe::Known(one.version.clone()) } else { Probe::Unknown(unknown()) },
-        ready: if one.up { Probe::Known(true) } else { Probe::Unknown(unknown()) },
-        leader: controller.then(|| leader.map_or_else(|| Probe::Unknown(unknown()), Probe::Known)),
-        start_marker: controller.then_some(Probe::Known(one.up)),
-        ..played::node(one.spec.clone())
+        version: if one.up {
+            Observed::Known(one.version.clone())
+        } else {
+            Observed::Unknown(unknown())
+        },
+        ready: if one.up { Observed::Known(true) } else { Observed::Unknown(unknown()) },
+        leader: controller
+            .then(|| leader.map_or_else(|| Observed::Unknown(unknown()), Observed::Known)),
+        start_marker: controller.then_some(Observed::Known(one.up)),
+        ..fakes::node(one.spec.clone())
     }
 }
 
@@ -268,7 +274,7 @@ pub fn guard(
         .iter()
         .map(|n| (n.spec.alias.clone(), cluster.hosts[n.host].id.clone()))
         .collect();
-    let question = grayfin_agent_core::guard::Question {
+    let question = grayfin_agent_core::guard::GuardInput {
         facts: &facts,
         gone: &gone,
         runs: cluster.runs(host),

@@ -29,11 +29,11 @@ use crate::{
     agent::StepFault,
     cluster::{NEW, OLD, Tree, version},
     deaths::{Count, Place},
-    dice::Dice,
     facts::Blur,
     late::LATE_FROM,
     membership::Before,
     message::Happening,
+    rng::Dice,
     world::World,
 };
 

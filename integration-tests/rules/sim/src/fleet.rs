@@ -17,7 +17,7 @@ use crate::{
     campaign::Wishes,
     cluster::Cluster,
     deaths::Deaths,
-    dice::Dice,
+    rng::Dice,
     run::{LIVENESS_MS, Outcome, no_end},
     tally::Tally,
     truth::Broken,

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use grayfin_agent_core::entries::{Authority, Order, Task};
 use grayfin_coordinator_core::{
-    Applied, Cmd, Decision, Response, Stamped, State, View, apply, decide,
-    decide::OrderWanted,
+    Applied, Cmd, Decision, Response, StampedCmd, State, View, apply, decide,
+    decide::PendingOrder,
     permit::{self, permit},
     state::{OrderBody, OrderKind},
 };
@@ -136,7 +136,7 @@ impl World {
         let at_ms = self.clock_ms();
         let before = self.look_before(g, &cmd);
         let others = self.look_at_others(g);
-        let stamped = Stamped::new(at_ms, cmd);
+        let stamped = StampedCmd::new(at_ms, cmd);
         let Applied { response, violations, .. } =
             apply(&mut self.groups[g].state, &stamped, &hasher);
         for violation in violations {
@@ -395,7 +395,7 @@ impl World {
 }
 
 /// Makes an order as it goes over the wire; none if its rollout is gone.
-fn document(state: &State, wanted: &OrderWanted, by: &Authority) -> Option<Order> {
+fn document(state: &State, wanted: &PendingOrder, by: &Authority) -> Option<Order> {
     let order = &wanted.order;
     let plan = || state.rollouts.get(&order.rollout).map(|r| Box::new(r.plan.clone()));
     let canary = || match &order.body {

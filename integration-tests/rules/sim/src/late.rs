@@ -1,7 +1,7 @@
 //! What comes late: calls that nobody waits for any more, and acts of a host agent that stood still between its
 //! intent and the act.
 
-use grayfin_types::{Token, temporary_settings::Effect};
+use grayfin_types::{Token, temporary_settings::TemporarySetting};
 
 use crate::{message::Happening, world::World};
 
@@ -18,7 +18,7 @@ pub enum Coming {
         /// Which process of it has the call.
         ticks: u64,
         /// What it changes.
-        effect: Effect,
+        effect: TemporarySetting,
         /// Whether it restores that.
         undo: bool,
     },

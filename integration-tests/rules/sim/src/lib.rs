@@ -8,7 +8,7 @@
 //! runner, [`session`] the hello and the welcome, [`executor`] and [`down`] the contract of the steps, [`cluster`]
 //! DolphinDB and the machines, [`temporary`] what its controllers are told while a host is down, [`network`] and
 //! [`world`] messages and time, [`faults`], [`losses`], [`copies`], [`late`], [`service`] and [`site`] what goes
-//! wrong, [`operator`] and [`mend`] the people, [`tools`] others that take turns.
+//! wrong, [`operator`] and [`repair`] the people, [`tools`] others that take turns.
 //! A [`fleet`] is several such worlds with the same coordinators;
 //! [`campaign`] plays what is done with it as a whole, and [`between`] judges that.
 //!
@@ -22,7 +22,6 @@
 
 pub mod agent;
 pub mod between;
-pub mod blows;
 pub mod campaign;
 pub mod canary;
 pub mod check;
@@ -31,7 +30,6 @@ pub mod cluster;
 pub mod commits;
 pub mod copies;
 pub mod deaths;
-pub mod dice;
 pub mod down;
 pub mod executor;
 pub mod facts;
@@ -39,11 +37,11 @@ pub mod faults;
 pub mod fixed;
 pub mod fleet;
 pub mod group;
+pub mod injected_faults;
 pub mod late;
 pub mod lists;
 pub mod losses;
 pub mod membership;
-pub mod mend;
 pub mod message;
 pub mod mutations;
 pub mod named;
@@ -52,6 +50,8 @@ pub mod old_ledger;
 pub mod operator;
 pub mod orders;
 pub mod pairs;
+pub mod repair;
+pub mod rng;
 pub mod run;
 pub mod service;
 pub mod session;

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     RolloutId,
-    cluster::{ClusterFacts, Compared, FewerReplicas, KeptList, ListWanted, UnsettledChunk},
-    why::Probe,
+    cluster::{
+        BaselineComparison, BaselineRef, BaselineRequest, ClusterFacts, UnderReplicatedChunk,
+        UnsettledChunk,
+    },
+    reason::Observed,
 };
 
 use crate::{group::hasher, world::World};
@@ -24,11 +27,11 @@ impl Kept {
         Self { rollout, replicas }
     }
 
-    fn beside(&self, short: &[&UnsettledChunk], factor: u32) -> Compared {
+    fn beside(&self, short: &[&UnsettledChunk], factor: u32) -> BaselineComparison {
         let needed = |id: &String| self.replicas.get(id).copied().unwrap_or(factor);
         let fewer = short.iter().filter(|chunk| chunk.replica_count < needed(&chunk.id));
-        let examples: Vec<FewerReplicas> = fewer
-            .map(|chunk| FewerReplicas {
+        let examples: Vec<UnderReplicatedChunk> = fewer
+            .map(|chunk| UnderReplicatedChunk {
                 id: chunk.id.clone(),
                 path: chunk.path.clone(),
                 replicas: chunk.replica_count,
@@ -36,9 +39,9 @@ impl Kept {
             })
             .collect();
         let digest = hasher(format!("{self:?}").as_bytes());
-        Compared {
+        BaselineComparison {
             rollout: self.rollout.clone(),
-            list: KeptList { digest, chunks: self.replicas.len() as u64 },
+            list: BaselineRef { digest, chunks: self.replicas.len() as u64 },
             fewer: examples.len() as u64,
             examples,
         }
@@ -47,9 +50,9 @@ impl Kept {
 
 impl World {
     /// A host agent that looks at the chunks compares them with its list, or makes it.
-    pub(crate) fn add_list(&mut self, h: usize, facts: &mut ClusterFacts, wanted: ListWanted) {
+    pub(crate) fn add_list(&mut self, h: usize, facts: &mut ClusterFacts, wanted: BaselineRequest) {
         let factor = self.cluster.factor;
-        let Probe::Known(chunks) = &mut facts.chunks else { return };
+        let Observed::Known(chunks) = &mut facts.chunks else { return };
         let few =
             |chunk: &&UnsettledChunk| chunk.state != "RECOVERING" && chunk.replica_count < factor;
         let short: Vec<&UnsettledChunk> = chunks.unsettled.iter().filter(few).collect();
@@ -59,8 +62,8 @@ impl World {
             machine.list = Some(Kept::new(wanted.rollout, &short));
             self.tally.note("list of chunks made");
         }
-        let lost = || Probe::Unknown("the list is lost".to_owned());
-        let said = machine.list.as_ref().map(|list| Probe::Known(list.beside(&short, factor)));
+        let lost = || Observed::Unknown("the list is lost".to_owned());
+        let said = machine.list.as_ref().map(|list| Observed::Known(list.beside(&short, factor)));
         if let Some(told) = &mut chunks.short {
             told.list = Some(said.unwrap_or_else(lost));
         }

@@ -8,7 +8,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response, State,
-    state::{GroupAct, joining::CoordinatorsWish},
+    state::{GroupAction, joining::GroupChangeRequest},
 };
 
 use crate::{
@@ -55,14 +55,14 @@ impl World {
         }
     }
 
-    fn wish(&mut self, what: GroupAct, r: usize) -> bool {
+    fn wish(&mut self, what: GroupAction, r: usize) -> bool {
         let group = &self.groups[0];
         let before = Before {
             state: group.state.clone(),
             membership: group.membership,
             voters: group.members().count(),
         };
-        let wish = CoordinatorsWish {
+        let wish = GroupChangeRequest {
             request_id: format!("members-{}-{}", self.cluster.id, self.now_ms),
             what,
             id: r as u64,
@@ -84,7 +84,7 @@ impl World {
 
     fn coordinator_joins(&mut self) {
         let r = self.groups[0].replicas.len();
-        if self.wish(GroupAct::Add, r) {
+        if self.wish(GroupAction::Add, r) {
             self.groups[0].replicas.push(Replica { up: true, ..Replica::default() });
             self.say(|_| format!("coordinator 0.{r} joins"));
             self.tally.note("coordinator joined the group");
@@ -100,7 +100,7 @@ impl World {
         let r = others[self.chaos.members.index(others.len())];
         let stay = || self.groups[0].members().filter(|other| *other != r);
         let alive = stay().filter(|other| self.groups[0].replicas[*other].up).count();
-        if alive * 2 <= stay().count() || !self.wish(GroupAct::Remove, r) {
+        if alive * 2 <= stay().count() || !self.wish(GroupAction::Remove, r) {
             return;
         }
         let one = &mut self.groups[0].replicas[r];

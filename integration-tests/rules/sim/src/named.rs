@@ -1,6 +1,6 @@
 //! Whether the product names what people do after the faults.
 
-use grayfin_coordinator_core::{situation::hosts::explain, state::commands::Action};
+use grayfin_coordinator_core::{state::commands::ControlAction, status_view::hosts::explain};
 use grayfin_types::RolloutId;
 
 use crate::world::World;
@@ -9,26 +9,30 @@ impl World {
     /// Tells that an act is named nowhere, in the words under which that is counted. It is named if its
     /// command stands anywhere in what `explain` says of the rollout, or of the one that is active, or
     /// in what stands against the next plan.
-    pub(crate) fn unnamed(&self, id: &RolloutId, action: &Action) -> Option<&'static str> {
+    pub(crate) fn unnamed(&self, id: &RolloutId, action: &ControlAction) -> Option<&'static str> {
         let (command, what) = match action {
-            Action::Pause => ("rollout pause", "not named when it was done: pause"),
-            Action::Resume => ("rollout resume", "not named when it was done: resume"),
-            Action::Abort => ("rollout abort", "not named when it was done: abort"),
-            Action::Retry => ("rollout retry", "not named when it was done: retry"),
-            Action::Vouch { .. } => ("--override", "not named when it was done: override"),
-            Action::AcknowledgeLoss => {
+            ControlAction::Pause => ("rollout pause", "not named when it was done: pause"),
+            ControlAction::Resume => ("rollout resume", "not named when it was done: resume"),
+            ControlAction::Abort => ("rollout abort", "not named when it was done: abort"),
+            ControlAction::Retry => ("rollout retry", "not named when it was done: retry"),
+            ControlAction::Vouch { .. } => ("--override", "not named when it was done: override"),
+            ControlAction::AcknowledgeLoss => {
                 ("rollout acknowledge-loss", "not named when it was done: acknowledge-loss")
             }
-            Action::Skip { .. } => ("rollout skip", "not named when it was done: skip"),
-            Action::RollbackHost => {
+            ControlAction::Skip { .. } => ("rollout skip", "not named when it was done: skip"),
+            ControlAction::RollbackHost => {
                 ("rollout rollback-host", "not named when it was done: rollback-host")
             }
-            Action::GiveBack => ("turn", "not named when it was done: turn --end"),
-            Action::BreakLock { .. } => ("lock break", "not named when it was done: lock break"),
-            Action::AttestPoweredOff { .. } => {
+            ControlAction::GiveBack => ("turn", "not named when it was done: turn --end"),
+            ControlAction::BreakLock { .. } => {
+                ("lock break", "not named when it was done: lock break")
+            }
+            ControlAction::AttestPoweredOff { .. } => {
                 ("host declare-dead", "not named when it was done: host declare-dead")
             }
-            Action::Readmit { .. } => ("host readmit", "not named when it was done: host readmit"),
+            ControlAction::Readmit { .. } => {
+                ("host readmit", "not named when it was done: host readmit")
+            }
         };
         let group = &self.groups[0];
         let view = &group.replicas[group.leader?].view;

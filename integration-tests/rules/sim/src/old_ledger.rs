@@ -6,7 +6,7 @@
 //! grown since.
 //!
 //! If the coordinators' state was restored as well, two things still show it: the other host agents remember for which host
-//! they promised a token, and there is a mark in the folder of backups (`agent/src/ledger/outside_copy.rs`).
+//! they promised a token, and there is a mark in the folder of backups (`agent/src/ledger/high_water_mark.rs`).
 //!
 //! An old ledger that none of these can notice does no harm: nothing goes down under a lock from before the coordinators'
 //! state was restored (`apply::restore`), nor while another host agent says that it has a lock open or knows a later

@@ -3,25 +3,25 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response, plan,
-    situation::hosts::explain,
     state::{
         LockStage,
-        commands::{Action, Control},
-        rollout::Start,
+        commands::{Control, ControlAction},
+        rollout::RolloutStart,
     },
+    status_view::hosts::explain,
 };
 use grayfin_types::{
     Code, RolloutId, Token,
     plan::{CanarySpec, PauseAfter, PlanRequest, Policy},
+    reason::Reason,
     rollout::RolloutState,
-    why::Reason,
 };
 
 use crate::{
     cluster::{NEW, OLD, version},
-    dice::Dice,
     group::hasher,
     message::Happening,
+    rng::Dice,
     world::World,
 };
 
@@ -143,7 +143,7 @@ impl World {
             .find(|it| it.cluster == self.cluster.id && it.state.is_final() && it.has_open_loss())
             .map(|it| it.id.clone());
         if let Some(id) = lost.filter(|_| self.chaos.over || self.dice.percent(20))
-            && self.control(&id, Action::AcknowledgeLoss) == Some(Response::Done)
+            && self.control(&id, ControlAction::AcknowledgeLoss) == Some(Response::Done)
         {
             self.tally.note("remedy: acknowledge-loss");
         }
@@ -186,7 +186,7 @@ impl World {
             return;
         }
         let rollout = self.next_rollout();
-        let start = Start {
+        let start = RolloutStart {
             request_id: format!("start-{rollout}"),
             rollout,
             plan,
@@ -205,7 +205,7 @@ impl World {
         RolloutId::new(format!("{cluster}-{number}-{}", self.now_ms)).expect("a short plain name")
     }
 
-    pub(crate) fn control(&mut self, id: &RolloutId, action: Action) -> Option<Response> {
+    pub(crate) fn control(&mut self, id: &RolloutId, action: ControlAction) -> Option<Response> {
         self.operator.requests += 1;
         let control = Control {
             request_id: format!("control-{}-{}", self.cluster.id, self.operator.requests),
@@ -229,36 +229,36 @@ impl World {
     fn act_rashly(&mut self, id: &RolloutId) {
         let lock = self.groups[0].state.locks.get(&self.cluster.id).map(|h| h.token);
         let (action, what) = match self.dice.roll(8) {
-            0 | 1 => (Action::Pause, "operator paused"),
-            2 => (Action::Resume, "operator resumed"),
-            3 => (Action::Retry, "operator retried"),
-            4 => (Action::Abort, "operator aborted"),
+            0 | 1 => (ControlAction::Pause, "operator paused"),
+            2 => (ControlAction::Resume, "operator resumed"),
+            3 => (ControlAction::Retry, "operator retried"),
+            4 => (ControlAction::Abort, "operator aborted"),
             5 => {
                 let host = self.agents[self.dice.index(self.agents.len())].id.clone();
                 let host = self.dice.percent(50).then_some(host);
-                (Action::Skip { host }, "operator skipped")
+                (ControlAction::Skip { host }, "operator skipped")
             }
-            6 => (Action::RollbackHost, "operator rolled back"),
+            6 => (ControlAction::RollbackHost, "operator rolled back"),
             _ => {
                 let Some(token) = lock else { return };
                 let token =
                     if self.dice.percent(20) { Token(token.0.saturating_sub(1)) } else { token };
-                (Action::BreakLock { token }, "operator broke a lock")
+                (ControlAction::BreakLock { token }, "operator broke a lock")
             }
         };
         let named = match &action {
-            Action::BreakLock { token } => Some(*token),
-            Action::Pause
-            | Action::Resume
-            | Action::Abort
-            | Action::Retry
-            | Action::Skip { .. }
-            | Action::RollbackHost
-            | Action::Vouch { .. }
-            | Action::AcknowledgeLoss
-            | Action::GiveBack
-            | Action::AttestPoweredOff { .. }
-            | Action::Readmit { .. } => None,
+            ControlAction::BreakLock { token } => Some(*token),
+            ControlAction::Pause
+            | ControlAction::Resume
+            | ControlAction::Abort
+            | ControlAction::Retry
+            | ControlAction::Skip { .. }
+            | ControlAction::RollbackHost
+            | ControlAction::Vouch { .. }
+            | ControlAction::AcknowledgeLoss
+            | ControlAction::GiveBack
+            | ControlAction::AttestPoweredOff { .. }
+            | ControlAction::Readmit { .. } => None,
         };
         if self.control(id, action) == Some(Response::Done) {
             self.tally.note(what);
@@ -273,7 +273,7 @@ impl World {
         let rash = !self.chaos.over && self.operator.rash > 0 && self.dice.percent(5);
         let active = self.groups[0].state.active(&self.cluster.id).map(|r| r.id.clone());
         if let Some(id) = active.filter(|_| rash)
-            && self.control(&id, Action::Abort) == Some(Response::Done)
+            && self.control(&id, ControlAction::Abort) == Some(Response::Done)
         {
             self.tally.note("operator aborted while a permit was asked for");
         }
@@ -295,7 +295,7 @@ impl World {
         }
         match state {
             RolloutState::Paused => {
-                if self.control(id, Action::Resume) == Some(Response::Done) {
+                if self.control(id, ControlAction::Resume) == Some(Response::Done) {
                     self.tally.note("remedy: resume");
                 }
             }
@@ -345,11 +345,11 @@ impl World {
         // Each of them in turn, the first one twice as often.
         let at = usize::try_from(self.operator.stuck / 3).unwrap_or(0) % verbs.len().max(1);
         let (action, what) = match verbs.get(at).map(String::as_str) {
-            Some("retry") => (Action::Retry, "remedy: retry"),
-            Some("resume") => (Action::Resume, "remedy: resume"),
-            Some("rollback-host") => (Action::RollbackHost, "remedy: rollback-host"),
-            Some("skip") => (Action::Skip { host: None }, "remedy: skip"),
-            Some("abort") => (Action::Abort, "remedy: abort"),
+            Some("retry") => (ControlAction::Retry, "remedy: retry"),
+            Some("resume") => (ControlAction::Resume, "remedy: resume"),
+            Some("rollback-host") => (ControlAction::RollbackHost, "remedy: rollback-host"),
+            Some("skip") => (ControlAction::Skip { host: None }, "remedy: skip"),
+            Some("abort") => (ControlAction::Abort, "remedy: abort"),
             Some("break") => return self.last_resort(id),
             Some(_) | None => return,
         };
@@ -364,11 +364,11 @@ impl World {
         let lock = self.groups[0].state.locks.get(&self.cluster.id);
         let held = lock.filter(|h| h.stage != LockStage::Asking).map(|h| h.token);
         let state = self.groups[0].state.rollouts.get(id).map(|r| r.state);
-        let breaks =
-            state == Some(RolloutState::Aborting) || self.unnamed(id, &Action::Abort).is_some();
+        let breaks = state == Some(RolloutState::Aborting)
+            || self.unnamed(id, &ControlAction::Abort).is_some();
         let (action, what, stuck) = match held.filter(|_| breaks) {
-            Some(token) => (Action::BreakLock { token }, "remedy: lock break", 0),
-            None => (Action::Abort, "remedy: abort at last", 12),
+            Some(token) => (ControlAction::BreakLock { token }, "remedy: lock break", 0),
+            None => (ControlAction::Abort, "remedy: abort at last", 12),
         };
         if self.unnamed(id, &action).is_none() && self.control(id, action) == Some(Response::Done) {
             self.tally.note(what);

@@ -2,8 +2,8 @@
 //! said.
 
 use grayfin_agent_core::{
-    entries::{Answer, Authority, Order},
-    fence::{self, Promise, Verdict},
+    entries::{Authority, Order, OrderResponse},
+    fence::{self, OrderVerdict, PromiseVerdict},
 };
 use grayfin_coordinator_core::state::commands::{OrderAnswered, PromiseAnswered};
 use grayfin_types::{Code, HostId, Token};
@@ -29,14 +29,14 @@ impl World {
             Err((Code::StaleLedger, "an old copy".to_owned()))
         } else {
             match fence::promise(&self.agents[h].state, by, &cluster, token, Some(held)) {
-                Promise::Record(body) => match self.append(h, body) {
+                PromiseVerdict::Record(body) => match self.append(h, body) {
                     Written::Yes => Ok(()),
                     Written::Full => Err((Code::DiskTooSmall, "no room".to_owned())),
                     Written::Illegal => Err((Code::Internal, "it does not fit".to_owned())),
                     Written::Died => return,
                 },
-                Promise::Already => Ok(()),
-                Promise::Refuse(refusal) => Err((refusal.code, refusal.why)),
+                PromiseVerdict::Already => Ok(()),
+                PromiseVerdict::Refuse(refusal) => Err((refusal.code, refusal.why)),
             }
         };
         if decided.is_err() {
@@ -80,24 +80,24 @@ impl World {
     }
 
     /// Judges an order and writes it down. None if the host agent dies of it.
-    pub(crate) fn decide_order(&mut self, h: usize, order: &Order) -> Option<Answer> {
-        let no = |code, why: String| Answer::no(code, why);
+    pub(crate) fn decide_order(&mut self, h: usize, order: &Order) -> Option<OrderResponse> {
+        let no = |code, why: String| OrderResponse::no(code, why);
         Some(if self.agents[h].trust == Trust::StaleLedger {
             no(Code::StaleLedger, "an old copy".to_owned())
         } else {
             let boot = self.boot(h);
             match fence::order(&self.agents[h].state, order, &boot) {
-                Verdict::Record(body, answer) => match self.append(h, *body) {
+                OrderVerdict::Record(body, answer) => match self.append(h, *body) {
                     Written::Yes => answer,
                     Written::Full => no(Code::DiskTooSmall, "no room for the ledger".to_owned()),
                     Written::Illegal => no(Code::Internal, "it does not fit".to_owned()),
                     Written::Died => return None,
                 },
-                Verdict::Repeat(answer) => {
+                OrderVerdict::Repeat(answer) => {
                     self.tally.note("order came twice");
                     answer
                 }
-                Verdict::Refuse(refusal) => {
+                OrderVerdict::Refuse(refusal) => {
                     self.tally.note("stale order refused");
                     no(refusal.code, refusal.why)
                 }

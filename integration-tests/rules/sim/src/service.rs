@@ -3,7 +3,7 @@
 //!
 //! Only seeds from [`AGENT_FIRST_FROM`] on have one, and few of them: the others stay what they were.
 
-use crate::{dice::Dice, executor::AGENT_FIRST_FROM, world::World};
+use crate::{executor::AGENT_FIRST_FROM, rng::Dice, world::World};
 
 /// Makes another stream of chance of the same seed.
 const SIDE: u64 = 0x05e2_71ce;

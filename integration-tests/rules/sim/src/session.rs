@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_agent_core::fence::{self, Readmission};
+use grayfin_agent_core::fence::{self, ReadmissionVerdict};
 use grayfin_coordinator_core::{
     Cmd, Response,
-    state::commands::{Enrol, LedgerSaid},
-    view::{Connection, Fence},
+    state::commands::{Enrol, LedgerClaims},
+    view::{AgentConnection, Fence},
 };
 use grayfin_types::lost_state::{LedgerMark, Readmit, RecoveryAct, SignedRecoveryAct};
 
@@ -90,7 +90,7 @@ impl World {
         }
         self.agents[h].trust = trust;
         let id = self.next_session();
-        let connection = Connection {
+        let connection = AgentConnection {
             session: id,
             since_ms: self.now_ms,
             ledger_id,
@@ -116,9 +116,9 @@ impl World {
         let by = Group::authority(&self.groups[g].state);
         let state = &self.agents[h].state;
         let body = match fence::readmission(state, &by, readmit, old, &self.boot(h)) {
-            Readmission::Record(body) => *body,
-            Readmission::Already => return true,
-            Readmission::Refuse(refusal) => {
+            ReadmissionVerdict::Record(body) => *body,
+            ReadmissionVerdict::Already => return true,
+            ReadmissionVerdict::Refuse(refusal) => {
                 self.say(|w| format!("{} refuses: {}", w.agents[h].id, refusal.why));
                 self.tally.note("readmission not taken in yet");
                 return false;
@@ -135,7 +135,7 @@ impl World {
         let agent = &self.agents[h];
         let known = self.groups[g].state.hosts.get(&agent.id);
         let mark = known.and_then(|e| e.mark.as_ref()).map(|mark| mark.position);
-        let said = LedgerSaid {
+        let said = LedgerClaims {
             chain: agent.chain_at(agent.state.position),
             proof: mark.map(|position| LedgerMark { position, chain: agent.chain_at(position) }),
             floor: agent.state.floor,

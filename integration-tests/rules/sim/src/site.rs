@@ -7,7 +7,7 @@
 use grayfin_agent_core::HostLock;
 use grayfin_types::{Code, Token, host::Problem, plan::RecoveryPolicy};
 
-use crate::{cluster::Tree, dice::Dice, world::World};
+use crate::{cluster::Tree, rng::Dice, world::World};
 
 /// The first seed of a range that is played apart: see [`crate::run::everywhere`].
 pub const SITES_FROM: u64 = 10_000_000_000_000;
@@ -139,7 +139,7 @@ impl World {
         if self.lock(h).is_some_and(HostLock::disturbed) {
             return Ok(());
         }
-        let unproven = grayfin_types::rule::broken("next-start-proven");
+        let unproven = grayfin_types::rule::mutant_active("next-start-proven");
         if matches!(self.cluster.hosts[h].starts, Starts::Never { .. }) && !unproven {
             self.tally.note("guard spared a host that could not start again");
             return Err((Code::MayNotRestart, "a node could not start again".to_owned()));
@@ -188,7 +188,7 @@ impl World {
             let host = &self.cluster.hosts[h];
             host.starts == Starts::OnlyNew && host.tree == Tree::Old && !self.cluster.all_up(h)
         };
-        let named = |why: &grayfin_types::why::Reason| {
+        let named = |why: &grayfin_types::reason::Reason| {
             why.code == Code::NodeDown && why.remedy.contains("--override nodes-up=REASON")
         };
         let any = (0..self.agents.len()).any(dead) && self.operator.against.iter().any(named);

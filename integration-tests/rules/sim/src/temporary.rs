@@ -9,10 +9,10 @@ use std::{
 };
 
 use grayfin_agent_core::{
-    Body,
+    EntryBody,
     entries::Authority,
     fence,
-    state::Temporary,
+    state::RecordedSettings,
     temporary_settings::{calls_left, changes},
 };
 use grayfin_coordinator_core::{Cmd, Response, State, state::LockStage};
@@ -20,17 +20,17 @@ use grayfin_types::{
     Token,
     host_sequence::SequenceState,
     plan::RecoveryPolicy,
+    reason::Observed,
     rollout::RolloutState,
-    temporary_settings::{Effect, TemporaryFacts, TemporarySettings},
-    why::Probe,
+    temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings},
 };
 
 use crate::{
     agent::{Trust, Written},
     check::SEEN_MS,
-    dice::Dice,
     late::Coming,
     message::Happening,
+    rng::Dice,
     world::World,
 };
 
@@ -59,7 +59,7 @@ struct Memory {
 struct Telling {
     asked: TemporarySettings,
     process: Option<u64>,
-    left: VecDeque<Effect>,
+    left: VecDeque<TemporarySetting>,
 }
 
 /// What one process of a host agent knows of its controller.
@@ -166,11 +166,11 @@ impl World {
     }
 
     /// A controller carries a call out.
-    pub(crate) fn take_call(&mut self, node: usize, effect: Effect, undo: bool) {
+    pub(crate) fn take_call(&mut self, node: usize, effect: TemporarySetting, undo: bool) {
         let Some(mut memory) = self.set(node) else { return };
         match effect {
-            Effect::SuspendedRecovery => memory.suspended = !undo,
-            Effect::RestartInterval { original_s } => {
+            TemporarySetting::SuspendedRecovery => memory.suspended = !undo,
+            TemporarySetting::RestartInterval { original_s } => {
                 memory.interval_s = if undo { original_s } else { 0 };
             }
         }
@@ -283,15 +283,15 @@ impl World {
         &mut self,
         h: usize,
         asked: &TemporarySettings,
-        changed: Vec<Effect>,
+        changed: Vec<TemporarySetting>,
     ) -> bool {
         let (cluster, asked) = (self.cluster.id.clone(), asked.clone());
         if self.agents[h].state.temporary(&cluster)
-            == (Temporary { asked: asked.clone(), changed: changed.clone() })
+            == (RecordedSettings { asked: asked.clone(), changed: changed.clone() })
         {
             return true;
         }
-        let written = self.append(h, Body::Temporary { cluster, asked, changed });
+        let written = self.append(h, EntryBody::Temporary { cluster, asked, changed });
         if matches!(written, Written::Full | Written::Illegal) {
             self.keeper(h).problem = Some("the ledger takes nothing".to_owned());
         }
@@ -303,7 +303,7 @@ impl World {
         &mut self,
         h: usize,
         node: usize,
-        effect: Effect,
+        effect: TemporarySetting,
         undo: bool,
     ) -> Option<Option<u64>> {
         let fails = self.set(node).is_none() || !self.chaos.over && self.settings.dice.percent(5);
@@ -379,8 +379,8 @@ impl World {
             lock: asked.lock,
             controller: node.map(|node| self.cluster.nodes[node].spec.alias.clone()),
             restart_interval_s: set.map_or_else(
-                || Probe::Unknown("it does not run".to_owned()),
-                |memory| Probe::Known(memory.interval_s),
+                || Observed::Unknown("it does not run".to_owned()),
+                |memory| Observed::Known(memory.interval_s),
             ),
             changed: known.changed,
             since_ms: done.then_some(1),

@@ -9,19 +9,19 @@
 use grayfin_coordinator_core::{
     Cmd, Response, plan,
     state::{
-        HostRun, Loan, Rollout,
-        commands::{Action, TurnChange},
-        rollout::Start,
+        HostRun, Rollout, TurnHandover,
+        commands::{ControlAction, TurnChange},
+        rollout::RolloutStart,
     },
     turns::{RENEWAL_FRESH_MS, ToolExit},
 };
 use grayfin_types::{
     Code, RolloutId, Token,
-    plan::{PlanRequest, Turn},
+    plan::{MaintenanceTurn, PlanRequest},
     rollout::RolloutState,
 };
 
-use crate::{dice::Dice, group::hasher, operator::policy, world::World};
+use crate::{group::hasher, operator::policy, rng::Dice, world::World};
 
 /// The first seed with tools: see [`crate::run::everywhere`].
 pub const TOOLS_FROM: u64 = 30_000_000_000_000;
@@ -179,7 +179,7 @@ impl World {
         let Some(leader) = self.groups[0].leader.filter(|_| runs) else { return };
         tool.local = tool.local.map(|_| self.cluster.hosts[h].boot);
         let boot_id = if tool.local.is_some() { self.boot(h) } else { "laptop".to_owned() };
-        let turn = Turn {
+        let turn = MaintenanceTurn {
             host: self.agents[h].id.clone(),
             tool: NAME.to_owned(),
             boot_id: (!tool.older).then_some(boot_id),
@@ -194,7 +194,7 @@ impl World {
         let answer = plan::build(&group.state, view, &request, &policy(), &hasher, now_ms);
         let Some(plan) = answer.plan.filter(|_| answer.ready) else { return };
         let rollout = self.next_rollout();
-        let start = Start {
+        let start = RolloutStart {
             request_id: format!("start-{rollout}"),
             rollout: rollout.clone(),
             plan,
@@ -282,13 +282,13 @@ impl World {
             return;
         };
         if run.is_lent() {
-            if self.control(&id, Action::GiveBack).is_some() {
+            if self.control(&id, ControlAction::GiveBack).is_some() {
                 tool.client = Client::Gone;
             }
         } else if state.is_final() || state == RolloutState::Aborting || run.disturbed() {
             tool.client = Client::Gone;
         } else {
-            self.control(&id, Action::Abort);
+            self.control(&id, ControlAction::Abort);
         }
     }
 
@@ -307,7 +307,7 @@ impl World {
         };
         let abandoned = state.rollouts.values().find(is_abandoned).map(|turn| turn.id.clone());
         if let Some(id) = abandoned
-            && self.control(&id, Action::GiveBack) == Some(Response::Done)
+            && self.control(&id, ControlAction::GiveBack) == Some(Response::Done)
         {
             self.tally.note("remedy: turn --end");
         }
@@ -352,13 +352,13 @@ impl World {
     pub(crate) fn judge_turn_commit(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
         let active = self.groups[g].state.active(&self.cluster.id);
         let Some(turn) = active.filter(|it| it.plan.turn.is_some()) else { return };
-        let returned = turn.hosts.iter().any(|run| run.loan() == Some(Loan::Returned));
+        let returned = turn.hosts.iter().any(|run| run.loan() == Some(TurnHandover::Returned));
         let timed_out = matches!(cmd, Cmd::Halt { .. })
             || turn.halted.as_ref().is_some_and(|why| why.code == Code::StepTimeout);
         self.truth.expect("S3", !(returned && timed_out), || {
             format!("a timeout halts a turn that was given back: {:?}", turn.halted)
         });
-        if turn.hosts.iter().any(|run| run.loan() == Some(Loan::Rebooted)) {
+        if turn.hosts.iter().any(|run| run.loan() == Some(TurnHandover::Rebooted)) {
             self.tally.note("host stayed lent after a reboot");
         }
         if *answer != Response::Done {

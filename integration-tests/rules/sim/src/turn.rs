@@ -1,9 +1,9 @@
 //! One turn of a host agent's runner: what its core says, written ahead and then begun.
 
 use grayfin_agent_core::{
-    Body,
+    EntryBody,
     entries::Event,
-    host_sequence::{self, Action, Circumstances},
+    host_sequence::{self, Circumstances, NextAction},
     staging,
     state::CanaryTask,
 };
@@ -93,14 +93,15 @@ impl World {
         };
         let done = self.agents[h].staged.take().filter(|(number, _)| *number == now.number);
         let action = staging::next(&now, done.as_ref().map(|(_, outcome)| outcome));
-        let write = |event| Body::Staging { cluster: cluster.clone(), number: now.number, event };
+        let write =
+            |event| EntryBody::Staging { cluster: cluster.clone(), number: now.number, event };
         match action {
-            staging::Action::Rest => false,
-            staging::Action::Write(event) => {
+            staging::StagingAction::Rest => false,
+            staging::StagingAction::Write(event) => {
                 self.append(h, write(event));
                 true
             }
-            staging::Action::Run { intent, .. } => {
+            staging::StagingAction::Run { intent, .. } => {
                 match self.append(h, write(intent)) {
                     Written::Yes => self.begin(h, What::Stage, Step::Stage, false, now.number),
                     // No room: looked at again when there is.
@@ -120,19 +121,19 @@ impl World {
         let token = lock.token;
         let action = host_sequence::next(lock, &Circumstances { boot_id: &boot, outcome });
         match action {
-            Action::Rest => {}
-            Action::Write(event) => {
-                if self.append(h, Body::Sequence { token, event }) == Written::Illegal {
+            NextAction::Rest => {}
+            NextAction::Write(event) => {
+                if self.append(h, EntryBody::Sequence { token, event }) == Written::Illegal {
                     self.wake(h, 1);
                 }
             }
-            Action::Check(step) => self.begin(h, What::Check, step, false, OrderNumber(0)),
-            Action::Run { intents, step, already, .. } => {
+            NextAction::Check(step) => self.begin(h, What::Check, step, false, OrderNumber(0)),
+            NextAction::Run { intents, step, already, .. } => {
                 if self.intents(h, token, intents) {
                     self.begin(h, What::Run, step, already, OrderNumber(0));
                 }
             }
-            Action::Undo { intent, step, .. } => {
+            NextAction::Undo { intent, step, .. } => {
                 if self.intents(h, token, vec![intent]) {
                     self.begin(h, What::Undo, step, false, OrderNumber(0));
                 }
@@ -142,7 +143,7 @@ impl World {
 
     fn intents(&mut self, h: usize, token: Token, intents: Vec<Event>) -> bool {
         for event in intents {
-            match self.append(h, Body::Sequence { token, event }) {
+            match self.append(h, EntryBody::Sequence { token, event }) {
                 Written::Yes => {}
                 Written::Illegal | Written::Full => {
                     self.wake(h, 1);

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::State;
-use grayfin_types::{HostId, host::AgentStanding, ids::NodeRole};
+use grayfin_types::{HostId, host::AgentStatus, ids::NodeRole};
 
 use crate::{
     agent::HostAgent,
     cluster::{CameUp, Cluster, Tree},
     deaths::Deaths,
-    dice::Dice,
     down::VENDOR_ORDER,
     executor::AGENT_FIRST_FROM,
     facts::{Blur, cluster_facts, host_facts},
@@ -18,6 +17,7 @@ use crate::{
     group::Group,
     message::{FromHost, Happening},
     operator::Operator,
+    rng::Dice,
     service::Service,
     site::Site,
     tally::Tally,
@@ -333,7 +333,7 @@ impl World {
         self.agents[h].looks += 1;
         let look = self.agents[h].looks;
         let agent = &self.agents[h];
-        let standing = AgentStanding {
+        let standing = AgentStatus {
             version: "0.1.0".to_owned(),
             generation: agent.generation(),
             ledger_id: agent.state.ledger.clone().expect("every ledger begins with its id"),

@@ -11,12 +11,12 @@ use std::{
 };
 
 use grayfin_sim::{
-    blows::Blow,
     deaths::{Scenario, Share, explore},
     down::VENDOR_ORDER,
     executor::AGENT_FIRST_FROM,
     fixed,
     fleet::FLEETS_FROM,
+    injected_faults::Blow,
     late::LATE_FROM,
     mutations,
     run::{everywhere, replay_command, run},

@@ -7,7 +7,7 @@ use std::{
 
 use grayfin_language::{
     Language,
-    catalogue::{FILES, File, Kind, Piece, Twin, pieces},
+    catalogue::{CatalogueFile, FILES, PlaceholderKind, TemplateSegment, Translation, pieces},
 };
 use grayfin_types::Code;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
@@ -90,8 +90,8 @@ fn bare(line: &str) -> &str {
 /// Returns a template without the names of its facts, and without the capital of a sentence.
 fn shape(template: &str) -> String {
     let parts = pieces(template).into_iter().map(|piece| match piece {
-        Piece::Letters(letters) => letters,
-        Piece::Fact(..) => "§".to_owned(),
+        TemplateSegment::Letters(letters) => letters,
+        TemplateSegment::Fact(..) => "§".to_owned(),
     });
     let mut shape: String = parts.collect();
     if shape
@@ -142,7 +142,7 @@ fn texts() -> BTreeMap<String, String> {
     by_shape
 }
 
-fn files() -> Vec<(&'static str, File)> {
+fn files() -> Vec<(&'static str, CatalogueFile)> {
     let read = |name, text| toml::from_str(text).expect(name);
     FILES.iter().map(|(name, text)| (*name, read(name, text))).collect()
 }
@@ -169,8 +169,8 @@ fn the_catalogue_has_each_text_of_the_product_once_and_no_other() {
 
 fn named(template: &str) -> BTreeSet<String> {
     let facts = pieces(template).into_iter().filter_map(|piece| match piece {
-        Piece::Fact(Kind::Grammar, _) | Piece::Letters(_) => None,
-        Piece::Fact(_, name) => Some(name),
+        TemplateSegment::Fact(PlaceholderKind::Grammar, _) | TemplateSegment::Letters(_) => None,
+        TemplateSegment::Fact(_, name) => Some(name),
     });
     facts.collect()
 }
@@ -182,21 +182,24 @@ fn quoted(text: &str) -> BTreeSet<String> {
 
 /// Fills a template with a value of its own for each fact of the English one. A fact that follows another at once is
 /// often empty, and is so here.
-fn filled(template: &str, english: &[Piece], language: Language) -> String {
+fn filled(template: &str, english: &[TemplateSegment], language: Language) -> String {
     let value = |wanted: &str| {
-        let is_it = |it: &Piece| matches!(it, Piece::Fact(_, name) if name == wanted);
+        let is_it =
+            |it: &TemplateSegment| matches!(it, TemplateSegment::Fact(_, name) if name == wanted);
         let at = english.iter().position(is_it)?;
         Some(match english.get(at.saturating_sub(1)..=at)? {
-            [.., Piece::Fact(Kind::Grammar, _)] => "s".to_owned(),
-            [Piece::Fact(..), _] => String::new(),
-            [.., Piece::Fact(Kind::Number, _)] => format!("7{at}"),
-            [.., Piece::Fact(Kind::Words, _)] => language.say(&format!("{at}m 10s")).into_owned(),
+            [.., TemplateSegment::Fact(PlaceholderKind::Grammar, _)] => "s".to_owned(),
+            [TemplateSegment::Fact(..), _] => String::new(),
+            [.., TemplateSegment::Fact(PlaceholderKind::Number, _)] => format!("7{at}"),
+            [.., TemplateSegment::Fact(PlaceholderKind::Words, _)] => {
+                language.translate(&format!("{at}m 10s")).into_owned()
+            }
             _ => format!("x{at}"),
         })
     };
     let fill = |piece| match piece {
-        Piece::Letters(letters) => letters,
-        Piece::Fact(_, name) => value(&name).unwrap_or_default(),
+        TemplateSegment::Letters(letters) => letters,
+        TemplateSegment::Fact(_, name) => value(&name).unwrap_or_default(),
     };
     pieces(template).into_iter().map(fill).collect()
 }
@@ -210,9 +213,9 @@ fn each_translation_says_every_fact_and_command_and_is_found() {
         files().into_iter().flat_map(|it| it.1.texts.into_iter().chain(it.1.composed))
     {
         let chinese = match twin {
-            Twin::Chinese(chinese) => chinese,
-            Twin::None(says) if says => panic!("{english:?} is `true`"),
-            Twin::None(_) => continue,
+            Translation::Chinese(chinese) => chinese,
+            Translation::None(says) if says => panic!("{english:?} is `true`"),
+            Translation::None(_) => continue,
         };
         let names = named(&english);
         let text = filled(&english, &pieces(&english), Language::English);
@@ -220,12 +223,12 @@ fn each_translation_says_every_fact_and_command_and_is_found() {
         if names != named(&chinese) || names.contains("") || quoted(&text) != quoted(&meant) {
             wrong.push(format!("other facts or commands: {english:?} = {chinese:?}"));
         }
-        let said = Language::Chinese.say(&text);
+        let said = Language::Chinese.translate(&text);
         if plain(&said) != plain(&meant) {
             wrong.push(format!("{english:?} is said as {said:?}"));
         }
         let among = format!("12:00:01   86  db1: 9m 10s, {text}; a node is down (GF0207)");
-        let among = plain(&Language::Chinese.say(&among));
+        let among = plain(&Language::Chinese.translate(&among));
         if !among.starts_with("12000186db19分10秒") || !among.ends_with("（GF0207）") {
             wrong.push(format!("{english:?} takes its neighbours for facts: {among:?}"));
         }
@@ -244,7 +247,7 @@ fn a_chinese_page_has_the_commands_of_its_twin() {
         ));
     }
     for code in Code::ALL {
-        let title = format!("# {code}：{}\n", Language::Chinese.say(code.title()));
+        let title = format!("# {code}：{}\n", Language::Chinese.translate(code.title()));
         assert!(code.chinese_page().starts_with(&title), "its page must begin with {title}");
         twins.push((code.page().to_owned(), code.chinese_page().to_owned()));
     }

@@ -15,7 +15,7 @@ const BEHIND_THE_DOOR: [&str; 14] = [
     "host_sequence",
     "joining/files.rs",
     "joining/mod.rs",
-    "joining/questions.rs",
+    "joining/prompts.rs",
     "joining/request.rs",
     "ledger",
     "step_context.rs",
@@ -36,7 +36,7 @@ const NO_DOOR: [(&str, &[&str], &str); 10] = [
         "they write /etc/grayfin",
     ),
     ("joining/mod.rs", &["ensure_first", "machine_id", "run"], "they read /etc"),
-    ("joining/questions.rs", &["read", "settle"], "they read what the person who joins has named"),
+    ("joining/prompts.rs", &["read", "settle"], "they read what the person who joins has named"),
     (
         "joining/request.rs",
         &[

@@ -93,7 +93,7 @@ fn in_json(name: &str) -> String {
 fn every_field_of_a_rollout_and_every_event_is_in_the_manual() {
     let text = fs::read_to_string(root().join("docs/operate/scripts.md")).expect("it is readable");
     let mut names = members("proto/types/src/rollout.rs", "pub struct RolloutStatus {");
-    names.extend(members("proto/types/src/events.rs", "pub enum Body {"));
+    names.extend(members("proto/types/src/events.rs", "pub enum EventBody {"));
     assert!(names.len() > 30, "{names:?}");
     for name in names.iter().map(|name| in_json(name)) {
         let is_named = text.contains(&format!("`{name}`")) || text.contains(&format!("\"{name}\""));
@@ -112,7 +112,8 @@ fn every_verb_of_a_command_is_in_the_table_of_documents() {
     let mut verbs = Vec::new();
     for (_, text) in every_source().iter().filter(|(path, _)| path.starts_with(&folder)) {
         for rest in text.split("#[derive(Debug, Subcommand)]\npub(crate) enum ").skip(1) {
-            let group = in_json(rest.split(' ').next().unwrap_or_default());
+            let name = rest.split(' ').next().unwrap_or_default();
+            let group = in_json(name.strip_suffix("Command").unwrap_or(name));
             let names = names_in(rest).into_iter();
             verbs.extend(names.map(|name| (group.clone(), in_json(&name).replace('_', "-"))));
         }
@@ -120,7 +121,7 @@ fn every_verb_of_a_command_is_in_the_table_of_documents() {
     assert!(verbs.len() > 40, "{verbs:?}");
     // Commands themselves, for whom a certificate is, and an old name.
     let others =
-        |group: &str, verb: &str| ["command", "party"].contains(&group) || verb == "attest";
+        |group: &str, verb: &str| ["", "cert_subject"].contains(&group) || verb == "attest";
     for (group, verb) in verbs.iter().filter(|(group, verb)| !others(group, verb)) {
         let is_named = |cell: &&str| {
             let beside =

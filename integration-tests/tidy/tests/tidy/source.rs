@@ -65,7 +65,7 @@ fn the_cores_stay_pure() {
 fn no_decision_depends_on_the_words_of_a_reason() {
     let core = root().join("coordinator/core/src");
     // These only write: what is alike is said once.
-    let writers = ["situation", "assess.rs"].map(|part| core.join(part));
+    let writers = ["status_view", "assess.rs"].map(|part| core.join(part));
     let asks = [" ==", " !=", ".as_str() ==", ".contains(", ".starts_with(", ".ends_with("];
     for (path, text) in every_source().iter().filter(|(path, _)| path.starts_with(&core)) {
         if writers.iter().any(|part| path.starts_with(part)) {
@@ -117,6 +117,34 @@ fn nothing_is_left_for_later_in_the_source() {
     }
 }
 
+/// A search for a type should not lead to several others.
+#[test]
+fn no_type_name_is_defined_more_than_twice_in_the_product() {
+    let mut homes = std::collections::BTreeMap::<String, Vec<_>>::new();
+    for (path, text) in every_source() {
+        let is_product = ["agent", "coordinator", "proto"].map(|it| root().join(it));
+        if is_for_tests(&path) || !is_product.iter().any(|it| path.starts_with(it)) {
+            continue;
+        }
+        for line in product_part(&text).lines() {
+            let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub"));
+            let is_type = match words.next() {
+                Some("struct" | "enum" | "trait") => true,
+                // Indented, it is an associated type.
+                Some("type") => !line.starts_with(' '),
+                Some(_) | None => false,
+            };
+            let name = words.next().and_then(|it| it.split(|c: char| !c.is_alphanumeric()).next());
+            if let Some(name) = name.filter(|it| is_type && !it.is_empty()) {
+                homes.entry(name.to_owned()).or_default().push(path.clone());
+            }
+        }
+    }
+    assert!(homes.len() > 500, "only {} types found", homes.len());
+    homes.retain(|name, all| all.len() > 2 && !["Error", "Result", "Args"].contains(&&**name));
+    assert!(homes.is_empty(), "{homes:#?}");
+}
+
 /// Cargo builds no tests there, so they would never run.
 #[test]
 fn no_test_stands_where_none_is_built() {
@@ -141,9 +169,10 @@ fn no_test_stands_where_none_is_built() {
     }
 }
 
-/// Names that follow `rule(` or `broken(` in a source.
+/// Names that follow `check_rule(` or `mutant_active(` in a source.
 fn rules_named(text: &str) -> impl Iterator<Item = &str> {
-    let calls = ["rule(", "broken("].into_iter().flat_map(|call| text.split(call).skip(1));
+    let calls =
+        ["check_rule(", "mutant_active("].into_iter().flat_map(|call| text.split(call).skip(1));
     let names = calls.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
     // Others have functions of these names, which take sentences.
     names.filter(|name| !name.contains(' '))

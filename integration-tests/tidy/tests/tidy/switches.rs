@@ -33,9 +33,9 @@ const SETTINGS: &[&str] = &[
 /// Prints how many switches have a value, how many are in force, and whether a rule is broken.
 const PROBE: &str = r#"
 fn main() {
-    let values = Switch::ALL.into_iter().filter_map(Switch::value).count();
+    let values = TestSwitch::ALL.into_iter().filter_map(TestSwitch::value).count();
     let name = "1";
-    print!("{values} {} {}", Switch::in_force().len(), broken(name));
+    print!("{values} {} {}", TestSwitch::in_force().len(), mutant_active(name));
 }
 "#;
 
@@ -92,7 +92,7 @@ fn every_variable_of_the_programs_is_a_setting_or_a_switch() {
             let known = if inside == Path::new(HOME) { &SWITCHES[..] } else { SETTINGS };
             assert!(
                 !is_name || known.contains(&name),
-                "{}: `{name}` is a `Switch` if it is for tests; else list it here",
+                "{}: `{name}` is a `TestSwitch` if it is for tests; else list it here",
                 inside.display()
             );
         }

@@ -1,10 +1,12 @@
 //! What the tests of the core share: a plan, orders, and a driver of ledger and state.
 
 use grayfin_agent_core::{
-    Body, Entry, State,
+    EntryBody, LedgerEntry, State,
     entries::{Authority, Event, Order, Task},
-    fence::{self, Verdict},
-    host_sequence::{self, Action, Checked, Circumstances, Failure, Outcome, Success},
+    fence::{self, OrderVerdict},
+    host_sequence::{
+        self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure, Success,
+    },
 };
 use grayfin_types::{
     Code, Incarnation, OrderNumber, Term, Token,
@@ -39,8 +41,8 @@ pub(crate) fn order(number: u64, token: u64, task: Task) -> Order {
     }
 }
 
-pub(crate) fn failure(step: Step) -> Failure {
-    Failure { step, code: Code::StopFailed, message: "it did not".to_owned() }
+pub(crate) fn failure(step: Step) -> StepFailure {
+    StepFailure { step, code: Code::StopFailed, message: "it did not".to_owned() }
 }
 
 pub(crate) fn success() -> Success {
@@ -48,37 +50,37 @@ pub(crate) fn success() -> Success {
 }
 
 /// Makes the first run of `step` fail.
-pub(crate) fn fails(step: Step) -> impl FnMut(&Action) -> Option<Outcome> {
+pub(crate) fn fails(step: Step) -> impl FnMut(&NextAction) -> Option<ActionOutcome> {
     let mut left = 1;
     move |action| match action {
-        Action::Run { step: now, .. } if *now == step && left > 0 => {
+        NextAction::Run { step: now, .. } if *now == step && left > 0 => {
             left -= 1;
-            Some(Outcome::Ran(step, Err(failure(step))))
+            Some(ActionOutcome::Ran(step, Err(failure(step))))
         }
-        Action::Run { .. }
-        | Action::Rest
-        | Action::Write(_)
-        | Action::Check(_)
-        | Action::Undo { .. } => None,
+        NextAction::Run { .. }
+        | NextAction::Rest
+        | NextAction::Write(_)
+        | NextAction::Check(_)
+        | NextAction::Undo { .. } => None,
     }
 }
 
 /// Makes every look before `step` refuse it.
-pub(crate) fn refuses(step: Step) -> impl FnMut(&Action) -> Option<Outcome> {
+pub(crate) fn refuses(step: Step) -> impl FnMut(&NextAction) -> Option<ActionOutcome> {
     move |action| {
-        let refused = || Outcome::Checked(step, Checked::Refused(failure(step)));
-        (*action == Action::Check(step)).then(refused)
+        let refused = || ActionOutcome::Checked(step, PrecheckResult::Refused(failure(step)));
+        (*action == NextAction::Check(step)).then(refused)
     }
 }
 
 /// A ledger in memory with its fold, a boot id, and the last order's number.
 #[derive(Debug, Clone)]
 pub(crate) struct Driver {
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<LedgerEntry>,
     pub(crate) state: State,
     pub(crate) boot: u32,
     pub(crate) number: u64,
-    pub(crate) outcome: Option<Outcome>,
+    pub(crate) outcome: Option<ActionOutcome>,
 }
 
 impl Default for Driver {
@@ -90,7 +92,7 @@ impl Default for Driver {
             number: 0,
             outcome: None,
         };
-        new.write(Body::Made { ledger: "l".parse().unwrap(), host: HOST.parse().unwrap() });
+        new.write(EntryBody::Made { ledger: "l".parse().unwrap(), host: HOST.parse().unwrap() });
         new
     }
 }
@@ -120,8 +122,8 @@ impl Driver {
         format!("boot-{}", self.boot)
     }
 
-    pub(crate) fn try_write(&mut self, body: Body) -> bool {
-        let entry = Entry { at_ms: 7, body };
+    pub(crate) fn try_write(&mut self, body: EntryBody) -> bool {
+        let entry = LedgerEntry { at_ms: 7, body };
         let before = self.state.clone();
         if self.state.apply(&entry).is_ok() {
             self.entries.push(entry);
@@ -131,13 +133,13 @@ impl Driver {
         false
     }
 
-    pub(crate) fn write(&mut self, body: Body) {
+    pub(crate) fn write(&mut self, body: EntryBody) {
         assert!(self.try_write(body.clone()), "{body:?}\nin {:#?}", self.state);
     }
 
     pub(crate) fn event(&mut self, event: Event) {
         let token = self.state.open_lock().unwrap();
-        self.write(Body::Sequence { token, event });
+        self.write(EntryBody::Sequence { token, event });
     }
 
     /// Gives the next order; tells whether it was accepted.
@@ -145,21 +147,21 @@ impl Driver {
         self.number += 1;
         let order = order(self.number, token, task);
         match fence::order(&self.state, &order, &self.boot_id()) {
-            Verdict::Record(body, _) => {
-                let Body::Ordered { answer, .. } = &*body else { unreachable!("{body:?}") };
+            OrderVerdict::Record(body, _) => {
+                let EntryBody::Ordered { answer, .. } = &*body else { unreachable!("{body:?}") };
                 let accepted = answer.accepted;
                 self.write(*body);
                 accepted
             }
-            other @ (Verdict::Repeat(_) | Verdict::Refuse(_)) => panic!("{other:?}"),
+            other @ (OrderVerdict::Repeat(_) | OrderVerdict::Refuse(_)) => panic!("{other:?}"),
         }
     }
 
     /// What comes next now.
-    pub(crate) fn next(&self) -> Action {
+    pub(crate) fn next(&self) -> NextAction {
         let boot_id = self.boot_id();
         let seen = Circumstances { boot_id: &boot_id, outcome: self.outcome.clone() };
-        self.state.lock.as_ref().map_or(Action::Rest, |lock| host_sequence::next(lock, &seen))
+        self.state.lock.as_ref().map_or(NextAction::Rest, |lock| host_sequence::next(lock, &seen))
     }
 
     /// Crash of the process: what was not written is forgotten.
@@ -169,17 +171,20 @@ impl Driver {
     }
 
     /// Carries one action out. `world` may say how it ends; else it goes well. False at rest.
-    pub(crate) fn turn(&mut self, world: &mut impl FnMut(&Action) -> Option<Outcome>) -> bool {
+    pub(crate) fn turn(
+        &mut self,
+        world: &mut impl FnMut(&NextAction) -> Option<ActionOutcome>,
+    ) -> bool {
         let action = self.next();
         let given = world(&action);
         self.outcome = None;
         match action {
-            Action::Rest => return false,
-            Action::Write(event) => self.event(event),
-            Action::Check(step) => {
-                self.outcome = given.or(Some(Outcome::Checked(step, Checked::Ready)));
+            NextAction::Rest => return false,
+            NextAction::Write(event) => self.event(event),
+            NextAction::Check(step) => {
+                self.outcome = given.or(Some(ActionOutcome::Checked(step, PrecheckResult::Ready)));
             }
-            Action::Run { intents, step, .. } => {
+            NextAction::Run { intents, step, .. } => {
                 for intent in intents {
                     self.event(intent);
                 }
@@ -187,11 +192,11 @@ impl Driver {
                     let nodes = vec!["node43".parse().unwrap()];
                     self.event(Event::GoingDown { nodes, marks: Vec::new() });
                 }
-                self.outcome = given.or_else(|| Some(Outcome::Ran(step, Ok(success()))));
+                self.outcome = given.or_else(|| Some(ActionOutcome::Ran(step, Ok(success()))));
             }
-            Action::Undo { intent, step, .. } => {
+            NextAction::Undo { intent, step, .. } => {
                 self.event(intent);
-                self.outcome = given.or_else(|| Some(Outcome::Undid(step, Ok(success()))));
+                self.outcome = given.or_else(|| Some(ActionOutcome::Undid(step, Ok(success()))));
             }
         }
         true
@@ -200,7 +205,7 @@ impl Driver {
     /// Goes on until there is nothing to do; everything goes as `world` says.
     pub(crate) fn finish(
         &mut self,
-        mut world: impl FnMut(&Action) -> Option<Outcome>,
+        mut world: impl FnMut(&NextAction) -> Option<ActionOutcome>,
     ) -> Option<SequenceState> {
         for _ in 0..1000 {
             if !self.turn(&mut world) {
@@ -222,20 +227,20 @@ impl Driver {
 }
 
 /// A word or three for an entry.
-pub(crate) fn words(body: &Body) -> String {
+pub(crate) fn words(body: &EntryBody) -> String {
     match body {
-        Body::Made { .. } => "made".to_owned(),
-        Body::Raised { .. } => "raised".to_owned(),
-        Body::Welcomed { .. } => "welcomed".to_owned(),
-        Body::Promised { token, .. } => format!("promised {token}"),
-        Body::Readmitted { .. } => "readmitted".to_owned(),
-        Body::Ordered { answer, .. } => {
+        EntryBody::Made { .. } => "made".to_owned(),
+        EntryBody::Raised { .. } => "raised".to_owned(),
+        EntryBody::Welcomed { .. } => "welcomed".to_owned(),
+        EntryBody::Promised { token, .. } => format!("promised {token}"),
+        EntryBody::Readmitted { .. } => "readmitted".to_owned(),
+        EntryBody::Ordered { answer, .. } => {
             (if answer.accepted { "accepted" } else { "refused" }).to_owned()
         }
-        Body::Staging { .. } => "staging".to_owned(),
-        Body::CanaryAnswered { .. } => "canary".to_owned(),
-        Body::Temporary { .. } | Body::Effect { .. } => "temporary".to_owned(),
-        Body::Sequence { event, .. } => match event {
+        EntryBody::Staging { .. } => "staging".to_owned(),
+        EntryBody::CanaryAnswered { .. } => "canary".to_owned(),
+        EntryBody::Temporary { .. } | EntryBody::Effect { .. } => "temporary".to_owned(),
+        EntryBody::Sequence { event, .. } => match event {
             Event::Started { step, attempt } => format!("started {step} {attempt}"),
             Event::FirstStart => "first-start".to_owned(),
             Event::Finished { step, .. } => format!("finished {step}"),

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use grayfin_proto::certificate_files::Files;
+use grayfin_proto::certificate_files::TlsFiles;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use tokio::process::{Child, Command};
 use tonic::client::Grpc;
@@ -102,7 +102,7 @@ impl Etcd {
         let range = lab.topology().range;
         let addresses: Vec<String> =
             (1..=3).map(|number| range.address(FIRST_LAST + number)).collect();
-        let files = Files {
+        let files = TlsFiles {
             ca: pki.join("ca.pem"),
             cert: pki.join("operator.pem"),
             key: pki.join("operator.key"),

@@ -9,12 +9,12 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use grayfin_proto::{
-    running::wall_ms,
+    clock::wall_ms,
     v1::{ControlAction, ControlRequest, operator_client::OperatorClient},
 };
 use grayfin_types::{
-    events::{Body, Event},
-    host_sequence::Happened,
+    events::{Event, EventBody},
+    host_sequence::ReportKind,
     rollout::{HostPhase, RolloutState},
 };
 use tonic::transport::Channel;
@@ -131,9 +131,9 @@ async fn began_ms(lab: &Lab, id: &str) -> anyhow::Result<Vec<u64>> {
     for line in &lines {
         let event: Event =
             serde_json::from_slice(line.as_bytes()).with_context(|| format!("no event: {line}"))?;
-        if let Body::Reported { report } = event.body
+        if let EventBody::Reported { report } = event.body
             && report.token.0 > 0
-            && report.happened == Happened::Started
+            && report.happened == ReportKind::Started
         {
             began.entry(report.token).or_insert(report.at_ms);
         }

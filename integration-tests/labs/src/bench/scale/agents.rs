@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use fake_agent::{Agent, Dialect, Machine, Out, World};
 use grayfin_proto::{
-    certificate_files::Files,
+    certificate_files::TlsFiles,
     certificates::{self, Identity},
     documents,
     v1::{
@@ -15,7 +16,6 @@ use grayfin_proto::{
     },
 };
 use grayfin_types::{ClusterId, Generation, HostId, cluster::ClusterFacts, host::HostFacts};
-use played_agent::{Agent, Dialect, Machine, Out, World};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -207,10 +207,10 @@ fn read(cluster: &RwLock<Cluster>) -> std::sync::RwLockReadGuard<'_, Cluster> {
 
 /// Makes a host agent's certificate. Nobody needs it after a power loss: waiting for the disk would take longer, with
 /// thousands of them, than all that is measured.
-fn certificate(site: &Site, host: &HostId) -> anyhow::Result<Files> {
+fn certificate(site: &Site, host: &HostId) -> anyhow::Result<TlsFiles> {
     let identity = Identity::HostAgent { host: host.clone(), generation: Generation(1) };
     let terms =
-        certificates::Terms { identity: &identity, clusters: &[], life: certificates::YEAR };
+        certificates::CertParams { identity: &identity, clusters: &[], life: certificates::YEAR };
     let asking = certificates::ask()?;
     let files = site.files(host.as_str());
     std::fs::write(&files.cert, certificates::grant(&site.pki(), &terms, &asking.request)?)?;

@@ -8,7 +8,9 @@ use grayfin_proto::{
     v1::{CampaignName, CampaignStart, FleetSettings, fleet_client::FleetClient},
 };
 use grayfin_types::Code;
-use grayfin_types::fleet::{CampaignStatus, FleetRequest, Settings, Strategy, Terms, Wave};
+use grayfin_types::fleet::{
+    CampaignStatus, FleetConfig, FleetRequest, RolloutOptions, Strategy, Wave,
+};
 use grayfin_types::plan::CanarySpec;
 
 use super::agents::Fleet;
@@ -61,7 +63,7 @@ async fn start(site: &Site) -> anyhow::Result<()> {
     let mut client = FleetClient::new(site.files("operator").channel(&site.address)?);
     let wave = Wave { approval: true, ..Wave::of_all("all") };
     let strategies = [(STRATEGY.to_owned(), Strategy { waves: vec![wave] })].into();
-    let settings = Settings { strategies, ..Settings::default() };
+    let settings = FleetConfig { strategies, ..FleetConfig::default() };
     let wish = FleetSettings {
         request_id: "bench-settings".to_owned(),
         settings: Some(documents::wrap(&settings)),
@@ -71,7 +73,7 @@ async fn start(site: &Site) -> anyhow::Result<()> {
     let request = FleetRequest {
         target: TO.to_owned(),
         strategy: STRATEGY.to_owned(),
-        terms: Terms { canary: CanarySpec::Off, ..Terms::default() },
+        terms: RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() },
     };
     let wish = CampaignStart {
         request_id: "bench-campaign".to_owned(),

@@ -2,13 +2,13 @@
 
 use grayfin_types::{
     ClusterId, DdbVersion, HostId, NodeAlias,
-    cluster::{ChunkFacts, ClusterFacts, ClusterNode, Others, Placement, Spread},
+    cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, Spread, UnlistedChunks},
     host::{
         BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts, ProcessIdentity,
         ProcessState, VolumeFacts,
     },
     ids::NodeRole,
-    why::Probe,
+    reason::Observed,
 };
 
 use crate::suite::{FROM, TO};
@@ -65,7 +65,7 @@ impl Cluster {
             example: "/trade/2026.01.05/7".to_owned(),
         };
         self.chunks.total = chunks;
-        self.chunks.others = Some(Others { groups: vec![group], nodes: data.collect() });
+        self.chunks.others = Some(UnlistedChunks { groups: vec![group], nodes: data.collect() });
     }
 
     /// Every three data nodes.
@@ -99,9 +99,9 @@ impl Cluster {
         self.hosts.iter().enumerate().flat_map(|(at, host)| self.specs(at, host)).collect()
     }
 
-    fn leader(&self) -> Probe<NodeAlias> {
+    fn leader(&self) -> Observed<NodeAlias> {
         let first = self.hosts.first().map(|host| alias("ctl", host));
-        first.map_or_else(|| Probe::Unknown("no host".to_owned()), Probe::Known)
+        first.map_or_else(|| Observed::Unknown("no host".to_owned()), Observed::Known)
     }
 
     /// What a host agent says of its host. It came after this request.
@@ -114,11 +114,11 @@ impl Cluster {
             nodes: self.specs(at, host).into_iter().map(|spec| self.node(spec)).collect(),
             // Only controllers read it.
             configured: if at < CONTROLLERS { self.all() } else { Vec::new() },
-            nodes_digest: Probe::Known("5e".repeat(32)),
+            nodes_digest: Observed::Known("5e".repeat(32)),
             volumes: volumes(),
             packages: package().into_iter().collect(),
             backup: backup(host),
-            ..played::host(&self.id, host)
+            ..fakes::host(&self.id, host)
         }
     }
 
@@ -133,11 +133,11 @@ impl Cluster {
                 working_directory: "/opt/ddb/server/clusterDemo".to_owned(),
             }),
             version: version(FROM),
-            ready: Probe::Known(true),
+            ready: Observed::Known(true),
             leader: controller.then(|| self.leader()),
-            start_marker: controller.then_some(Probe::Known(true)),
+            start_marker: controller.then_some(Observed::Known(true)),
             lan_cluster: controller.then_some(false),
-            ..played::node(spec)
+            ..fakes::node(spec)
         }
     }
 
@@ -146,7 +146,7 @@ impl Cluster {
         let nodes = self.all().into_iter().map(|spec| ClusterNode {
             spec,
             up: true,
-            answers: Probe::Known(true),
+            answers: Observed::Known(true),
             version: version(FROM),
         });
         let controllers = self.hosts.iter().take(CONTROLLERS).map(|host| alias("ctl", host));
@@ -155,13 +155,13 @@ impl Cluster {
             asked_ms: Some(asked_ms),
             leader: self.leader(),
             leader_votes: votes.collect(),
-            nodes: Probe::Known(nodes.collect()),
+            nodes: Observed::Known(nodes.collect()),
             chunks: if known == self.chunks.scan {
-                Probe::Unknown("it is known".to_owned())
+                Observed::Unknown("it is known".to_owned())
             } else {
-                Probe::Known(self.chunks.clone())
+                Observed::Known(self.chunks.clone())
             },
-            ..played::cluster(&self.id, from)
+            ..fakes::cluster(&self.id, from)
         }
     }
 }
@@ -170,8 +170,8 @@ fn alias(kind: &str, host: &HostId) -> NodeAlias {
     NodeAlias::new(format!("{kind}-{host}")).expect("a host's name is part of a good alias")
 }
 
-fn version(text: &str) -> Probe<DdbVersion> {
-    text.parse().map_or_else(|_| Probe::Unknown(text.to_owned()), Probe::Known)
+fn version(text: &str) -> Observed<DdbVersion> {
+    text.parse().map_or_else(|_| Observed::Unknown(text.to_owned()), Observed::Known)
 }
 
 fn placement(on: [&HostId; FACTOR], chunks: u64) -> Placement {
@@ -201,9 +201,9 @@ fn package() -> Option<PackageFacts> {
         file: format!("DolphinDB_Linux64_V{TO}.zip"),
         version: TO.parse().ok()?,
         bytes: 70 << 20,
-        sha256: Probe::Known("ab".repeat(32)),
-        intact: Probe::Known(true),
-        unpacked_bytes: Probe::Known(200 << 20),
+        sha256: Observed::Known("ab".repeat(32)),
+        intact: Observed::Known(true),
+        unpacked_bytes: Observed::Known(200 << 20),
         plugins: Vec::new(),
     })
 }
@@ -215,7 +215,7 @@ fn backup(host: &HostId) -> Vec<BackupPart> {
         class: BackupClass::Must,
         what: "metadata of the data node's chunks".to_owned(),
         path: format!("/opt/ddb/server/clusterDemo/data/dn-{host}/storage/{number}"),
-        bytes: Probe::Known(Some(1 << 20)),
+        bytes: Observed::Known(Some(1 << 20)),
     };
     (0..16).map(part).collect()
 }

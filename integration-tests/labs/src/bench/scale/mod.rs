@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use grayfin_proto::documents;
 use grayfin_types::{
-    plan::{CanarySpec, PlanAnswer, PlanRequest},
+    plan::{CanarySpec, PlanRequest, PlanResponse},
     text::millis,
 };
 
@@ -176,7 +176,7 @@ async fn one_plan(site: &Site, cluster: &str) -> anyhow::Result<u64> {
     let began = std::time::Instant::now();
     let answer = tokio::time::timeout(ANSWER_MAX, operator.plan(wanted)).await??;
     let took = millis(began.elapsed());
-    let answer: PlanAnswer = documents::read("PlanAnswer", Some(answer.get_ref()))?;
+    let answer: PlanResponse = documents::read("PlanAnswer", Some(answer.get_ref()))?;
     ensure!(answer.ready, "it is not ready: {:?}", against(&answer));
     Ok(took)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use grayfin_proto::{
-    certificate_files::Files,
+    certificate_files::TlsFiles,
     certificates::{self, Identity},
     v1::{Empty, operator_client::OperatorClient},
 };
@@ -79,9 +79,9 @@ impl Site {
         self.folder.join("pki")
     }
 
-    pub(super) fn files(&self, name: &str) -> Files {
+    pub(super) fn files(&self, name: &str) -> TlsFiles {
         let file = |suffix: &str| self.pki().join(format!("{name}.{suffix}"));
-        Files { ca: self.pki().join("ca.pem"), cert: file("pem"), key: file("key") }
+        TlsFiles { ca: self.pki().join("ca.pem"), cert: file("pem"), key: file("key") }
     }
 
     /// Makes a connection of an operator.

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd,
-    state::{commands::Enrol, rollout::Start},
+    state::{commands::Enrol, rollout::RolloutStart},
 };
 use grayfin_types::plan::{HostPlan, Plan};
 use grayfin_types::{Generation, LedgerId, RolloutId};
@@ -25,7 +25,7 @@ pub(crate) fn enrol(host: Host) -> Cmd {
 
 pub(crate) fn start(number: u64) -> Cmd {
     let hosts = (1..=HOSTS).map(|host| HostPlan::bare(host_id(host))).collect();
-    Cmd::Start(Box::new(Start {
+    Cmd::Start(Box::new(RolloutStart {
         request_id: format!("start-{number}"),
         rollout: RolloutId::new(format!("r-{number}")).unwrap(),
         plan: Plan {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use grayfin_coordinator::{
     config,
     coordinators::service::GroupService,
-    raft::{Error, NodeInfo, Replicated, Store, engine},
+    raft::{Error, NodeInfo, ReplicatedStore, Store, engine},
 };
 use grayfin_coordinator_core::Cmd;
 use grayfin_proto::{
@@ -30,13 +30,13 @@ const ENDS_WITHIN: Duration = Duration::from_secs(5);
 struct Running {
     // Dropped first: nothing of the store may run any more when its file is let go.
     runtime: Runtime,
-    store: Replicated,
+    store: ReplicatedStore,
 }
 
 struct Member {
     id: u64,
     dir: PathBuf,
-    tls: certificate_files::Files,
+    tls: certificate_files::TlsFiles,
     listen: String,
     address: String,
     relay: Relay,
@@ -54,7 +54,7 @@ fn free() -> String {
 }
 
 impl Member {
-    fn store(&self) -> Option<Replicated> {
+    fn store(&self) -> Option<ReplicatedStore> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.as_ref().map(|running| running.store.clone())
     }
@@ -64,7 +64,11 @@ impl Member {
             id: self.id,
             address: self.address.clone(),
             tls: self.tls.clone(),
-            timing: config::Raft { heartbeat_ms: 100, election_min_ms: 300, election_max_ms: 600 },
+            timing: config::RaftConfig {
+                heartbeat_ms: 100,
+                election_min_ms: 300,
+                election_max_ms: 600,
+            },
             form: self.id == 1,
         }
     }
@@ -73,16 +77,13 @@ impl Member {
     fn start(&self) {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
-        let opened =
-            wait::until(
-                "its folder to be let go of",
-                REOPEN_LIMIT,
-                async || match Replicated::open(&self.dir, &self.options()).await {
-                    Ok(store) => Ok(store),
-                    Err(busy @ Error::Busy { .. }) => Err(busy.to_string()),
-                    Err(error) => panic!("coordinator {} does not open: {error}", self.id),
-                },
-            );
+        let opened = wait::until("its folder to be let go of", REOPEN_LIMIT, async || {
+            match ReplicatedStore::open(&self.dir, &self.options()).await {
+                Ok(store) => Ok(store),
+                Err(busy @ Error::Busy { .. }) => Err(busy.to_string()),
+                Err(error) => panic!("coordinator {} does not open: {error}", self.id),
+            }
+        });
         let store = runtime.block_on(opened).unwrap();
         let service = GroupService::new(&store, &self.tls);
         runtime.block_on(async {
@@ -118,7 +119,7 @@ impl Members {
             let out = dir.path().join(format!("coordinator{id}"));
             certificates::issue(dir.path(), &Identity::Coordinator(id), &out).unwrap();
             let file = |suffix: &str| PathBuf::from(format!("{}{suffix}", out.display()));
-            let tls = certificate_files::Files {
+            let tls = certificate_files::TlsFiles {
                 ca: dir.path().join("ca.pem"),
                 cert: file(".pem"),
                 key: file(".key"),
@@ -148,12 +149,12 @@ impl Members {
     }
 
     /// Those that run.
-    pub(crate) fn stores(&self) -> Vec<Replicated> {
+    pub(crate) fn stores(&self) -> Vec<ReplicatedStore> {
         self.all.iter().filter_map(Member::store).collect()
     }
 
     /// The one at a place, if it runs.
-    pub(crate) fn store_at(&self, place: usize) -> Option<Replicated> {
+    pub(crate) fn store_at(&self, place: usize) -> Option<ReplicatedStore> {
         self.all[place].store()
     }
 
@@ -165,8 +166,8 @@ impl Members {
     }
 
     /// One that believes it leads, the one with the newest term if there are several.
-    pub(crate) fn leading(&self) -> Option<Replicated> {
-        let leads = |store: &Replicated| {
+    pub(crate) fn leading(&self) -> Option<ReplicatedStore> {
+        let leads = |store: &ReplicatedStore| {
             let leadership = store.leadership();
             let now = leadership.borrow();
             now.leads.then_some(now.term)

@@ -26,7 +26,7 @@ use grayfin_coordinator::raft::{Store, sha256_hex};
 use grayfin_coordinator_core::apply;
 use grayfin_types::{
     RolloutId, Seq,
-    events::{Body, Event},
+    events::{Event, EventBody},
 };
 use integration_tests::history::{Op, Ret};
 use integration_tests::relay::Mode;
@@ -121,10 +121,10 @@ fn check_events(all: &BTreeMap<RolloutId, Vec<Event>>, ended: &[(Op, Ret)]) {
             .unwrap_or_else(|error| panic!("the chain of `{id}`: {error}"));
         for event in events {
             let key = match &event.body {
-                Body::TokenAllotted { token, .. } => ("allotted", token.0, String::new()),
-                Body::Granted { token, .. } => ("granted", token.0, String::new()),
-                Body::Released { token, .. } => ("released", token.0, String::new()),
-                Body::Promised { host, token } => ("promised", token.0, host.to_string()),
+                EventBody::TokenAllotted { token, .. } => ("allotted", token.0, String::new()),
+                EventBody::Granted { token, .. } => ("granted", token.0, String::new()),
+                EventBody::Released { token, .. } => ("released", token.0, String::new()),
+                EventBody::Promised { host, token } => ("promised", token.0, host.to_string()),
                 _ => continue,
             };
             *seen.entry(key).or_default() += 1;

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use grayfin_coordinator::raft::{Replicated, Store};
+use grayfin_coordinator::raft::{ReplicatedStore, Store};
 use grayfin_coordinator_core::{
     Cmd, Response,
     state::{
-        HostLock, HostRun, LockStage, OrderKind, Rollout, Staging, State,
-        commands::{Action, Control, GoDecided, PromiseAnswered},
+        HostLock, HostRun, LockStage, OrderKind, Rollout, StagingProgress, State,
+        commands::{Control, ControlAction, PermitDecision, PromiseAnswered},
     },
 };
-use grayfin_proto::running::wall_ms;
+use grayfin_proto::clock::wall_ms;
 use grayfin_types::{
     ClusterId, HostId, Incarnation, RolloutId, Seq, Token,
     events::Event,
-    host_sequence::{Happened, Report, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState, Step},
     rollout::{HostPhase, RolloutState},
 };
 use integration_tests::history::{History, Host, Op, Ret, Stage};
@@ -135,7 +135,7 @@ impl Shared {
     }
 
     /// Any of those that run, however old its state.
-    fn anyone(&self) -> Option<Replicated> {
+    fn anyone(&self) -> Option<ReplicatedStore> {
         let mut stores = self.members.stores();
         if stores.is_empty() {
             return None;
@@ -242,7 +242,7 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
             None => {
                 let ready = rollout.hosts.iter().find(|run| {
                     matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged)
-                        && run.staging == Staging::Done
+                        && run.staging == StagingProgress::Done
                 });
                 let Some(host) = ready.map(|run| run.host.clone()) else { return };
                 let op = Op::Allot(number(&host));
@@ -254,7 +254,7 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
             shared.propose(Cmd::Finish { rollout: id, versions: Vec::new(), ok: true }).await;
         }
         RolloutState::Staging => {
-            let waits = |run: &&HostRun| run.staging == Staging::Waiting;
+            let waits = |run: &&HostRun| run.staging == StagingProgress::Waiting;
             let hosts = rollout.hosts.iter().filter(waits).map(|run| run.host.clone()).collect();
             shared.propose(Cmd::Stage { rollout: id, hosts, watched: None }).await;
         }
@@ -294,7 +294,7 @@ async fn operate(shared: Arc<Shared>) {
         beat.tick().await;
         let Some(state) = shared.anyone().map(|store| store.state()) else { continue };
         let Some(lock) = state.locks.get(&cluster()) else { continue };
-        let action = Action::BreakLock { token: lock.token };
+        let action = ControlAction::BreakLock { token: lock.token };
         let command = Cmd::Control(Control {
             request_id: format!("break-{}", shared.number()),
             rollout: lock.rollout.clone(),
@@ -384,7 +384,7 @@ impl Agent {
         self.position
     }
 
-    fn report(&mut self, token: u64, step: Step, happened: Happened) -> Cmd {
+    fn report(&mut self, token: u64, step: Step, happened: ReportKind) -> Cmd {
         let position = self.next();
         Cmd::Reported {
             report: Report {
@@ -405,8 +405,8 @@ impl Agent {
     async fn stage(&mut self, state: &State) {
         let active = state.active(&cluster());
         let run = active.and_then(|rollout| rollout.host(&host_id(self.host)));
-        if run.is_some_and(|run| run.staging == Staging::Ordered) {
-            let done = self.report(0, Step::Stage, Happened::finished(1));
+        if run.is_some_and(|run| run.staging == StagingProgress::Ordered) {
+            let done = self.report(0, Step::Stage, ReportKind::finished(1));
             self.shared.surely(done).await;
         }
     }
@@ -430,7 +430,7 @@ impl Agent {
     async fn work(&mut self, rollout: RolloutId, token: u64) {
         self.floor = token;
         let tag = self.shared.number();
-        let go = GoDecided {
+        let go = PermitDecision {
             rollout,
             host: host_id(self.host),
             token: Token(token),
@@ -446,7 +446,7 @@ impl Agent {
             tokio::time::sleep(Duration::from_millis(down_ms)).await;
             self.shared.history.happened(Op::Up(self.host, token));
         }
-        let up = self.report(token, Step::Join, Happened::State { state: SequenceState::Up });
+        let up = self.report(token, Step::Join, ReportKind::State { state: SequenceState::Up });
         self.shared.surely(up).await;
         while !self.told_to_close(token) {
             if self.shared.over() {
@@ -454,7 +454,7 @@ impl Agent {
             }
             pace().await;
         }
-        let closed = Happened::State { state: SequenceState::Closed };
+        let closed = ReportKind::State { state: SequenceState::Closed };
         let closed = self.report(token, Step::Join, closed);
         self.shared.repeated(Op::Closed(self.host, token), closed).await;
     }

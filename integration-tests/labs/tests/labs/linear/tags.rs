@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     RolloutId,
-    events::{Body, Event},
+    events::{Event, EventBody},
 };
 use integration_tests::history::{Host, Pending};
 
@@ -51,10 +51,12 @@ impl Tags {
         let mut tokens: Vec<(Host, u64)> = Vec::new();
         for event in all.values().flatten() {
             match &event.body {
-                Body::Granted { reason, .. } => drop(words.insert(reason.clone())),
-                Body::Go { action, .. } => drop(words.insert(action.clone())),
-                Body::HostVerified { soaked_ms, .. } => drop(words.insert(soaked_ms.to_string())),
-                Body::TokenAllotted { host, .. } => tokens.push((number(host), event.at_ms)),
+                EventBody::Granted { reason, .. } => drop(words.insert(reason.clone())),
+                EventBody::Go { action, .. } => drop(words.insert(action.clone())),
+                EventBody::HostVerified { soaked_ms, .. } => {
+                    words.insert(soaked_ms.to_string());
+                }
+                EventBody::TokenAllotted { host, .. } => tokens.push((number(host), event.at_ms)),
                 _ => {}
             }
         }

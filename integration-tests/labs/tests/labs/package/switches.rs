@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 
 use anyhow::ensure;
-use grayfin_proto::running::system_ms;
-use grayfin_types::rule::Switch;
+use grayfin_proto::clock::system_ms;
+use grayfin_types::rule::TestSwitch;
 use integration_tests::suite::{self, CANARY, FROM, TO};
 use integration_tests::{Options, Target};
 use rustix::fs::{FlockOperation, flock};
@@ -28,7 +28,7 @@ fn the_released_programs_do_not_even_contain_their_names() {
             let bytes = fs::read(programs.join(name))?;
             let text = String::from_utf8_lossy(&bytes);
             ensure!(text.contains("GRAYFIN_LOG"), "names cannot be found in `{name}` at all");
-            for variable in Switch::ALL.map(Switch::variable) {
+            for variable in TestSwitch::ALL.map(TestSwitch::variable) {
                 ensure!(!text.contains(variable), "`{name}` knows {variable}");
             }
         }
@@ -50,14 +50,14 @@ async fn the_released_programs_roll_out_as_ever_with_all_of_them_set() {
         ..Options::default()
     };
     let value = |switch| match switch {
-        Switch::Breaks => "one-host-agent".to_owned(),
+        TestSwitch::Breaks => "one-host-agent".to_owned(),
         // Every rollout passes these, in the coordinator and in the host agent.
-        Switch::FailPoint | Switch::StopPoints => {
+        TestSwitch::FailPoint | TestSwitch::StopPoints => {
             "send.run.before,ledger.ordered.run.before".to_owned()
         }
-        Switch::ClockOffset => YEAR_MS.to_string(),
+        TestSwitch::ClockOffset => YEAR_MS.to_string(),
     };
-    let variables = BTreeMap::from(Switch::ALL.map(|it| (it.variable().to_owned(), value(it))));
+    let variables = BTreeMap::from(TestSwitch::ALL.map(|it| (it.variable().to_owned(), value(it))));
     suite::in_lab(&options, async |lab| {
         for part in &parts {
             lab.restart_with(part, &variables).await?;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use grayfin_agent::ddb::{
-    Call, Connection, Endpoint, Error, Login, Value, Vector,
-    catalogue::{self, Function, Groups, On, Right, Script},
+    CallOptions, Connection, Endpoint, Error, Login, Value, Vector,
+    catalogue::{self, CallTarget, ChunkGroups, Function, Privilege, Script},
 };
 use grayfin_types::DdbVersion;
 
@@ -32,12 +32,12 @@ async fn connect(cluster: &Cluster, alias: &str, user: Option<&str>) -> Connecti
 /// The nodes that must have a function.
 fn nodes(function: &Function) -> &'static [&'static str] {
     match function.on {
-        On::Every => &["ctl1", "agent1", "node1", "comp1"],
-        On::Members => &["ctl1", "node1", "comp1"],
-        On::Controllers | On::Leader => &["ctl1"],
-        On::Workers => &["node1", "comp1"],
-        On::DataNodes => &["node1"],
-        On::ComputeNodes => &["comp1"],
+        CallTarget::Every => &["ctl1", "agent1", "node1", "comp1"],
+        CallTarget::Members => &["ctl1", "node1", "comp1"],
+        CallTarget::Controllers | CallTarget::Leader => &["ctl1"],
+        CallTarget::Workers => &["node1", "comp1"],
+        CallTarget::DataNodes => &["node1"],
+        CallTarget::ComputeNodes => &["comp1"],
     }
 }
 
@@ -63,7 +63,7 @@ async fn answers_as_listed(version: &'static str) {
     let cluster = Cluster::up(&options).await;
     cluster.run("ctl1", "createUser(`reader, \"Se-cret\")").await.unwrap();
     let running: DdbVersion = version.parse().unwrap();
-    let call = Call::plain(PATIENCE);
+    let call = CallOptions::plain(PATIENCE);
     let mut called = BTreeSet::new();
     for function in catalogue::functions() {
         let Some(arguments) = arguments(function) else { continue };
@@ -71,9 +71,9 @@ async fn answers_as_listed(version: &'static str) {
         for alias in nodes(function) {
             let user = match function.right {
                 _ if alias.starts_with("agent") => None,
-                Right::Guest => None,
-                Right::User => Some("reader"),
-                Right::Granted(_) | Right::Administrator => Some("admin"),
+                Privilege::Guest => None,
+                Privilege::User => Some("reader"),
+                Privilege::Granted(_) | Privilege::Administrator => Some("admin"),
             };
             let mut connection = connect(&cluster, alias, user).await;
             let answer = connection.function(function, &arguments, &call).await;
@@ -110,10 +110,10 @@ async fn answers_as_listed(version: &'static str) {
     }
     let paths: Vec<&str> = made.iter().map(|(database, _)| *database).collect();
     let engines = run(&mut node, catalogue::engines_of(&paths)).await;
-    let engines = engines.vector().unwrap().words();
+    let engines = engines.vector().unwrap().to_strings();
     assert!(engines.iter().zip(&made).all(|(told, (_, engine))| told == engine), "{engines:?}");
     let answer = node.function(&catalogue::GET_CLUSTER_DFS_DATABASES, &[], &call).await.unwrap();
-    assert_eq!(answer.vector().unwrap().words(), paths);
+    assert_eq!(answer.vector().unwrap().to_strings(), paths);
     let licence = node.function(&catalogue::LICENSE, &[], &call).await.unwrap();
     let client = licence.dictionary().unwrap().word("clientName");
     assert_eq!(client.as_deref(), Some(catalogue::STAND_IN), "it must not be taken for a real one");
@@ -162,9 +162,9 @@ async fn answers_as_listed(version: &'static str) {
     run(&mut leader, catalogue::split_replicas(&sample)).await;
     run(&mut leader, catalogue::group_whole_chunks()).await;
     run(&mut leader, catalogue::group_uneven_chunks(2, &sample)).await;
-    let groups = [Groups::Whole, Groups::Uneven { replicas: 2 }];
+    let groups = [ChunkGroups::Whole, ChunkGroups::Uneven { replicas: 2 }];
     run(&mut leader, catalogue::widest_uneven_chunk()).await;
-    let short = catalogue::Short { factor: 3, down: vec!["node2".parse().unwrap()] };
+    let short = catalogue::ReplicaFilter { factor: 3, down: vec!["node2".parse().unwrap()] };
     run(&mut leader, catalogue::sort_short_chunks(&short)).await;
     let mut counts = vec![catalogue::count_uneven_chunks(), catalogue::count_sorted_chunks()];
     let mut tables = vec![

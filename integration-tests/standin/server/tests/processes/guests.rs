@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grayfin_agent::{
-    config::Settings,
-    ddb::catalogue::{self, Right},
-    doctor::{Findings, Part, Record, Row},
+    config::AgentConfig,
+    ddb::catalogue::{self, Privilege},
+    doctor::{DoctorReport, Findings, Row, RowCategory},
     probe::{self, Prober},
 };
 use standin_lang::value::Value;
@@ -35,7 +35,7 @@ fn prober(cluster: &Cluster) -> Prober {
         folder.display(),
         credentials.display(),
     );
-    let settings = Settings::parse(Path::new("agent.toml"), &text).unwrap();
+    let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
     let options = probe::Options { probe: PATIENCE, ..probe::Options::default() };
     let installation = Arc::clone(&settings.installations[0]);
     Prober::new(settings.host, installation, settings.state_dir, options)
@@ -53,7 +53,7 @@ async fn a_rollout_asks_nothing_as_a_guest_that_guests_may_not_ask() {
     for refused in [guest.call("getHomeDir", vec![]).await, guest.script("version()").await] {
         assert!(refused.unwrap_err().contains("S04009"));
     }
-    for function in catalogue::functions().filter(|function| function.right == Right::Guest) {
+    for function in catalogue::functions().filter(|function| function.right == Privilege::Guest) {
         // Where it is asked of the wrong node, that is said, and not that a guest may not ask.
         let answer = guest.call(function.name, vec![]).await;
         assert!(
@@ -74,9 +74,9 @@ async fn a_rollout_asks_nothing_as_a_guest_that_guests_may_not_ask() {
         })
         .await;
     }
-    let findings = Findings::of(&Record::look(&prober(&cluster)).await);
+    let findings = Findings::of(&DoctorReport::look(&prober(&cluster)).await);
     // What else is wrong with this host is no matter of who may ask.
-    let of_questions = |row: &&Row| row.part != Part::Host || row.came.contains("S04009");
+    let of_questions = |row: &&Row| row.part != RowCategory::Host || row.came.contains("S04009");
     let bad: Vec<&Row> = findings.bad().filter(of_questions).collect();
     assert!(bad.is_empty(), "{bad:#?}");
 }

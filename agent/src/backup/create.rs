@@ -1,0 +1,447 @@
+//! Taking a backup and proving it.
+
+use std::{
+    collections::HashMap,
+    fs::{DirEntry, Metadata},
+    path::{Path, PathBuf},
+    time::Instant,
+};
+
+use grayfin_proto::client::error_chain;
+use grayfin_types::{
+    ClusterId, DdbVersion, HostId, RolloutId, Token,
+    host::{BackupClass, BackupPart},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    backup,
+    files::{
+        Attributes, Content, Copier, WalkEntry, Disk, Error as FilesError, Error, FileKind,
+        FileStamp, IoControl, PathExt, Precopy, Tree, TreeEntry, copy_early, create_dir_durably,
+        mirror, read_manifest, remove_tree, rename_durably, settle_rename, workers_while_down,
+        write_manifest,
+    },
+    host::state_folders::{BackupSource, Exclusions},
+};
+
+/// The manifest's name in a backup.
+pub const MANIFEST: &str = "MANIFEST.jsonl";
+
+/// The folder of the copies in a backup.
+pub const TREE: &str = "tree";
+
+/// What the names of backups that are not complete begin with.
+pub const PARTIAL_PREFIX: &str = ".partial-";
+
+/// What a host's backup is called while it is not complete. The host is in it, for several may share the
+/// folder, and each clears its own away; no host's name has an `@`.
+pub fn partial_name(host: &HostId, name: &str) -> String {
+    format!("{PARTIAL_PREFIX}{host}@{name}")
+}
+
+/// The first line of a backup's manifest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupHeader {
+    /// Its folder's name.
+    pub name: String,
+    /// The cluster whose installation it is.
+    pub cluster: ClusterId,
+    /// The host that is backed up.
+    pub host: HostId,
+    /// For which rollout.
+    pub rollout: RolloutId,
+    /// Under which lock.
+    pub token: Token,
+    /// Wall clock, milliseconds since 1970.
+    pub created_ms: u64,
+    /// The version that was installed, if it was known.
+    pub from: Option<DdbVersion>,
+    /// The version that was to be installed.
+    pub to: DdbVersion,
+    /// What is in it, in the order of the entries' part numbers.
+    pub parts: Vec<PartCopied>,
+}
+
+/// A part as it was copied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartCopied {
+    /// The part.
+    #[serde(flatten)]
+    pub part: BackupSource,
+    /// It was there.
+    pub present: bool,
+    /// Bytes of its files.
+    pub bytes: u64,
+}
+
+/// A manifest line: one file, folder or link of a backup part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManifestLine {
+    /// Number of the part in the header.
+    pub part: usize,
+    /// The name with everything that belongs to it.
+    #[serde(flatten)]
+    pub entry: TreeEntry,
+}
+
+/// Sources and destination of a backup.
+pub struct BackupRequest<'a> {
+    /// The disk.
+    pub disk: &'a dyn Disk,
+    /// Stop flag and progress.
+    pub control: &'a IoControl,
+    /// Where backups go.
+    pub backup_dir: &'a Path,
+    /// Everything of the header but the parts.
+    pub header: BackupHeader,
+    /// The parts to copy.
+    pub parts: &'a [BackupSource],
+    /// Parts that lie elsewhere at the moment: id and path. The executable while it is held.
+    pub moved: &'a [(String, PathBuf)],
+    /// Is told how many bytes will be moved.
+    pub expect: &'a (dyn Fn(u64) + Sync),
+}
+
+/// A backup that was written and verified.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CompletedBackup {
+    /// Its folder.
+    pub path: PathBuf,
+    /// Bytes of all files.
+    pub bytes: u64,
+    /// Number of files.
+    pub files: u64,
+    /// SHA-256 of its manifest.
+    pub digest: String,
+}
+
+impl std::fmt::Debug for BackupRequest<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Taking").field("header", &self.header).finish_non_exhaustive()
+    }
+}
+
+impl BackupRequest<'_> {
+    fn source(&self, part: &BackupSource) -> PathBuf {
+        let moved = self.moved.iter().find(|(id, _)| *id == part.id);
+        moved.map_or_else(|| part.path(), |(_, path)| path.clone())
+    }
+}
+
+/// Takes a backup: reads every source, copies it and reads the copy back, writes the manifest, and gives the
+/// folder its name. What was copied early under this lock is copied again only if its source has another
+/// content by now. On failure nothing with that
+/// name exists and the room is given back.
+pub fn take(taking: &BackupRequest<'_>) -> Result<CompletedBackup, backup::Error> {
+    let (disk, header) = (taking.disk, &taking.header);
+    let partial = taking.backup_dir.join(partial_name(&header.host, &header.name));
+    let path = taking.backup_dir.join(&header.name);
+    let (owner, folders) = ((&header.host, &header.cluster), (taking.backup_dir, &*partial));
+    let copies = Copies::take_over(disk, folders, owner, header.token)?;
+    let done = fill(taking, &partial, &copies)
+        .and_then(|taken| Ok(rename_durably(disk, &partial, &path).map(|()| taken)?));
+    let digest = done.inspect_err(|_| {
+        // The room may be what is missing; a copy that is not proven is of no use.
+        drop(remove_tree(disk, &partial));
+    })?;
+    Ok(CompletedBackup { path, ..digest })
+}
+
+fn fill(
+    taking: &BackupRequest<'_>,
+    partial: &Path,
+    copies: &Copies,
+) -> Result<CompletedBackup, backup::Error> {
+    let disk = taking.disk;
+    let tree = partial.join(TREE);
+    for folder in [partial, &tree] {
+        if !folder.is_folder() {
+            disk.create_dir(folder, 0o700).map_err(FilesError::at("create the folder", folder))?;
+        }
+    }
+    let mut header = taking.header.clone();
+    header.parts.clear();
+    for part in taking.parts {
+        let source = taking.source(part);
+        let present = source.is_there();
+        if !present && part.required {
+            let (what, owner) = (part.what.clone(), part.owner());
+            return Err(backup::Error::SourceMissing { path: source, what, owner });
+        }
+        header.parts.push(PartCopied { part: part.clone(), present, bytes: 0 });
+    }
+    clear_others(disk, &tree, &header)?;
+    let present = || taking.parts.iter().zip(&header.parts).filter(|(_, copied)| copied.present);
+    let left_out: Vec<Exclusions> = present().map(|(part, _)| part.left_out()).collect();
+    let both = present().zip(&left_out);
+    let trees: Vec<Tree<'_>> = both
+        .map(|((part, _), skip)| Tree {
+            from: taking.source(part),
+            to: tree.join(&part.id),
+            skip: &**skip,
+        })
+        .collect();
+    let ids: Vec<&str> = present().map(|(part, _)| part.id.as_str()).collect();
+    let known =
+        |number: usize, found: &WalkEntry, copy: &Metadata| copies.of(ids.get(number)?, found, copy);
+    let copier = Copier { workers: workers_while_down(), ..Copier::new(disk, taking.control) };
+    let mut copied = mirror(&copier, &trees, &known, taking.expect)?.into_iter();
+    let mut lines = Vec::new();
+    for (number, part) in header.parts.iter_mut().enumerate().filter(|(_, part)| part.present) {
+        let Some(done) = copied.next() else { break };
+        part.bytes = done.bytes;
+        lines.extend(done.entries.into_iter().map(|entry| ManifestLine { part: number, entry }));
+    }
+    // The manifest makes the folder durable with itself: the list of early copies must not come back.
+    remove_tree(disk, &partial.join(EARLY))?;
+    let digest = write_manifest(disk, &partial.join(MANIFEST), &header, &lines)?;
+    let files = lines.iter().filter(|l| matches!(l.entry.kind, FileKind::File { .. })).count();
+    Ok(CompletedBackup {
+        path: partial.to_path_buf(),
+        bytes: header.parts.iter().map(|p| p.bytes).sum(),
+        files: files as u64,
+        digest,
+    })
+}
+
+/// Removes copies of parts that are not there any more, durably.
+fn clear_others(disk: &dyn Disk, tree: &Path, header: &BackupHeader) -> Result<(), backup::Error> {
+    let mut removed = false;
+    for entry in tree.names().map_err(FilesError::at("list", tree))? {
+        let entry = entry.map_err(FilesError::at("list", tree))?;
+        let is_of = |it: &PartCopied| it.present && entry.file_name() == it.part.id.as_str();
+        if !header.parts.iter().any(is_of) {
+            remove_tree(disk, &entry.path())?;
+            removed = true;
+        }
+    }
+    if removed {
+        disk.sync_dir(tree).map_err(FilesError::at("make durable", tree))?;
+    }
+    Ok(())
+}
+
+/// The entries of one part.
+pub(super) fn entries_of(lines: &[ManifestLine], part: usize) -> Vec<TreeEntry> {
+    lines.iter().filter(|line| line.part == part).map(|line| line.entry.clone()).collect()
+}
+
+/// Adds up what a backup of these classes takes, with the room that small files waste.
+pub fn room(parts: &[BackupPart], least: BackupClass) -> u64 {
+    let known = parts.iter().filter(|p| p.class <= least).filter_map(|p| p.bytes.known());
+    let bytes: u64 = known.flatten().sum();
+    // An eighth more: half a block for each of many small files, the manifest, and growth until
+    // the nodes are stopped.
+    bytes.saturating_add(bytes / 8).saturating_add(1 << 20)
+}
+
+// ----
+// The early copy: what of a backup can be copied while the nodes still run.
+//
+// ```text
+// <backup_dir>/.early-<host>@<cluster>-hold<token>/
+//     EARLY.jsonl    every file that was copied and read back, with its hash; written last
+//     tree/<part>/…  the copies, where a backup has them
+// ```
+// With the nodes stopped, `take` makes a backup of the folder itself. So the early copy takes
+// the room of the backup that it becomes, and not more. It is no backup before that: nobody lists it, and it
+// belongs to one lock.
+//
+// Nothing that a source's size or times say makes a copy count: after the last stop every source file is read
+// in full, and the copy stays only if it has the same hash. That reading cannot wait until the host starts,
+// for the first start of the new version rewrites the metadata, and nobody could tell any more whether the
+// way back was complete. It is less work than copying: nothing is written, nothing has to reach the disk, and
+// much is still in memory from the early copy. What is not repeated is reading back the copies: that was done
+// from the disk, before the list was written, and nobody has touched them since.
+
+/// The list of an early copy.
+const EARLY: &str = "EARLY.jsonl";
+
+/// What the names of early copies begin with. Whoever lists backups passes over it.
+const PREFIX: &str = ".early-";
+
+/// The first line of the list of precopied files.
+#[derive(Debug, Serialize, Deserialize)]
+struct PrecopyHeader {
+    /// Ids of the parts, in the order of their numbers.
+    parts: Vec<String>,
+}
+
+/// A precopied file: index of its part, path, the copy's stamp, SHA-256, BLAKE3, size and attributes.
+#[derive(Debug, Serialize, Deserialize)]
+struct PrecopyLine(usize, String, FileStamp, String, String, u64, Attributes);
+
+/// Sources and destination of the precopy, which runs while the nodes are still up to shorten the downtime.
+pub struct PrecopyRequest<'a> {
+    /// The disk.
+    pub disk: &'a dyn Disk,
+    /// Stop flag, progress and pace.
+    pub control: &'a IoControl,
+    /// Where backups go.
+    pub backup_dir: &'a Path,
+    /// The host that is backed up.
+    pub host: &'a HostId,
+    /// The cluster whose installation it is.
+    pub cluster: &'a ClusterId,
+    /// Under which lock.
+    pub token: Token,
+    /// The parts of the backup.
+    pub parts: &'a [BackupSource],
+    /// Bytes that stay free: what would take them is left to the backup.
+    pub floor_bytes: u64,
+    /// What is not copied by then is left to the backup.
+    pub until: Instant,
+    /// Is told how many bytes will be moved.
+    pub expect: &'a (dyn Fn(u64) + Sync),
+}
+
+impl std::fmt::Debug for PrecopyRequest<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BeforeStop").field("token", &self.token).finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PrecopySummary {
+    /// Number of files.
+    pub files: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+/// The name of an early copy.
+fn name(host: &HostId, cluster: &ClusterId, token: Token) -> String {
+    format!("{PREFIX}{host}@{cluster}-hold{token}")
+}
+
+/// Copies what can be copied. Fails only if it cannot be written; nothing is left of it then.
+pub fn copy_before_stop(how: &PrecopyRequest<'_>) -> Result<PrecopySummary, Error> {
+    remove_early(how.disk, how.backup_dir, (how.host, how.cluster), None)?;
+    let folder = how.backup_dir.join(name(how.host, how.cluster, how.token));
+    fill_early(how, &folder).inspect_err(|_| {
+        // The room may be what is missing.
+        drop(remove_tree(how.disk, &folder));
+    })
+}
+
+fn fill_early(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary, Error> {
+    let disk = how.disk;
+    let tree = folder.join(TREE);
+    create_dir_durably(disk, folder, 0o700)?;
+    create_dir_durably(disk, &tree, 0o700)?;
+    let left_out: Vec<Exclusions> = how.parts.iter().map(BackupSource::left_out).collect();
+    let both = how.parts.iter().zip(&left_out);
+    let trees: Vec<Tree<'_>> = both
+        .map(|(part, skip)| Tree { from: part.path(), to: tree.join(&part.id), skip: &**skip })
+        .collect();
+    let go_on = |bytes: u64| {
+        let space = disk.space(folder).map_err(Error::at("ask for the free room of", folder))?;
+        let has_room = space.free_bytes >= how.floor_bytes.saturating_add(bytes);
+        Ok(has_room && Instant::now() < how.until)
+    };
+    let copied = copy_early(&Copier::new(disk, how.control), &trees, how.expect, &go_on)?;
+    let mut done = PrecopySummary::default();
+    let mut lines = Vec::with_capacity(copied.len());
+    for Precopy { tree, path, copy, content } in copied {
+        let Content { size, sha256, quick, attributes } = content;
+        done.files += 1;
+        done.bytes += size;
+        lines.push(PrecopyLine(tree, path, copy, sha256, quick, size, attributes));
+    }
+    let parts = how.parts.iter().map(|part| part.id.clone()).collect();
+    write_manifest(disk, &folder.join(EARLY), &PrecopyHeader { parts }, &lines)?;
+    Ok(done)
+}
+
+/// Removes the early copies of a host and cluster, but for that of one lock. Those of others are never
+/// touched: several hosts may share the folder.
+pub fn remove_early(
+    disk: &dyn Disk,
+    backup_dir: &Path,
+    (host, cluster): (&HostId, &ClusterId),
+    keep: Option<Token>,
+) -> Result<(), Error> {
+    let Ok(entries) = backup_dir.names() else { return Ok(()) };
+    let before = format!("{PREFIX}{host}@{cluster}-hold");
+    // All names first: removing takes a while, and the next lock may begin.
+    let entries: Vec<DirEntry> = entries.flatten().collect();
+    for entry in entries {
+        let found = entry.file_name();
+        let token = found.to_str().and_then(|name| name.strip_prefix(&before));
+        let Some(token) = token.and_then(|token| token.parse().ok()).map(Token) else { continue };
+        if Some(token) != keep {
+            remove_tree(disk, &entry.path())?;
+            settle_rename(disk, &entry.path(), &entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// A file whose copy was made before the stop.
+#[derive(Debug)]
+struct PrecopiedFile {
+    copy: FileStamp,
+    content: Content,
+}
+
+/// Copies that are in their places.
+#[derive(Debug, Default)]
+pub(super) struct Copies(HashMap<String, HashMap<String, PrecopiedFile>>);
+
+impl Copies {
+    /// Takes over what a lock has copied early, or what an interrupted backup has left of it, as the folder
+    /// of the backup that is to be made. Without either there is no such folder afterwards.
+    fn take_over(
+        disk: &dyn Disk,
+        (backup_dir, partial): (&Path, &Path),
+        (host, cluster): (&HostId, &ClusterId),
+        token: Token,
+    ) -> Result<Self, Error> {
+        let early = backup_dir.join(name(host, cluster, token));
+        for folder in [partial, early.as_path()] {
+            match Self::read(disk, folder) {
+                // What an ended life did there counts only once it is durable: a name that it removed could
+                // come back.
+                Ok(copies) if folder == partial => {
+                    disk.sync_volume(folder).map_err(Error::at("make durable", folder))?;
+                    return Ok(copies);
+                }
+                Ok(copies) => {
+                    // Its list was written last.
+                    disk.sync_dir(folder).map_err(Error::at("make durable", folder))?;
+                    disk.rename(folder, partial).map_err(Error::at("rename", folder))?;
+                    return Ok(copies);
+                }
+                // It is none; what is not there is nothing to speak of.
+                Err(why) => {
+                    if folder.is_there() {
+                        tracing::info!(folder = %folder.display(), why, "copied anew");
+                    }
+                    remove_tree(disk, folder)?;
+                }
+            }
+        }
+        Ok(Self::default())
+    }
+
+    fn read(disk: &dyn Disk, folder: &Path) -> Result<Self, String> {
+        let list: PathBuf = folder.join(EARLY);
+        let (header, lines, _) = read_manifest::<PrecopyHeader, PrecopyLine>(disk, &list)
+            .map_err(|e| error_chain(&e))?;
+        let mut parts: Vec<HashMap<String, PrecopiedFile>> =
+            header.parts.iter().map(|_| HashMap::new()).collect();
+        for PrecopyLine(part, path, copy, sha256, quick, size, attributes) in lines {
+            let files = parts.get_mut(part).ok_or("a file is of no part")?;
+            let content = Content { size, sha256, quick, attributes };
+            files.insert(path, PrecopiedFile { copy, content });
+        }
+        Ok(Self(header.parts.into_iter().zip(parts).collect()))
+    }
+
+    /// Says what a copy has in it, if nobody touched it since it was read back.
+    pub(super) fn of(&self, part: &str, found: &WalkEntry, copy: &Metadata) -> Option<Content> {
+        let file = self.0.get(part)?.get(&found.encoded())?;
+        (file.copy == FileStamp::of(copy)).then(|| file.content.clone())
+    }
+}

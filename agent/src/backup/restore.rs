@@ -1,0 +1,104 @@
+//! A restore by hand: whether a backup can be anything else than what we have written, and what is taken from it then.
+//!
+//! The way back that the host agent goes by itself needs none of this: its ledger knows the digest of the manifest.
+
+use std::path::{Path, PathBuf};
+
+use crate::{
+    backup::{Backup, Error, MANIFEST},
+    files::{Attributes, FileKind, belongs_to, changeable},
+};
+
+/// Bits that give whoever runs a file the rights of its owner or group.
+const PRIVILEGED: u32 = 0o6000;
+
+/// Extended attributes that give no rights: those of users, access lists, and the label that every file has.
+const HARMLESS: [&str; 3] = ["user.", "system.posix_acl_", "security.selinux"];
+
+/// The files and bytes that a restore writes to one destination.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestoreWrites {
+    /// The part.
+    pub id: String,
+    /// Where it belongs.
+    pub place: PathBuf,
+    /// Number of files.
+    pub files: usize,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+impl Backup {
+    /// Says why somebody else than root may have written its manifest; none if nobody can have.
+    pub fn doubt(&self) -> Option<String> {
+        match changeable(&self.path.join(MANIFEST)) {
+            Ok(None) => None,
+            Ok(Some(part)) => {
+                Some(format!("accounts other than root can change {}", part.display()))
+            }
+            Err(error) => Some(format!("who can change it is unknown: {error}")),
+        }
+    }
+
+    /// Leaves out what would let others use the rights of a file's owner. Copies are compared with the manifest only
+    /// after they were written, and no state of a database needs that.
+    #[must_use]
+    pub fn disarmed(mut self) -> Self {
+        for entry in self.lines.iter_mut().map(|line| &mut line.entry) {
+            if entry.kind != FileKind::Folder {
+                entry.attributes.mode &= !PRIVILEGED;
+            }
+            let harmless = |name: &String| HARMLESS.iter().any(|it| name.starts_with(it));
+            entry.attributes.xattrs.retain(|name, _| harmless(name));
+        }
+        self
+    }
+
+    /// Gives everything to one account, whatever the manifest says.
+    #[must_use]
+    pub fn given_to(self, (uid, gid): (u32, u32)) -> Self {
+        let mut backup = self.disarmed();
+        for attributes in backup.lines.iter_mut().map(|line| &mut line.entry.attributes) {
+            let mode = attributes.mode & !PRIVILEGED;
+            *attributes = Attributes { mode, uid, gid, ..std::mem::take(attributes) };
+        }
+        backup
+    }
+
+    /// Lists what a restore of these parts would write, or of all.
+    pub fn would_write(&self, ids: &[String], in_place: bool) -> Result<Vec<RestoreWrites>, Error> {
+        let chosen = if in_place { self.swappable(ids)? } else { self.chosen(ids)? };
+        let writes = |(number, copied): (usize, &crate::backup::PartCopied)| {
+            let of_part = self.lines.iter().filter(|line| line.part == number);
+            let sizes = of_part.filter_map(|line| match line.entry.kind {
+                FileKind::File { size, .. } => Some(size),
+                FileKind::Folder | FileKind::Link { .. } | FileKind::Special => None,
+            });
+            let (files, bytes) =
+                sizes.fold((0, 0_u64), |(files, sum), size| (files + 1, sum.saturating_add(size)));
+            RestoreWrites { id: copied.part.id.clone(), place: copied.part.path(), files, bytes }
+        };
+        Ok(chosen.into_iter().map(writes).collect())
+    }
+
+    /// Refuses places that are not the nodes' own: those of another account than theirs, or, where they run as root,
+    /// outside of the installation.
+    pub fn stays_at_home(
+        &self,
+        writes: &[RestoreWrites],
+        uid: u32,
+        server_dir: &Path,
+    ) -> Result<(), Error> {
+        let inside = (uid == 0).then_some(server_dir);
+        let foreign = writes.iter().find(|one| !belongs_to(&one.place, uid, inside));
+        foreign.map_or(Ok(()), |one| {
+            let why = format!(
+                "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it with `--to FOLDER`, \
+                 look at it, and copy it there yourself",
+                one.id,
+                one.place.display()
+            );
+            Err(Error::Doubtful { name: self.header.name.clone(), why })
+        })
+    }
+}

@@ -1,0 +1,181 @@
+//! When the next rows are due, and which partition they go to.
+
+use std::time::{Duration, Instant};
+
+use grayfin_proto::clock::wall_ms;
+use grayfin_types::text::millis;
+
+use crate::canary::table::PARTS;
+
+/// The most rows in one batch. After a pause the writer does not make up for all that it missed.
+const BATCH_MAX: u64 = 1000;
+/// A new partition this often.
+const FRESH_EVERY: Duration = Duration::from_secs(10);
+/// Partitions made lately that are still written.
+const FRESH_KEPT: usize = 4;
+/// The shortest time between two batches.
+const BEAT: Duration = Duration::from_millis(20);
+
+/// Chooses the partition of each batch.
+#[derive(Debug)]
+pub(super) struct PartitionPicker {
+    base: u32,
+    turn: u32,
+    fresh: Vec<u32>,
+    last_fresh: Instant,
+    own: bool,
+}
+
+impl PartitionPicker {
+    pub(super) fn new(base: u32, own: bool) -> Self {
+        Self { base, turn: 0, fresh: Vec::new(), last_fresh: Instant::now(), own }
+    }
+
+    /// Takes turns among so many partitions from now on, beside the new ones.
+    pub(super) fn spread(&mut self, base: u32) {
+        self.base = base;
+    }
+
+    /// The next partition in turn; now and then one that is new.
+    pub(super) fn next(&mut self) -> u32 {
+        if self.own && self.last_fresh.elapsed() >= FRESH_EVERY {
+            self.last_fresh = Instant::now();
+            let slot = wall_ms() / millis(FRESH_EVERY);
+            let room = u64::from(PARTS.saturating_sub(self.base).max(1));
+            let part = self.base + u32::try_from(slot % room).unwrap_or(0);
+            if self.fresh.len() >= FRESH_KEPT {
+                self.fresh.remove(0);
+            }
+            self.fresh.push(part);
+            return part;
+        }
+        self.next_known()
+    }
+
+    /// The next partition in turn, and never a new one.
+    pub(super) fn next_known(&mut self) -> u32 {
+        self.turn = self.turn.wrapping_add(1);
+        let all = self.base + u32::try_from(self.fresh.len()).unwrap_or(0);
+        let at = self.turn % all.max(1);
+        let fresh = at.checked_sub(self.base).and_then(|at| self.fresh.get(at as usize).copied());
+        fresh.unwrap_or(at)
+    }
+
+    /// Another one after a refusal: a new partition needs as many data nodes as there are replicas,
+    /// and there may be too few just now.
+    pub(super) fn instead_of(&mut self, refused: u32) -> u32 {
+        self.fresh.retain(|part| *part != refused);
+        self.next_known()
+    }
+}
+
+/// Rate limiter for the canary's rows. After a slow node the writer catches up, by one second's rows at most.
+#[derive(Debug)]
+pub(super) struct RowScheduler {
+    /// Rows a second of all writers.
+    rate: u64,
+    /// How many writers share them.
+    writers: u64,
+    began: Instant,
+    taken: u64,
+    last: Instant,
+}
+
+impl RowScheduler {
+    pub(super) fn new(rows_per_second: u32, writers: u32) -> Self {
+        let now = Instant::now();
+        let (rate, writers) = (u64::from(rows_per_second.max(1)), u64::from(writers.max(1)));
+        Self { rate, writers, began: now, taken: 0, last: now }
+    }
+
+    /// Begins anew: what was not written in a rest is not made up for.
+    pub(super) fn restart(&mut self) {
+        (self.began, self.taken) = (Instant::now(), 0);
+    }
+
+    /// How long each writer rests between two rows, so that all together write at most one row for each data node in
+    /// `idle`.
+    pub(super) fn rest(&self, idle: Duration, data_nodes: usize) -> Duration {
+        let turns = self.writers.div_ceil((data_nodes as u64).max(1));
+        idle.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
+    }
+
+    /// When the next batch may be sent.
+    pub(super) fn next(&self) -> Instant {
+        let due =
+            self.began + Duration::from_micros(self.taken * self.writers * 1_000_000 / self.rate);
+        due.max(self.last + BEAT)
+    }
+
+    /// Takes what is due now: one row at least.
+    pub(super) fn take(&mut self) -> u64 {
+        self.last = Instant::now();
+        let due =
+            millis(self.began.elapsed()).saturating_mul(self.rate) / (1000 * self.writers) + 1;
+        let arrears = due.saturating_sub(self.taken);
+        let second = (self.rate / self.writers).max(1);
+        if arrears > second {
+            // Begun anew, with a second's worth.
+            self.began = self.last;
+            self.taken = 0;
+            return second.min(BATCH_MAX);
+        }
+        let rows = arrears.clamp(1, BATCH_MAX);
+        self.taken += rows;
+        rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pace_is_kept_whatever_the_batches_take() {
+        let at = |ms: u64| Instant::now().checked_sub(Duration::from_millis(ms)).unwrap();
+        // The test itself may take a moment between any two lines: nothing more is due before this.
+        let later = Instant::now() + Duration::from_secs(60);
+        let mut pace = RowScheduler { began: later, ..RowScheduler::new(50, 1) };
+        assert_eq!(pace.take(), 1);
+        pace.began = at(200);
+        // Eleven are due after 200 ms, one was taken.
+        let taken = pace.take();
+        assert!((10..=49).contains(&taken), "{taken}");
+        assert_eq!(pace.taken, taken + 1);
+        assert!(pace.next() <= Instant::now() + BEAT);
+        pace.began = at(60_000);
+        assert_eq!(pace.take(), 50, "an outage is not made up for");
+        pace.began = later;
+        assert_eq!(pace.take(), 1);
+        let mut slow = RowScheduler::new(1, 1);
+        assert_eq!(slow.take(), 1);
+        assert!(slow.next() > Instant::now() + Duration::from_millis(500));
+        // One of three that write a row a second together.
+        let mut third = RowScheduler::new(1, 3);
+        assert_eq!(third.take(), 1);
+        assert!(third.next() > Instant::now() + Duration::from_millis(2500));
+    }
+
+    #[test]
+    fn partitions_take_turns_and_a_refused_new_one_is_left() {
+        let mut parts = PartitionPicker::new(8, true);
+        let seen: std::collections::BTreeSet<u32> = (0..16).map(|_| parts.next()).collect();
+        assert_eq!(seen, (0..8).collect());
+        parts.last_fresh = Instant::now().checked_sub(FRESH_EVERY).unwrap();
+        let fresh = parts.next();
+        assert!((8..PARTS).contains(&fresh));
+        let seen: std::collections::BTreeSet<u32> = (0..9).map(|_| parts.next()).collect();
+        assert!(seen.contains(&fresh));
+        assert!((0..20).all(|_| parts.instead_of(fresh) < 8));
+    }
+
+    #[test]
+    fn idle_writers_together_write_at_most_a_row_for_each_data_node_in_ten_seconds() {
+        let idle = crate::canary::CanaryTimeouts::default().idle;
+        for (writers, nodes) in (1..=3_u32).flat_map(|it| (1..=4_u32).map(move |n| (it, n))) {
+            let rest = RowScheduler::new(100, writers).rest(idle, nodes as usize);
+            assert!(rest * nodes >= Duration::from_secs(10) * writers, "{writers} {nodes}");
+            assert!(writers > nodes || rest == idle, "{writers} {nodes}");
+        }
+    }
+}

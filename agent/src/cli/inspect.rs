@@ -1,0 +1,259 @@
+//! The commands that only look: `doctor` and `canary check`.
+
+use std::{
+    io::{self, Write},
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use clap::{Args, Subcommand};
+use grayfin_proto::client::error_chain;
+use grayfin_types::{
+    ClusterId, Code, RolloutId,
+    plan::{CanaryOrder, CanarySpec},
+    rollout::CanaryStatus,
+};
+use serde_json::json;
+use tokio::sync::mpsc;
+
+use crate::{
+    canary::{Canaries, CanaryCluster, CanaryTimeouts},
+    cli::print_document,
+    coordinator_client::Canary as _,
+    doctor::{self, DoctorReport, Findings, files},
+    ledger,
+    terminal::{CliError, InstallationArgs, choose, plain_output, probers, runtime},
+};
+
+// ----
+// `grayfin-agent doctor`.
+
+/// What to look at: the cluster of this host, unless a folder or a report is named.
+#[derive(Debug, Args)]
+pub(super) struct DoctorArgs {
+    #[command(flatten)]
+    chosen: InstallationArgs,
+    /// Read the configuration and the plugins of a DolphinDB server folder; nothing needs to run
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["cluster", "report", "replay"])]
+    files: Option<PathBuf>,
+    /// Write everything that was found into a new file, without names, addresses and secrets
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Read such a report again instead of asking DolphinDB
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "report"])]
+    replay: Option<PathBuf>,
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+}
+
+/// Looks, and prints what was found.
+pub(super) fn doctor(ask: &DoctorArgs) -> Result<(), CliError> {
+    match (&ask.files, &ask.replay) {
+        (Some(folder), _) => read_files(folder, ask.json),
+        (None, Some(file)) => {
+            let record =
+                doctor::read_report(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
+            show(&Findings::of(&record), ask.json)
+        }
+        (None, None) => run_doctor(ask),
+    }
+}
+
+fn read_files(folder: &Path, as_json: bool) -> Result<(), CliError> {
+    let found = files::read(folder).map_err(|e| CliError::usage(None, error_chain(&e)))?;
+    if as_json {
+        return print_document(&serde_json::json!(found));
+    }
+    Ok(found.print(&mut plain_output())?)
+}
+
+fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
+    let (settings, installation) = choose(&ask.chosen).map_err(|mut bad| {
+        if !ask.chosen.config.file().exists() {
+            bad.words.push_str(
+                ". Before that, `grayfin-agent doctor --files FOLDER` reads DolphinDB's own files",
+            );
+        }
+        bad
+    })?;
+    if let Some(file) = &ask.report {
+        doctor::ensure_new(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
+    }
+    let cluster = installation.cluster.clone();
+    let prober = crate::terminal::prober(&settings, &installation)?;
+    let runtime = runtime()?;
+    // It can take a minute where there are many chunks.
+    if !ask.json {
+        writeln!(io::stderr(), "Looking at {cluster}; nothing is changed.")?;
+    }
+    let record = runtime.block_on(DoctorReport::look(&prober));
+    let shown = show(&Findings::of(&record), ask.json);
+    if let Some(file) = &ask.report {
+        let users = prober.pool().credentials().users();
+        doctor::write_report(file, &record, &users)
+            .map_err(|e| CliError::internal(error_chain(&e)))?;
+        writeln!(
+            io::stderr(),
+            "The report is in `{}`. Read it before you send it.",
+            file.display()
+        )?;
+    }
+    shown
+}
+
+/// Prints the findings; fails if a rollout cannot rely on all of them.
+fn show(findings: &Findings, as_json: bool) -> Result<(), CliError> {
+    if as_json {
+        print_document(&serde_json::json!(findings))?;
+    } else {
+        findings.print(&mut plain_output())?;
+    }
+    if findings.well {
+        return Ok(());
+    }
+    let (bad, all) = (findings.bad().count(), findings.rows.len());
+    let words = format!("{bad} of {all} checks failed: no rollout can start before they pass");
+    Err(CliError { exit: 1, code: None, words })
+}
+
+// ----
+// `grayfin-agent canary check`: reads acknowledged rows back, without the coordinator.
+
+/// What to do about the canary.
+#[derive(Debug, Subcommand)]
+pub(super) enum CanaryCommand {
+    /// Read back every row that the canary wrote from this host and DolphinDB acknowledged
+    Check {
+        #[command(flatten)]
+        chosen: InstallationArgs,
+        /// The rollout; the newest one whose canary wrote from here if none is named
+        #[arg(long)]
+        rollout: Option<RolloutId>,
+        /// Print one JSON document
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+/// Runs a verb.
+pub(super) fn canary(verb: &CanaryCommand) -> Result<(), CliError> {
+    let CanaryCommand::Check { chosen, rollout, json } = verb;
+    let (settings, installation) = choose(chosen)?;
+    let cluster = &installation.cluster;
+    let newest = || newest_rollout(&settings.state_dir, cluster);
+    let Some(rollout) = rollout.clone().or_else(newest) else {
+        let words = format!("this host has no journal of a canary of `{cluster}`");
+        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words });
+    };
+    // Without a journal nothing is checked, and that must not look like "0 lost".
+    if !settings.state_dir.join("canary").join(cluster.as_str()).join(rollout.as_str()).exists() {
+        let words = format!(
+            "this host has no journal of rollout {rollout}: it keeps only those of the last rollout whose canary wrote from here"
+        );
+        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words });
+    }
+    let held = ledger::peek(&settings.state_dir)
+        .map_err(|e| CliError::refused(e.code(), &e))?
+        .lock
+        .is_some();
+    let (reports, _unused) = mpsc::channel(1);
+    let sites = probers(&settings)?.into_iter().map(|(cluster, prober)| {
+        (cluster, CanaryCluster::new(prober, CanaryTimeouts::default(), move || held))
+    });
+    let canaries =
+        Canaries::new(settings.host.clone(), &settings.state_dir, sites.collect(), reports);
+    // Which epochs there are, and what was written, the journals say.
+    let order = CanaryOrder::new(rollout.clone(), 0, CanarySpec::Off);
+    let runtime = runtime()?;
+    let status = runtime.block_on(canaries.check(cluster, &order));
+    if runtime.block_on(canaries.is_superseded(cluster, &rollout, &status)) {
+        let words = format!(
+            "this host has no journal of the canary's present rows: those of rollout {rollout} were removed when a later rollout began"
+        );
+        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words });
+    }
+    print_canary_status(&rollout, &status, *json)?;
+    evaluate(&status)
+}
+
+fn print_canary_status(
+    rollout: &RolloutId,
+    status: &CanaryStatus,
+    as_json: bool,
+) -> Result<(), CliError> {
+    if as_json {
+        return print_document(&json!({ "rollout": rollout, "canary": status }));
+    }
+    let mut out = plain_output();
+    writeln!(
+        out,
+        "rollout {rollout}: {} sent, {} acknowledged, {} found, {} lost, {} twice, {} unknown",
+        status.sent,
+        status.acknowledged,
+        status.verified,
+        status.lost,
+        status.duplicates,
+        status.unknown
+    )?;
+    for engine in status.engines.iter().filter(|_| status.engines.len() > 1) {
+        let (name, rows) = (&engine.engine, engine.acknowledged);
+        writeln!(
+            out,
+            "  {name}: {rows} acknowledged, {} found, {} lost",
+            engine.verified, engine.lost
+        )?;
+    }
+    for example in &status.lost_examples {
+        writeln!(out, "  lost: {example}")?;
+    }
+    Ok(())
+}
+
+fn evaluate(status: &CanaryStatus) -> Result<(), CliError> {
+    if status.lost > 0 {
+        let words = format!("{} acknowledged rows of the canary are missing", status.lost);
+        return Err(CliError { exit: 1, code: Some(Code::CanaryLoss), words });
+    }
+    match &status.problem {
+        Some(why) => Err(CliError { exit: 1, code: Some(Code::CanaryDown), words: why.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// Finds the rollout whose journals were written last.
+fn newest_rollout(state_dir: &Path, cluster: &ClusterId) -> Option<RolloutId> {
+    let folder = state_dir.join("canary").join(cluster.as_str());
+    let mut newest: Option<(SystemTime, RolloutId)> = None;
+    for rollout in std::fs::read_dir(folder).ok()?.flatten() {
+        let Ok(id) = rollout.file_name().to_string_lossy().parse::<RolloutId>() else { continue };
+        let Ok(journals) = std::fs::read_dir(rollout.path()) else { continue };
+        for journal in journals.flatten() {
+            let Ok(at) = journal.metadata().and_then(|m| m.modified()) else { continue };
+            if newest.as_ref().is_none_or(|(before, _)| at > *before) {
+                newest = Some((at, id.clone()));
+            }
+        }
+    }
+    newest.map(|(_, id)| id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::terminal::ConfigArg;
+
+    #[test]
+    fn before_a_host_has_joined_one_learns_what_can_be_looked_at() {
+        let config = ConfigArg { config: "/no/such/agent.toml".into() };
+        let chosen = InstallationArgs { config, cluster: None };
+        let ask = DoctorArgs { chosen, files: None, report: None, replay: None, json: false };
+        let refused = doctor(&ask).unwrap_err();
+        assert!(refused.words.contains("`grayfin-agent join`"), "{}", refused.words);
+        assert!(
+            refused.words.contains("`grayfin-agent doctor --files FOLDER`"),
+            "{}",
+            refused.words
+        );
+    }
+}

@@ -1,0 +1,39 @@
+//! What the link shows and whom it trusts. The files are read anew for each session, for a certificate is renewed, and
+//! people mend them. While their volume hangs, what was read last has to do.
+
+use std::{sync::Arc, time::Duration};
+
+use grayfin_proto::client::{Connector, error_chain};
+use tokio::{task::JoinHandle, time::timeout};
+
+use crate::coordinator_client::Link;
+
+/// For four small files.
+const READ_MAX: Duration = Duration::from_secs(1);
+
+/// Loads the TLS files off the runtime. It survives reconnects, because a blocked read cannot be cancelled.
+#[derive(Debug, Default)]
+pub(super) struct CredentialLoader {
+    last: Option<Connector>,
+    at_work: Option<JoinHandle<Result<Connector, String>>>,
+}
+
+impl CredentialLoader {
+    pub(super) async fn read(&mut self, link: &Arc<Link>) -> Result<Connector, String> {
+        let own = Arc::clone(link);
+        let at_work = self.at_work.get_or_insert_with(|| {
+            tokio::task::spawn_blocking(move || {
+                // They are in memory from now on.
+                own.revoked.names().map_err(|e| e.to_string())?;
+                own.settings.tls.caller().map_err(|e| error_chain(&e))
+            })
+        });
+        if let Ok(read) = timeout(READ_MAX, at_work).await {
+            self.at_work = None;
+            self.last = Some(read.map_err(|e| e.to_string())??);
+        }
+        let hangs =
+            || format!("the volume of `{}` does not answer", link.settings.tls.cert.display());
+        self.last.clone().ok_or_else(hangs)
+    }
+}

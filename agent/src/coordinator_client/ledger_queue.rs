@@ -1,0 +1,131 @@
+//! What a session needs of the ledger's disk, one thing after the other. Meanwhile the session goes on: it answers
+//! pings, and tells what is seen and which volume hangs.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use grayfin_agent_core::{EntryBody, State, entries::Authority, fence};
+use grayfin_proto::v1::{self, from_host::Message};
+use grayfin_types::lost_state::RecoveryAct;
+use tokio::task::JoinHandle;
+
+use crate::{
+    coordinator_client::{Link, orders},
+    ledger::{self, Reports},
+};
+
+/// So many wait; coordinators ask again for what is dropped.
+const WAITING_MAX: usize = 64;
+
+/// Work of a session that needs the ledger's disk.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum LedgerJob {
+    /// A new leader: nobody is followed before that is durable.
+    Welcome(Box<Welcome>),
+    Promise(v1::PromiseRequest),
+    Order(v1::Order),
+    /// Reports that are not in memory any more.
+    Reports {
+        after: u64,
+        max: usize,
+    },
+}
+
+/// What the fence judges a leading coordinator by.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Welcome {
+    pub(super) by: Authority,
+    pub(super) membership: u64,
+    pub(super) recovery_act: Option<RecoveryAct>,
+}
+
+impl Welcome {
+    /// Returns what has to be written before it is followed.
+    pub(super) fn news(&self, state: &State) -> Result<Option<EntryBody>, fence::Refusal> {
+        fence::welcome(state, &self.by, self.membership, self.recovery_act.as_ref())
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum LedgerJobResult {
+    Welcomed,
+    Answer(Box<Message>),
+    Reports(Reports),
+    /// It was one of an earlier session: the hello of this one did not know what it wrote.
+    Late,
+}
+
+/// Serial queue of ledger IO. It survives reconnects, because a blocked write cannot be cancelled.
+#[derive(Debug, Default)]
+pub(super) struct LedgerQueue {
+    waiting: VecDeque<LedgerJob>,
+    at_work: Option<JoinHandle<Result<LedgerJobResult, ledger::Error>>>,
+    is_late: bool,
+}
+
+impl LedgerQueue {
+    /// Forgets what the last session has asked for. Call it before the hello is made.
+    pub(super) fn session_begins(&mut self) {
+        self.waiting.clear();
+        self.at_work.take_if(|work| work.is_finished());
+        self.is_late = self.at_work.is_some();
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.at_work.is_none()
+    }
+
+    pub(super) fn hand_in(&mut self, link: &Arc<Link>, stale_ledger: bool, job: LedgerJob) {
+        if self.waiting.len() < WAITING_MAX && !self.waiting.contains(&job) {
+            self.waiting.push_back(job);
+        }
+        self.go_on(link, stale_ledger);
+    }
+
+    /// Begins the next job, unless one is at work.
+    pub(super) fn go_on(&mut self, link: &Arc<Link>, stale_ledger: bool) {
+        if self.is_idle()
+            && let Some(job) = self.waiting.pop_front()
+        {
+            let link = Arc::clone(link);
+            self.at_work =
+                Some(tokio::task::spawn_blocking(move || work(&link, stale_ledger, job)));
+        }
+    }
+
+    /// Waits for the end of the job at work; for ever if there is none.
+    pub(super) async fn done(&mut self) -> Result<LedgerJobResult, ledger::Error> {
+        let Some(work) = &mut self.at_work else { return std::future::pending().await };
+        let ended = work.await;
+        self.at_work = None;
+        match ended {
+            Ok(done) if self.is_late => done.map(|_| LedgerJobResult::Late),
+            Ok(done) => done,
+            Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
+            // This process ends.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+fn work(link: &Link, stale_ledger: bool, job: LedgerJob) -> Result<LedgerJobResult, ledger::Error> {
+    let ledger = &link.ledger;
+    let answer = match job {
+        LedgerJob::Welcome(welcome) => {
+            let judge = |state: &State| match welcome.news(state) {
+                Ok(news) => (news, LedgerJobResult::Welcomed),
+                Err(_) => (None, LedgerJobResult::Late),
+            };
+            return ledger.decide(judge).map(|(_, done)| done);
+        }
+        LedgerJob::Promise(asked) => {
+            Message::Promise(orders::promise(ledger, stale_ledger, asked)?)
+        }
+        LedgerJob::Order(order) => {
+            Message::Order(orders::order(ledger, stale_ledger, &link.boot_id, &order)?)
+        }
+        LedgerJob::Reports { after, max } => {
+            return ledger.reports_after(after, max).map(LedgerJobResult::Reports);
+        }
+    };
+    Ok(LedgerJobResult::Answer(Box::new(answer)))
+}

@@ -1,0 +1,427 @@
+//! Promises and orders from the wire: read, checked by the core, durable before they are answered.
+
+use std::{path::Path, time::Duration};
+
+use grayfin_agent_core::{
+    EntryBody,
+    entries::{Authority, Order, OrderResponse, Task},
+    fence::{self, AuthorityRank, OrderVerdict, PromiseVerdict, Refusal},
+};
+use grayfin_proto::{documents, failpoint, v1};
+use grayfin_types::{
+    Code, HostId, Incarnation, NodeAlias, OrderNumber, Term, Token,
+    plan::{Package, Plan, RecoveryPolicy},
+    reason::Reason,
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
+
+use crate::{
+    coordinator_client::{Connected, Link, packages},
+    ledger::{self, LOCK_ROOM, Ledger},
+    packages::{FetchedPackages, PackageToFetch},
+    step_context::{Boxed, Coordination, PermitDenied, StepError, StepInput},
+};
+
+/// Reads who commands.
+pub(super) fn authority(wire: Option<&v1::Authority>) -> Authority {
+    // None becomes an empty group, which the fence refuses.
+    let wire = wire.cloned().unwrap_or_default();
+    Authority {
+        group: wire.group,
+        incarnation: Incarnation(wire.incarnation),
+        term: Term(wire.term),
+    }
+}
+
+/// Answers a promise request. Durable before it returns a yes.
+pub(super) fn promise(
+    ledger: &Ledger,
+    stale_ledger: bool,
+    asked: v1::PromiseRequest,
+) -> Result<v1::PromiseAnswer, ledger::Error> {
+    let token = Token(asked.token);
+    let decided = if stale_ledger {
+        Err(is_stale())
+    } else {
+        match asked.cluster.parse() {
+            Ok(cluster) => {
+                let by = authority(asked.authority.as_ref());
+                // None from an older coordinator.
+                let held = HostId::new(asked.held).ok();
+                refusable(ledger.decide(|state| {
+                    match fence::promise(state, &by, &cluster, token, held.as_ref()) {
+                        PromiseVerdict::Record(body) => (Some(body), Ok(())),
+                        PromiseVerdict::Already => (None, Ok(())),
+                        PromiseVerdict::Refuse(refusal) => (None, Err(refusal)),
+                    }
+                }))?
+            }
+            Err(e) => Err(bad_request(format!("{e}"))),
+        }
+    };
+    if let Err(refusal) = &decided {
+        tracing::warn!(token = asked.token, code = %refusal.code, why = refusal.why, "promise refused");
+    }
+    let (code, why) = code_and_why(decided.as_ref().err());
+    let mark = ledger.mark(None);
+    Ok(v1::PromiseAnswer {
+        cluster: asked.cluster,
+        token: asked.token,
+        promised: decided.is_ok(),
+        code,
+        why,
+        ledger_position: mark.position,
+        ledger_chain: mark.chain,
+        authority: asked.authority,
+    })
+}
+
+/// Answers an order. Durable before it returns; what it starts, the loops find in the ledger.
+pub(super) fn order(
+    ledger: &Ledger,
+    stale_ledger: bool,
+    boot_id: &str,
+    wire: &v1::Order,
+) -> Result<v1::OrderAnswer, ledger::Error> {
+    let decided = if stale_ledger { Err(is_stale()) } else { decide(ledger, boot_id, wire)? };
+    let answer = decided.unwrap_or_else(|refusal| OrderResponse::no(refusal.code, refusal.why));
+    if answer.accepted {
+        tracing::info!(number = wire.number, kind = wire.kind, token = wire.token, "order taken");
+    } else {
+        tracing::warn!(number = wire.number, kind = wire.kind, why = answer.why, "order refused");
+    }
+    let mark = ledger.mark(None);
+    Ok(v1::OrderAnswer {
+        cluster: wire.cluster.clone(),
+        number: wire.number,
+        token: wire.token,
+        accepted: answer.accepted,
+        code: answer.code.map(|code| code.to_string()).unwrap_or_default(),
+        why: answer.why,
+        ledger_position: mark.position,
+        ledger_chain: mark.chain,
+        state: answer.state.as_ref().map(documents::wrap),
+    })
+}
+
+fn decide(
+    ledger: &Ledger,
+    boot_id: &str,
+    wire: &v1::Order,
+) -> Result<Result<OrderResponse, Refusal>, ledger::Error> {
+    let order = match read(wire) {
+        Ok(order) => order,
+        Err(why) => return Ok(Err(bad_request(why))),
+    };
+    // Room for the whole sequence before it begins (S5). An order that comes again has it already, and gets the same
+    // answer on a disk that is full by now.
+    let is_new = ledger.state(|state| order.number > state.last_order(&order.cluster));
+    if is_new
+        && matches!(order.task, Task::Run { .. })
+        && let Err(e) = ledger.reserve(LOCK_ROOM)
+    {
+        return refusable(Err(e));
+    }
+    refusable(ledger.decide(|state| match fence::order(state, &order, boot_id) {
+        OrderVerdict::Record(body, answer) => (Some(*body), Ok(answer)),
+        OrderVerdict::Repeat(answer) => (None, Ok(answer)),
+        OrderVerdict::Refuse(refusal) => (None, Err(refusal)),
+    }))
+}
+
+/// A full disk refuses; a ledger that takes no more ends the host agent.
+fn refusable<T>(
+    decided: Result<(u64, Result<T, Refusal>), ledger::Error>,
+) -> Result<Result<T, Refusal>, ledger::Error> {
+    match decided {
+        Ok((_, result)) => Ok(result),
+        Err(e @ ledger::Error::Illegal(_)) => {
+            Ok(Err(Refusal { code: Code::Internal, why: e.to_string() }))
+        }
+        Err(e) if e.code() == Code::DiskTooSmall => {
+            let why = format!("no room for the ledger: {e}");
+            Ok(Err(Refusal { code: Code::DiskTooSmall, why }))
+        }
+        Err(other) => Err(other),
+    }
+}
+
+/// Reads an order. Says in words what is wrong with it.
+fn read(wire: &v1::Order) -> Result<Order, String> {
+    let text = |e: &dyn std::fmt::Display| e.to_string();
+    let document = wire.document.as_ref();
+    let plan = || {
+        let plan: Plan = documents::read("plan", document).map_err(|e| unread(&e))?;
+        plain_name(&plan.package.file)?;
+        Ok::<_, String>(Box::new(plan))
+    };
+    let canary = || documents::read("canary order", document).map_err(|e| unread(&e));
+    let kind = v1::OrderKind::try_from(wire.kind).map_err(|_| {
+        format!("this host agent does not know orders of kind {}: upgrade it", wire.kind)
+    })?;
+    let task = match kind {
+        v1::OrderKind::Stage => Task::Stage { plan: plan()? },
+        v1::OrderKind::Run | v1::OrderKind::Lend => Task::Run { plan: plan()? },
+        v1::OrderKind::Retry => Task::Retry,
+        v1::OrderKind::Undo => Task::Undo,
+        v1::OrderKind::Vouch => {
+            Task::Vouch { vouch: documents::read("vouch", document).map_err(|e| unread(&e))? }
+        }
+        v1::OrderKind::Abort => Task::Abort,
+        v1::OrderKind::Close => Task::Close,
+        v1::OrderKind::CanaryStart => Task::CanaryStart { canary: canary()? },
+        v1::OrderKind::CanaryStop => Task::CanaryStop { canary: canary()? },
+        v1::OrderKind::CanaryCheck => Task::CanaryCheck { canary: canary()? },
+        v1::OrderKind::PayDebt => {
+            let why =
+                "each host agent sets the controller of its own host now: upgrade the coordinator";
+            return Err(why.to_owned());
+        }
+        v1::OrderKind::Unspecified => return Err("the order has no kind".to_owned()),
+    };
+    Ok(Order {
+        authority: authority(wire.authority.as_ref()),
+        cluster: wire.cluster.parse().map_err(|e| text(&e))?,
+        number: OrderNumber(wire.number),
+        token: Token(wire.token),
+        rollout: wire.rollout.parse().map_err(|e| text(&e))?,
+        task,
+    })
+}
+
+/// A package is looked for, and written, in folders of this host agent: its name must not lead out of them.
+fn plain_name(file: &str) -> Result<(), String> {
+    let plain = !file.contains(['/', '\0']) && !matches!(file, "." | "..");
+    if plain { Ok(()) } else { Err(format!("`{file}` is not the plain name of a package")) }
+}
+
+/// Says why a document of an order cannot be read.
+fn unread(error: &documents::Error) -> String {
+    let mut words = grayfin_proto::client::error_chain(error);
+    if matches!(error, documents::Error::Malformed { .. }) {
+        // A newer coordinator may send a field or a word that this build does not know. It must not be
+        // ignored: it may be a limit.
+        words.push_str("; if the coordinator is newer, upgrade this host agent");
+    }
+    words
+}
+
+fn bad_request(why: String) -> Refusal {
+    Refusal { code: Code::BadRequest, why }
+}
+
+fn is_stale() -> Refusal {
+    let why = "the ledger of this host agent was lost or replaced by an older copy: readmit the host with `grayfin host readmit CLUSTER/HOST`";
+    Refusal { code: Code::StaleLedger, why: why.to_owned() }
+}
+
+fn code_and_why(refusal: Option<&Refusal>) -> (String, String) {
+    refusal.map_or_else(Default::default, |r| (r.code.to_string(), r.why.clone()))
+}
+
+// ----
+// Asking for a permit, and fetching the package: what a running step needs of the coordinators.
+
+/// How long one request waits for its answer before it is sent again, perhaps to another
+/// coordinator. The coordinator confirms that it leads (one round among coordinators) and may wait
+/// for a fresh look of the observer.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// Before the next request, where an answer did not count or the session has just ended.
+const ASK_AGAIN: Duration = Duration::from_millis(50);
+
+/// For the coordinators to elect a leader, and for that one to have the package.
+const FETCH_PATIENCE: Duration = Duration::from_secs(20);
+
+/// Between two tries.
+const FETCH_AGAIN: Duration = Duration::from_secs(1);
+
+impl Coordination for Link {
+    fn ask_permit<'a>(
+        &'a self,
+        work: &'a StepInput,
+        nodes: &'a [NodeAlias],
+        limit: Duration,
+    ) -> Boxed<'a, Result<(), PermitDenied>> {
+        Box::pin(self.ask(work, nodes, Instant::now() + limit))
+    }
+
+    fn fetch_package<'a>(
+        &'a self,
+        work: &'a StepInput,
+        package: &'a Package,
+        target: &'a Path,
+    ) -> Boxed<'a, Result<(), StepError>> {
+        Box::pin(async move {
+            failpoint::pass_fail_point(&["act.fetch_package.before"]);
+            let fetched = self.fetch(work, package, target).await;
+            failpoint::pass_fail_point(&["act.fetch_package.after"]);
+            fetched
+        })
+    }
+
+    fn set_again<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
+        Box::pin(self.set_controller_again(work))
+    }
+}
+
+impl Link {
+    async fn ask(
+        &self,
+        work: &StepInput,
+        nodes: &[NodeAlias],
+        deadline: Instant,
+    ) -> Result<(), PermitDenied> {
+        let nobody = || PermitDenied {
+            reasons: Vec::new(),
+            why: "no leading coordinator answered in time".to_owned(),
+        };
+        let mut sessions = self.connected();
+        loop {
+            let session = match timeout_at(deadline, sessions.wait_for(Option::is_some)).await {
+                Ok(Ok(now)) => now.clone(),
+                Ok(Err(_)) | Err(_) => return Err(nobody()),
+            };
+            let Some(session) = session else { continue };
+            let (request, mut answer) = self.expect_go();
+            let asked = v1::GoRequest {
+                cluster: work.installation.cluster.to_string(),
+                token: work.token.0,
+                request,
+                nodes: nodes.iter().map(ToString::to_string).collect(),
+            };
+            let message = v1::from_host::Message::Go(asked);
+            let until = deadline.min(Instant::now() + ANSWER_MAX);
+            let answered = tokio::select! {
+                // The session died: ask the next one.
+                gone = sessions.wait_for(|now| now.as_ref().map(|s| s.id) != Some(session.id)) => {
+                    drop(gone);
+                    None
+                }
+                answered = timeout_at(until, exchange(&session, message, &mut answer)) => {
+                    answered.ok().flatten()
+                }
+            };
+            self.forget_go(request);
+            match answered.and_then(|answer| self.evaluate(work, request, answer)) {
+                Some(verdict) => return verdict,
+                None if Instant::now() >= deadline => return Err(nobody()),
+                None => tokio::time::sleep(ASK_AGAIN).await,
+            }
+        }
+    }
+
+    /// None if the answer does not count.
+    fn evaluate(
+        &self,
+        work: &StepInput,
+        request: u64,
+        answer: v1::GoAnswer,
+    ) -> Option<Result<(), PermitDenied>> {
+        let ours = answer.request == request
+            && answer.token == work.token.0
+            && answer.cluster == work.installation.cluster.as_str();
+        let by = authority(answer.authority.as_ref());
+        let raised = self.ledger.decide(|state| match fence::authority(state, &by) {
+            Ok(AuthorityRank::Known) => (None, true),
+            Ok(AuthorityRank::Higher) => (Some(EntryBody::Raised { authority: by.clone() }), true),
+            Err(_) => (None, false),
+        });
+        if !ours || !matches!(raised, Ok((_, true))) {
+            tracing::warn!(
+                request,
+                "ignored an answer to a permit request: it answers another one, comes from an older leader, or the ledger cannot be written"
+            );
+            return None;
+        }
+        if answer.allowed {
+            let suspends = work.plan.policy.recovery == RecoveryPolicy::Suspend;
+            if suspends && !self.is_told(&work.installation.cluster, work.token) {
+                let why = "recovery is to be suspended, and no coordinator asked this host for it";
+                return Some(Err(PermitDenied { reasons: Vec::new(), why: why.to_owned() }));
+            }
+            return Some(Ok(()));
+        }
+        let reasons: Vec<Reason> =
+            documents::read("reasons", answer.reasons.as_ref()).unwrap_or_default();
+        Some(Err(PermitDenied { reasons, why: "the coordinator gave no permit".to_owned() }))
+    }
+
+    async fn fetch(
+        &self,
+        work: &StepInput,
+        package: &Package,
+        target: &Path,
+    ) -> Result<(), StepError> {
+        let wanted = PackageToFetch {
+            file: package.file.clone(),
+            sha256: package.sha256.clone(),
+            bytes: package.bytes,
+            free_floor_bytes: work.plan.policy.free_floor_bytes,
+        };
+        let fetched = FetchedPackages::new(&self.settings.state_dir);
+        let until = Instant::now() + FETCH_PATIENCE;
+        loop {
+            match packages::get(self, &fetched, &wanted, target, &|_| true).await {
+                Ok(()) => return Ok(()),
+                Err(trouble) if trouble.lasts || Instant::now() > until => {
+                    let why = format!("fetch `{}` from the coordinator: {trouble}", package.file);
+                    return Err(StepError::new(trouble.code, why));
+                }
+                Err(_) => tokio::time::sleep(FETCH_AGAIN).await,
+            }
+        }
+    }
+}
+
+async fn exchange(
+    session: &Connected,
+    message: v1::from_host::Message,
+    answer: &mut oneshot::Receiver<v1::GoAnswer>,
+) -> Option<v1::GoAnswer> {
+    session.to.send(v1::FromHost { message: Some(message) }).await.ok()?;
+    answer.await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_proto::documents;
+    use grayfin_types::plan::HostPlan;
+
+    use super::*;
+    use crate::testing::LossyFile;
+
+    #[test]
+    fn a_run_order_that_comes_again_needs_no_more_room() {
+        let (file, host) = (LossyFile::default(), HostId::new("db1").unwrap());
+        let storage = Box::new(file.clone());
+        let ledger = Ledger::open_on(storage, Path::new("/s/ledger"), &host).unwrap();
+        let hosts = vec![HostPlan::bare(host)];
+        let plan = Plan::bare("trade".parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts);
+        let authority = v1::Authority { group: "g".to_owned(), incarnation: 1, term: 1 };
+        let run = v1::Order {
+            authority: Some(authority),
+            cluster: "trade".to_owned(),
+            number: 1,
+            token: 5,
+            kind: v1::OrderKind::Run.into(),
+            rollout: "r1".to_owned(),
+            document: Some(documents::wrap(&plan)),
+        };
+        let first = order(&ledger, false, "boot", &run).unwrap();
+        assert!(first.accepted, "{first:?}");
+        file.set_room(Some(0));
+        assert_eq!(order(&ledger, false, "boot", &run).unwrap(), first);
+    }
+
+    #[test]
+    fn the_name_of_a_package_leads_nowhere() {
+        assert_eq!(plain_name("DolphinDB_Linux64_V2.00.8.12.zip"), Ok(()));
+        for bad in ["/etc/passwd", "../x.zip", "a/b.zip", "..", "a\0b"] {
+            assert!(plain_name(bad).is_err(), "{bad:?}");
+        }
+    }
+}

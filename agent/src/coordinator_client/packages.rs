@@ -1,0 +1,294 @@
+//! Packages come by themselves: the leading coordinator says which there are, and those that this host may need
+//! are fetched into its package folders, long before a rollout.
+
+use std::{
+    fs::Metadata,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use grayfin_proto::{
+    MESSAGE_MAX, documents,
+    v1::{PackageFile, PackageGet, PackageWanted, packages_client::PackagesClient},
+};
+use grayfin_types::{
+    ClusterId, Code,
+    packages::{PackageTransfer, TransferState, parse_name},
+};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::{
+    coordinator_client::{Connected, Link},
+    files::PathExt,
+    packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, own_platform},
+};
+
+/// For one piece; its sender may let it wait in line.
+const PIECE_MAX: Duration = Duration::from_secs(30);
+
+/// At least, before a piece is asked for again that did not come.
+const AGAIN_MIN: Duration = Duration::from_millis(50);
+
+/// Between two looks at the folders: a file may have been taken away, or room made.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// How far a package is, is said at most this often.
+const SAY_EVERY: Duration = Duration::from_millis(500);
+
+/// Before an older coordinator is asked again whether it knows of packages.
+const OLDER_REST: Duration = Duration::from_secs(60);
+
+/// The packages on offer, and the state of their downloads.
+#[derive(Debug, Default)]
+pub(super) struct Downloads {
+    /// What the leading coordinator said last; none before it said anything.
+    offered: watch::Sender<Option<Vec<PackageWanted>>>,
+    arrivals: watch::Sender<Vec<PackageTransfer>>,
+    /// One is fetched at a time.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Downloads {
+    fn say(&self, cluster: &ClusterId, file: &str, arrival: TransferState) {
+        self.arrivals.send_if_modified(|all| {
+            let known = all.iter_mut().find(|one| &one.cluster == cluster && one.file == file);
+            match known {
+                Some(known) if known.arrival == arrival => return false,
+                Some(known) => known.arrival = arrival,
+                None => {
+                    let (cluster, file) = (cluster.clone(), file.to_owned());
+                    all.push(PackageTransfer { cluster, file, arrival });
+                }
+            }
+            true
+        });
+    }
+}
+
+/// Follows the leading coordinator, for ever.
+pub(super) async fn follow(link: Arc<Link>) {
+    let mut connected = link.connected();
+    loop {
+        let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
+            return;
+        };
+        let Some(session) = session else { continue };
+        let id = session.id;
+        let another = connected.wait_for(|now| now.as_ref().map(|it| it.id) != Some(id));
+        let ended = tokio::select! {
+            ended = talk(&link.travels, session) => ended,
+            other = another => {
+                drop(other);
+                continue;
+            }
+        };
+        let older = ended.code() == tonic::Code::Unimplemented;
+        tracing::debug!(why = ended.message(), "packages are not followed");
+        tokio::time::sleep(if older { OLDER_REST } else { SAY_EVERY }).await;
+    }
+}
+
+async fn talk(travels: &Downloads, session: Connected) -> Status {
+    let (say, said) = mpsc::channel(1);
+    let mut client = PackagesClient::new(session.channel);
+    let mut offered = match client.follow(ReceiverStream::new(said)).await {
+        Ok(stream) => stream.into_inner(),
+        Err(status) => return status,
+    };
+    let mut arrivals = travels.arrivals.subscribe();
+    arrivals.mark_changed();
+    loop {
+        tokio::select! {
+            message = offered.message() => match message {
+                Ok(Some(all)) => drop(travels.offered.send_replace(Some(all.packages))),
+                Ok(None) => return Status::unavailable("the coordinator closed the stream"),
+                Err(status) => return status,
+            },
+            changed = arrivals.changed() => {
+                // The sender lives as long as the link.
+                drop(changed);
+                tokio::time::sleep(SAY_EVERY).await;
+                let now = arrivals.borrow_and_update().clone();
+                if say.send(documents::wrap(&now)).await.is_err() {
+                    return Status::unavailable("the coordinator does not listen any more");
+                }
+            }
+        }
+    }
+}
+
+/// Fetches what is offered and needed, for ever.
+pub(super) async fn fetch(link: Arc<Link>) {
+    let mut offered = link.travels.offered.subscribe();
+    let fetched = FetchedPackages::new(&link.settings.state_dir);
+    loop {
+        let all = offered.borrow_and_update().clone();
+        if let Some(all) = all {
+            tidy(&link, &fetched, all.clone()).await;
+            for wanted in all {
+                one(&link, &fetched, wanted).await;
+            }
+        }
+        // Its sender lives as long as the link.
+        drop(timeout(LOOK_EVERY, offered.changed()).await);
+    }
+}
+
+/// Removes what nobody is to have any more. Not while a lock is open: its sequence may need it.
+async fn tidy(link: &Link, fetched: &FetchedPackages, offered: Vec<PackageWanted>) {
+    link.travels.arrivals.send_if_modified(|all| {
+        let before = all.len();
+        all.retain(|one| {
+            offered.iter().any(|wanted| {
+                wanted.cluster == one.cluster.as_str()
+                    && wanted.package.as_ref().is_some_and(|package| package.file == one.file)
+            })
+        });
+        all.len() != before
+    });
+    if is_held(link) {
+        return;
+    }
+    let _turn = link.travels.turn.lock().await;
+    let folders: Vec<PathBuf> =
+        link.settings.installations.iter().map(|it| it.package_dir.clone()).collect();
+    let fetched = fetched.clone();
+    let work = move || {
+        let known = |file: &str, digits: &str| {
+            let mut packages = offered.iter().filter_map(|wanted| wanted.package.as_ref());
+            packages.any(|package| package.file == file && package.sha256.starts_with(digits))
+        };
+        fetched.tidy(&folders, &known);
+    };
+    if let Err(error) = tokio::task::spawn_blocking(work).await {
+        tracing::warn!(%error, "cannot remove old packages");
+    }
+}
+
+fn is_held(link: &Link) -> bool {
+    link.ledger.state(|state| state.open_lock().is_some())
+}
+
+/// Looks at one package, and fetches it if it is needed here.
+async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
+    let Ok(cluster) = wanted.cluster.parse::<ClusterId>() else { return };
+    let (Some(installation), Some(package)) =
+        (link.settings.installation(&cluster), wanted.package)
+    else {
+        return;
+    };
+    // A name that is one leads nowhere.
+    let Some((platform, _)) = parse_name(&package.file) else { return };
+    let say = |arrival| link.travels.say(&cluster, &package.file, arrival);
+    if platform != own_platform() {
+        return say(TransferState::OtherPlatform);
+    }
+    let target = installation.package_dir.join(&package.file);
+    // The folder may be on another machine that does not answer.
+    match found_at(&target).await {
+        Some(found) if found.is_file() && found.len() == package.bytes => {
+            return say(TransferState::There);
+        }
+        Some(found) => {
+            let why = format!(
+                "`{}` has {} bytes, and the package that was added has {}: remove it, and the right one comes",
+                target.display(),
+                found.len(),
+                package.bytes
+            );
+            return say(TransferState::Stuck { why });
+        }
+        None if !wanted.needed => return,
+        None => {}
+    }
+    let PackageFile { file, sha256, bytes } = package.clone();
+    let wanted = PackageToFetch { file, sha256, bytes, free_floor_bytes: wanted.free_floor_bytes };
+    let goes_on = |bytes| {
+        say(TransferState::Coming { bytes });
+        !is_held(link)
+    };
+    match get(link, fetched, &wanted, &target, &goes_on).await {
+        Ok(()) => say(TransferState::There),
+        Err(FetchError { why, lasts: true, .. }) => {
+            tracing::warn!(file = wanted.file, why, "the package cannot be fetched");
+            say(TransferState::Stuck { why });
+        }
+        Err(trouble) => tracing::info!(file = wanted.file, why = trouble.why, "later"),
+    }
+}
+
+/// Fetches a package; what is there of it is not fetched again. `goes_on` is told how much is there, and may
+/// end it.
+pub(super) async fn get(
+    link: &Link,
+    fetched: &FetchedPackages,
+    wanted: &PackageToFetch,
+    target: &Path,
+    goes_on: &(dyn Fn(u64) -> bool + Sync),
+) -> Result<(), FetchError> {
+    let _turn = link.travels.turn.lock().await;
+    if found_at(target).await.is_some_and(|found| found.is_file()) {
+        return Ok(());
+    }
+    let (goal, what) = (target.to_path_buf(), wanted.clone());
+    let mut part = blocking(move || PartialDownload::open(&goal, &what)).await?;
+    while !part.is_whole() {
+        if !goes_on(part.have()) {
+            return Err(FetchError::passing("this host is being worked on"));
+        }
+        let data = piece(link, wanted, part.have()).await?;
+        if !data.is_empty() {
+            part = blocking(move || part.take(&data).map(|()| part)).await?;
+        }
+    }
+    let fetched = fetched.clone();
+    blocking(move || part.finish(&fetched)).await?;
+    tracing::info!(file = wanted.file, bytes = wanted.bytes, "the package has arrived");
+    Ok(())
+}
+
+/// Asks for the next piece. Returns nothing after a while if others are served first.
+async fn piece(link: &Link, wanted: &PackageToFetch, offset: u64) -> Result<Vec<u8>, FetchError> {
+    let session = link.connected().borrow().clone();
+    let session = session.ok_or_else(|| {
+        FetchError::passing("no coordinator is connected to fetch the package from")
+    })?;
+    let PackageToFetch { file, sha256, bytes, .. } = wanted.clone();
+    let asked = PackageGet { package: Some(PackageFile { file, sha256, bytes }), offset };
+    let mut client = PackagesClient::new(session.channel).max_decoding_message_size(MESSAGE_MAX);
+    let answer = timeout(PIECE_MAX, client.get(asked)).await;
+    let answer =
+        answer.map_err(|_| FetchError::passing("the coordinator does not answer in time"))?;
+    let piece = match answer {
+        Ok(piece) => piece.into_inner(),
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            return Err(FetchError::passing(
+                "the coordinator is older than this host agent: upgrade it, or copy the package to its folder yourself",
+            ));
+        }
+        Err(status) => return Err(FetchError::passing(status.message())),
+    };
+    if piece.data.is_empty() {
+        let again = Duration::from_millis(piece.again_ms.into());
+        tokio::time::sleep(again.clamp(AGAIN_MIN, PIECE_MAX)).await;
+    }
+    Ok(piece.data)
+}
+
+async fn found_at(path: &Path) -> Option<Metadata> {
+    let path = path.to_owned();
+    blocking(move || Ok(path.look_behind().ok())).await.ok().flatten()
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, FetchError> + Send + 'static,
+) -> Result<T, FetchError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|e| Err(FetchError::lasting(Code::Internal, format!("it broke off: {e}"))))
+}

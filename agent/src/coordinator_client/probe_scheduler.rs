@@ -1,0 +1,319 @@
+//! Looks for the coordinator: side by side, each kind at most once at a time.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use grayfin_proto::{
+    documents,
+    v1::{self, CalendarWanted, host_agent_link_client::HostAgentLinkClient},
+};
+use grayfin_types::{
+    ClusterId,
+    cluster::{BaselineRequest, ChunkFacts, ClusterFacts},
+    host::HostFacts,
+    reason::Observed,
+    windows::CalendarFacts,
+};
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+use crate::{
+    coordinator_client::{self, DuplicateAgent, Link},
+    probe::{FactSource, standing},
+};
+
+/// A quick look that takes longer says nothing any more: facts older than 15 s count for nothing by default.
+const LOOK_MAX: Duration = Duration::from_secs(30);
+
+/// The subject of a probe. One probe of each kind runs per cluster at a time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ProbeKind {
+    /// This host.
+    Host,
+    /// The whole cluster, with a chunk scan or without. The coordinator has the scan with this number, and may want
+    /// a list to be compared with.
+    Cluster { chunks: bool, known_scan: u64, list: Option<BaselineRequest> },
+    /// This host, with the package of this version and the backup's weight.
+    Package { version: String },
+}
+
+impl ProbeKind {
+    /// Reads what a coordinator wants to know of the whole cluster.
+    pub(super) fn cluster(wanted: &v1::Observe) -> Self {
+        let digest = Some(wanted.list_digest.clone()).filter(|digest| !digest.is_empty());
+        let rollout = wanted.list_rollout.parse().ok();
+        Self::Cluster {
+            chunks: wanted.chunks,
+            known_scan: wanted.known_scan,
+            list: rollout.map(|rollout| BaselineRequest { rollout, digest }),
+        }
+    }
+
+    const fn kind(&self) -> u8 {
+        match self {
+            Self::Host => 0,
+            Self::Cluster { .. } => 1,
+            Self::Package { .. } => 2,
+        }
+    }
+
+    /// Joins a newer wish with one that waits.
+    fn and(self, waiting: Option<Self>) -> Self {
+        match (self, waiting) {
+            (
+                Self::Cluster { chunks, known_scan, list },
+                Some(Self::Cluster { chunks: before, .. }),
+            ) => Self::Cluster { chunks: chunks || before, known_scan, list },
+            (newer, Some(_) | None) => newer,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum ProbeResult {
+    /// The session knows how much of it has to be told.
+    Host(Box<HostFacts>),
+    /// It may have megabytes, and is written here.
+    Cluster(v1::Document),
+}
+
+/// The probes in flight, each with the request that is queued behind it.
+type RunningProbes = BTreeMap<(ClusterId, u8), Option<ProbeKind>>;
+
+/// Runs probes concurrently, and coalesces requests for the same one.
+pub(super) struct ProbeScheduler<L> {
+    link: Arc<Link>,
+    pub(super) look: Arc<L>,
+    count: AtomicU64,
+    /// The number of the quick look at this host that began last.
+    last_quick: AtomicU64,
+    places: Mutex<RunningProbes>,
+    /// When the newest request for a look of this session was sent, by the coordinator's clock.
+    asked_ms: AtomicU64,
+    /// The same for the last full look of this session. Quick looks repeat the sizes that it found.
+    full_ms: Mutex<BTreeMap<ClusterId, u64>>,
+    /// The session, counted.
+    session: AtomicU64,
+    /// How long this host agent's certificate is good: told with each look.
+    certificate: coordinator_client::CertExpiryCache,
+    /// Another host agent that has it, too.
+    pub(super) double: DuplicateAgent,
+}
+
+impl<L: FactSource> ProbeScheduler<L> {
+    pub(super) fn new(link: Arc<Link>, look: Arc<L>) -> Self {
+        Self {
+            link,
+            look,
+            count: AtomicU64::new(0),
+            last_quick: AtomicU64::new(0),
+            places: Mutex::default(),
+            asked_ms: AtomicU64::new(0),
+            full_ms: Mutex::default(),
+            session: AtomicU64::new(0),
+            certificate: coordinator_client::CertExpiryCache::default(),
+            double: DuplicateAgent::default(),
+        }
+    }
+
+    fn full_ms(&self) -> MutexGuard<'_, BTreeMap<ClusterId, u64>> {
+        self.full_ms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks that begin from now on come after this request.
+    pub(super) fn asked(&self, at_ms: u64) {
+        self.asked_ms.store(at_ms, Ordering::SeqCst);
+    }
+
+    /// Looks now, or after the look that runs.
+    pub(super) fn ask(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
+        let place = (cluster.clone(), ask.kind());
+        {
+            let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(waiting) = places.get_mut(&place) {
+                *waiting = Some(ask.and(waiting.take()));
+                return;
+            }
+            places.insert(place.clone(), None);
+        }
+        let looks = Arc::clone(self);
+        tokio::spawn(async move {
+            let _free = ProbeSlotGuard { looks: &looks, place: &place };
+            let mut ask = Some(ask);
+            while let Some(now) = ask.take() {
+                looks.one(&place.0, now).await;
+                let mut places = looks.places.lock().unwrap_or_else(PoisonError::into_inner);
+                ask = places.get_mut(&place).and_then(Option::take);
+                if ask.is_none() {
+                    places.remove(&place);
+                }
+            }
+        });
+    }
+
+    /// To be called before the hello is written.
+    pub(super) fn session_begins(&self) {
+        // Another coordinator's clock has nothing to do with the last one's.
+        self.asked_ms.store(0, Ordering::SeqCst);
+        self.full_ms().clear();
+        self.session.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Tells whether the session still lasts in which something came.
+    fn lasts(&self, came_in: u64) -> bool {
+        self.session.load(Ordering::SeqCst) == came_in
+    }
+
+    async fn one(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
+        let look = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let standing = || standing(&self.link.ledger, self.link.generation);
+        let session = self.session.load(Ordering::SeqCst);
+        let asked_ms = self.asked_ms.load(Ordering::SeqCst);
+        // What another coordinator asked says nothing to this one.
+        let after = |asked_ms| Some(if self.lasts(session) { asked_ms } else { 0 });
+        let found = match ask {
+            ProbeKind::Host => {
+                self.last_quick.fetch_max(look, Ordering::SeqCst);
+                let full_ms = self.full_ms().get(cluster).copied().unwrap_or_default();
+                let facts = self.look.host_facts(cluster, standing(), None);
+                let facts = timeout(LOOK_MAX, self.with_certificate(facts)).await;
+                facts.map(|facts| self.of_host(look, after(full_ms), facts))
+            }
+            ProbeKind::Package { version } => {
+                // It reads whole packages and weighs backups. Nothing cuts that off, and another look beside it
+                // would only make a slow disk slower.
+                let facts = self.look.host_facts(cluster, standing(), Some(&version));
+                let facts = self.with_certificate(facts).await;
+                if self.lasts(session) {
+                    self.full_ms().insert(cluster.clone(), asked_ms);
+                }
+                // Coordinators keep the look that began last. Whoever asked would wait for the next quick one.
+                if self.last_quick.load(Ordering::SeqCst) > look {
+                    self.ask(cluster, ProbeKind::Host);
+                }
+                Ok(self.of_host(look, after(asked_ms), facts))
+            }
+            ProbeKind::Cluster { chunks, known_scan, list } => {
+                let facts = self.look.cluster_facts(cluster, chunks, list.as_ref());
+                let facts = timeout(LOOK_MAX, facts).await;
+                let facts = facts.map(|facts| ClusterFacts {
+                    look,
+                    asked_ms: after(asked_ms),
+                    chunks: unless_known(facts.chunks, known_scan),
+                    ..facts
+                });
+                facts.map(|facts| ProbeResult::Cluster(documents::wrap(&facts)))
+            }
+        };
+        match found {
+            // Without a session there is nobody to tell, and the next look is fresher anyway.
+            Ok(found) => drop(self.link.looks.try_send(found)),
+            Err(_) => {
+                tracing::warn!(%cluster, "a check took too long and was ended; the next one follows");
+            }
+        }
+    }
+
+    /// Adds a note if this host agent's certificate ends soon.
+    async fn with_certificate(
+        self: &Arc<Self>,
+        look: impl Future<Output = HostFacts>,
+    ) -> HostFacts {
+        let looks = Arc::clone(self);
+        let note = move || {
+            coordinator_client::note_certificate_end(&looks.link.settings.tls, &looks.certificate)
+        };
+        let note = tokio::task::spawn_blocking(note);
+        let mut facts = look.await;
+        facts.notes.extend(note.await.ok().flatten());
+        facts
+    }
+
+    /// Adds what the link knows.
+    fn of_host(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> ProbeResult {
+        (facts.look, facts.asked_ms) = (look, asked_ms);
+        facts.boot_id.clone_from(&self.link.boot_id);
+        facts.problems.extend(self.double.problem(&self.link.settings.tls.cert));
+        facts.temporary = self.link.said.borrow().get(&facts.cluster).map(|(_, said)| said.clone());
+        ProbeResult::Host(Box::new(facts))
+    }
+}
+
+/// Leaves a scan out that the coordinator has: it can have megabytes, and looks come several times a second.
+fn unless_known(chunks: Observed<ChunkFacts>, known_scan: u64) -> Observed<ChunkFacts> {
+    match chunks {
+        Observed::Known(chunks) if known_scan != 0 && chunks.scan == known_scan => {
+            Observed::Unknown("the next scan is not there yet".to_owned())
+        }
+        told @ (Observed::Known(_) | Observed::Unknown(_)) => told,
+    }
+}
+
+/// Releases a probe's slot on drop, also after a panic.
+struct ProbeSlotGuard<'a, L> {
+    looks: &'a ProbeScheduler<L>,
+    place: &'a (ClusterId, u8),
+}
+
+impl<L> Drop for ProbeSlotGuard<'_, L> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let mut places = self.looks.places.lock().unwrap_or_else(PoisonError::into_inner);
+            places.remove(self.place);
+        }
+    }
+}
+
+// ----
+// Calendars of markets, which maintenance windows of a fleet may depend on. The leading coordinator says which it
+// wants, and DolphinDB is asked only then.
+
+/// Between two questions whether one is wanted: 10,000 host agents put 170 in a second.
+const ASK_EVERY: Duration = Duration::from_mins(1);
+
+/// For the coordinator's answer.
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+
+/// Tells the calendars that are wanted, for ever.
+pub(super) async fn tell_calendars<L: FactSource>(link: Arc<Link>, look: Arc<L>) {
+    let mut connected = link.connected();
+    loop {
+        let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
+            return;
+        };
+        // A host that is being upgraded has other things to do.
+        let idle = link.ledger.state(|state| state.open_lock().is_none());
+        if let Some(session) = session.filter(|_| idle)
+            && let Err(why) = once(&link, look.as_ref(), session.channel).await
+        {
+            tracing::debug!(why, "no calendar was told");
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+async fn once<L: FactSource>(link: &Link, look: &L, channel: Channel) -> Result<(), String> {
+    let mut said = Vec::new();
+    for CalendarWanted { cluster, market } in ask(channel.clone(), &[]).await? {
+        let cluster = ClusterId::new(cluster).map_err(|error| error.to_string())?;
+        if link.settings.installation(&cluster).is_some() {
+            let trading_days = look.trading_days(&cluster, &market).await;
+            said.push(CalendarFacts { cluster, market, trading_days });
+        }
+    }
+    if said.is_empty() { Ok(()) } else { ask(channel, &said).await.map(drop) }
+}
+
+/// Tells what was found out, and asks what is wanted.
+async fn ask(channel: Channel, said: &[CalendarFacts]) -> Result<Vec<CalendarWanted>, String> {
+    let mut client = HostAgentLinkClient::new(channel);
+    let answer = timeout(ANSWER_MAX, client.calendars(documents::wrap(&said))).await;
+    let answer = answer.map_err(|_| "no answer in time".to_owned())?;
+    Ok(answer.map_err(|status| status.message().to_owned())?.into_inner().wanted)
+}

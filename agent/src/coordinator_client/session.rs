@@ -1,0 +1,598 @@
+//! One session: hello, welcome, then messages both ways until it breaks.
+
+use std::{sync::Arc, time::Duration};
+
+use grayfin_agent_core::entries::Authority;
+use grayfin_proto::{
+    MESSAGE_MAX, WIRE,
+    certificate_files::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT},
+    client::ConnectError,
+    documents,
+    facts_delta::SentFacts,
+    v1::{self, from_host, host_agent_link_client::HostAgentLinkClient, to_host},
+};
+use grayfin_types::{
+    Code, HostId, Token,
+    lost_state::{Readmit, RecoveryAct, SignedRecoveryAct},
+    text::millis,
+};
+use tokio::{
+    sync::{mpsc, watch},
+    time::{Instant, MissedTickBehavior, interval, sleep_until, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming, transport::Channel};
+
+use crate::{
+    coordinator_client::{
+        Connected, Link, Queues,
+        ledger_queue::{self, LedgerJob, LedgerJobResult},
+        orders,
+        probe_scheduler::{ProbeKind, ProbeResult, ProbeScheduler},
+    },
+    host_sequence::{LedgerTrust, ReadmissionRequest},
+    ledger,
+    probe::FactSource,
+};
+
+/// For the connection (2 s at most), the handshake, and the coordinator's durable enrolment.
+const WELCOME_MAX: Duration = Duration::from_secs(8);
+
+/// A message that cannot be handed on for so long means that the coordinator does not read.
+const SEND_MAX: Duration = Duration::from_secs(10);
+
+/// For a coordinator to read that it is not followed.
+const HEARD_MAX: Duration = Duration::from_secs(1);
+
+/// Whatever a coordinator asks for: a permit is waited for for 30 s, in which another leader has to be found.
+const PING_AFTER_MAX: Duration = Duration::from_secs(15);
+
+/// Messages on their way; a report is about 300 bytes, facts some 20 KiB.
+const OUTGOING_MAX: usize = 64;
+
+/// Reports read from the ledger at once.
+const REPORTS_MAX: usize = 64;
+
+/// Why a session with a coordinator ended. It decides on the backoff and on the next address.
+#[derive(Debug)]
+pub(super) enum SessionEnd {
+    /// Somebody else leads, perhaps at this address.
+    NotLeader {
+        /// Where; may be empty.
+        leader: String,
+    },
+    /// It broke, or never came about.
+    Broken {
+        /// There was a welcome from a leader.
+        worked: bool,
+        /// How it broke, in words.
+        why: String,
+    },
+    /// One side refuses the other one: waiting mends nothing.
+    Refused {
+        /// What one of them says against the other.
+        why: String,
+    },
+    /// The coordinator serves as many others as it can.
+    Full {
+        /// In its words.
+        why: String,
+    },
+    /// The leader wants its pings more seldom than this connection makes them.
+    TooEager,
+    /// Another host agent has taken this one's place.
+    Displaced,
+    /// The ledger takes no more.
+    Ledger(ledger::Error),
+}
+
+impl From<ledger::Error> for SessionEnd {
+    fn from(error: ledger::Error) -> Self {
+        if error.code() == Code::DiskTooSmall {
+            // Nothing was written, and somebody may make room.
+            return Self::Broken { worked: false, why: grayfin_proto::client::error_chain(&error) };
+        }
+        Self::Ledger(error)
+    }
+}
+
+/// A leader who is not in the ledger yet. It hears what is seen, and what it asks for waits.
+struct NewLeader {
+    address: String,
+    welcome: v1::Welcome,
+    channel: Channel,
+    temporary: Vec<v1::TemporarySettings>,
+}
+
+/// One session.
+pub(super) struct Session<'a, L> {
+    link: &'a Arc<Link>,
+    looks: &'a Arc<ProbeScheduler<L>>,
+    queues: &'a mut Queues,
+    /// Addresses that the coordinator told.
+    pub(super) coordinators: Vec<String>,
+    worked: bool,
+    new_leader: Option<NewLeader>,
+    stale_ledger: bool,
+    /// The readmission that came with the welcome.
+    readmission: Option<String>,
+    /// Reports up to this ledger position were sent, or are committed.
+    reported: u64,
+    /// What the coordinator has of this host's facts.
+    told: SentFacts,
+    /// The connection's own pings are seldom, as a large fleet needs it.
+    pings_seldom: bool,
+    /// The last ping that was sent from here.
+    ping: Option<u64>,
+    /// Within which time to come back when the session is lost, as the coordinator said.
+    pub(super) come_back_within: Duration,
+}
+
+impl<'a, L: FactSource> Session<'a, L> {
+    pub(super) fn new(
+        link: &'a Arc<Link>,
+        looks: &'a Arc<ProbeScheduler<L>>,
+        queues: &'a mut Queues,
+    ) -> Self {
+        Self {
+            link,
+            looks,
+            queues,
+            coordinators: Vec::new(),
+            worked: false,
+            new_leader: None,
+            stale_ledger: false,
+            readmission: None,
+            reported: 0,
+            told: SentFacts::default(),
+            pings_seldom: false,
+            ping: None,
+            come_back_within: Duration::ZERO,
+        }
+    }
+
+    /// Runs to its end.
+    pub(super) async fn run(&mut self, address: &str) -> SessionEnd {
+        match self.whole(address).await {
+            Ok(never) => match never {},
+            Err(ended) => ended,
+        }
+    }
+
+    fn broken(&self, why: impl ToString) -> SessionEnd {
+        SessionEnd::Broken { worked: self.worked, why: why.to_string() }
+    }
+
+    /// Reads why a session ended that had begun.
+    fn ended(&self, status: &Status) -> SessionEnd {
+        let displaced = status.code() == tonic::Code::Aborted;
+        if displaced { SessionEnd::Displaced } else { self.broken(status.message()) }
+    }
+
+    /// Reads why a session did not begin.
+    fn failed(&self, status: &Status) -> SessionEnd {
+        let refusals = [tonic::Code::PermissionDenied, tonic::Code::Unauthenticated];
+        let why = status.message().to_owned();
+        match ConnectError::find(status) {
+            Some(trouble) if trouble.is_refusal() => {
+                SessionEnd::Refused { why: trouble.to_string() }
+            }
+            Some(trouble) => self.broken(trouble),
+            None if refusals.contains(&status.code()) => SessionEnd::Refused { why },
+            None if status.code() == tonic::Code::ResourceExhausted => SessionEnd::Full { why },
+            None => self.broken(why),
+        }
+    }
+
+    async fn whole(&mut self, address: &str) -> Result<std::convert::Infallible, SessionEnd> {
+        let read = self.queues.credentials.read(self.link).await;
+        let caller = read.map_err(|why| self.broken(why))?;
+        // A host that is held has to know at once that it needs another leader.
+        let is_held = self.link.is_locked();
+        self.pings_seldom = !is_held && self.queues.ping_after > KEEPALIVE_INTERVAL;
+        let caller = if is_held { caller } else { caller.pinging_after(self.queues.ping_after) };
+        let revoked = self.link.revoked.names().map_err(|e| self.broken(e))?;
+        let channel = caller.channel_without(address, revoked).map_err(|e| self.broken(e))?;
+        self.queues.desk.session_begins();
+        let (to, outgoing) = mpsc::channel(OUTGOING_MAX);
+        let mut changed = self.link.ledger.watch();
+        self.looks.session_begins();
+        send(&to, from_host::Message::Hello(self.hello())).await.map_err(|e| self.broken(e))?;
+        let mut client = HostAgentLinkClient::new(channel.clone())
+            .max_decoding_message_size(MESSAGE_MAX)
+            .max_encoding_message_size(MESSAGE_MAX);
+        let opening = async {
+            let stream = client.session(ReceiverStream::new(outgoing)).await?;
+            let mut from = stream.into_inner();
+            let mut first = from.message().await?;
+            if let Some(to_host::Message::Prove(asked)) =
+                first.as_ref().and_then(|m| m.message.as_ref())
+            {
+                let mark = self.link.ledger.mark(Some(asked.position));
+                let proof = v1::LedgerProof { position: mark.position, chain: mark.chain };
+                send(&to, from_host::Message::Proof(proof)).await.map_err(Status::unavailable)?;
+                first = from.message().await?;
+            }
+            Ok::<_, Status>((from, first))
+        };
+        let opened = timeout(WELCOME_MAX, opening).await;
+        let (mut from, first) = opened
+            .map_err(|_| self.broken("the coordinator did not answer in time"))?
+            .map_err(|status| self.failed(&status))?;
+        let Some(to_host::Message::Welcome(welcome)) = first.and_then(|m| m.message) else {
+            return Err(self.broken("the coordinator answered with an unexpected message"));
+        };
+        self.coordinators.clone_from(&welcome.coordinators);
+        if !welcome.leads {
+            return Err(SessionEnd::NotLeader { leader: welcome.leader_address });
+        }
+        let wanted = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
+        if std::mem::replace(&mut self.queues.ping_after, wanted) < wanted && !is_held {
+            return Err(SessionEnd::TooEager);
+        }
+        let is_new = match self.judge(&welcome).await {
+            Ok(is_new) => is_new,
+            Err(refusal) => return Err(say_why(&to, &mut from, refusal).await),
+        };
+        let interval_ms = match welcome.look_interval_ms {
+            0 => millis(self.link.settings.look_interval),
+            told => u64::from(told),
+        };
+        let address = address.to_owned();
+        self.new_leader = Some(NewLeader { address, welcome, channel, temporary: Vec::new() });
+        if !is_new {
+            self.obey(&to).await?;
+        }
+        self.follow(from, to, &mut changed, interval_ms).await
+    }
+
+    fn hello(&self) -> v1::Hello {
+        let link = self.link;
+        let clusters = link.settings.installations.iter().map(|i| &i.cluster);
+        let mark = link.ledger.mark(None);
+        let lost = link.ledger.lost().unwrap_or_default();
+        link.ledger.state(|state| v1::Hello {
+            agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+            wire: WIRE,
+            host: link.settings.host.to_string(),
+            clusters: clusters.clone().map(ToString::to_string).collect(),
+            ledger_id: link.ledger.id().to_string(),
+            ledger_position: mark.position,
+            ledger_chain: mark.chain,
+            readmitted: state.readmitted.clone().unwrap_or_default(),
+            boot_id: link.boot_id.clone(),
+            fences: clusters
+                .map(|cluster| v1::FenceState {
+                    cluster: cluster.to_string(),
+                    floor: state.floor.0,
+                    open_lock: state.open_lock().map_or(0, |token| token.0),
+                    last_order: state.last_order(cluster).0,
+                })
+                .collect(),
+            own_token: state.own.0,
+            promised_for: state.promised_for.iter().map(promised_for).collect(),
+            ledger_lost: lost,
+        })
+    }
+
+    /// Refuses a coordinator, or tells whether it is a new one: that is being written down then.
+    async fn judge(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
+        let by = orders::authority(welcome.authority.as_ref());
+        // It comes with each welcome, and counts once. Some day the certificate of whoever signed it ends.
+        let raises = self.link.ledger.state(|state| {
+            state.authority.as_ref().is_some_and(|known| known.incarnation < by.incarnation)
+        });
+        let recovery_act = if raises { self.recovery_act(welcome).await } else { None };
+        let asked = ledger_queue::Welcome { by, membership: welcome.membership, recovery_act };
+        let (news, position) = self.link.ledger.state(|state| (asked.news(state), state.position));
+        let news = news.map_err(|no| v1::Refusal { code: no.code.to_string(), why: no.why })?;
+        // Before its entry makes the ledger longer: that must not hide that it is an old copy.
+        self.stale_ledger = welcome.committed_position > position
+            || !welcome.stale_ledger.is_empty()
+            || self.link.ledger.lost().is_some();
+        if self.stale_ledger {
+            self.link.trust.send_replace(LedgerTrust::StaleLedger);
+            tracing::error!(
+                code = %Code::StaleLedger, position, committed = welcome.committed_position,
+                why = welcome.stale_ledger, "this host's ledger was lost or replaced by an older copy"
+            );
+        }
+        if news.is_some() {
+            self.hand_in(LedgerJob::Welcome(Box::new(asked)));
+        }
+        self.worked = true;
+        self.reported = welcome.committed_position;
+        self.told = SentFacts::after(welcome);
+        self.come_back_within = Duration::from_millis(welcome.come_back_within_ms.into());
+        Ok(news.is_some())
+    }
+
+    /// Lets the rest of the host agent know the leader, who is in the ledger now.
+    async fn obey(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
+        let Some(NewLeader { address, welcome, channel, temporary }) = self.new_leader.take()
+        else {
+            return Ok(());
+        };
+        let by = orders::authority(welcome.authority.as_ref());
+        self.wish(&welcome, &by);
+        let (link, revoked) = (Arc::clone(self.link), welcome.revoked.clone());
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = link.revoked.learn(&revoked) {
+                tracing::warn!(%error, "cannot save which certificates were revoked; after a restart, the coordinators send the list again");
+            }
+        });
+        if !self.stale_ledger {
+            self.link.trust.send_replace(LedgerTrust::Confirmed);
+        }
+        tracing::info!(
+            address,
+            coordinator = welcome.coordinator,
+            term = by.term.0,
+            "connected to the coordinator"
+        );
+        let session = Connected { id: self.link.number(), to: to.clone(), channel };
+        self.link.connected.send_replace(Some(session));
+        for report in self.link.answered() {
+            self.send(to, from_host::Message::Canary(report)).await?;
+        }
+        temporary.iter().for_each(|settings| self.link.ask_controller(settings));
+        self.readmitted()
+    }
+
+    /// Hands a readmission that comes with a welcome to the runner, which takes it in between two
+    /// steps; then the next hello says so.
+    fn wish(&mut self, welcome: &v1::Welcome, by: &Authority) {
+        let Some(document) = &welcome.readmit else { return };
+        match documents::read::<Readmit>("readmission", Some(document)) {
+            Ok(readmit) => {
+                self.readmission = Some(readmit.act.clone());
+                let wish =
+                    ReadmissionRequest { readmit, by: by.clone(), stale_ledger: self.stale_ledger };
+                self.link.wish.send_replace(Some(wish));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the readmission that the coordinator sent");
+            }
+        }
+    }
+
+    /// Ends the session when the readmission that came with its welcome is in the ledger.
+    fn readmitted(&self) -> Result<(), SessionEnd> {
+        let taken = self.link.ledger.state(|state| state.readmitted.clone());
+        if self.readmission.is_some() && self.readmission == taken {
+            self.link.wish.send_replace(None);
+            return Err(self.broken("the host is readmitted: connecting again"));
+        }
+        Ok(())
+    }
+
+    /// Returns the operator's act that comes with a welcome, if its signature is good.
+    async fn recovery_act(&self, welcome: &v1::Welcome) -> Option<RecoveryAct> {
+        let signed: SignedRecoveryAct =
+            documents::read("recovery_act", Some(welcome.recovery_act.as_ref()?)).ok()?;
+        let ca = self.link.settings.tls.ca.clone();
+        let verify = move || grayfin_proto::recovery_act::verify(&ca, &signed);
+        let verified = timeout(WELCOME_MAX, tokio::task::spawn_blocking(verify)).await;
+        match verified.ok()?.ok()? {
+            Ok((recovery_act, by)) => {
+                tracing::debug!(act = recovery_act.act, by, incarnation = %recovery_act.to, "operator's act");
+                Some(recovery_act)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot verify an operator's signature under a restore or recovery");
+                None
+            }
+        }
+    }
+
+    async fn follow(
+        &mut self,
+        mut from: Streaming<v1::ToHost>,
+        to: mpsc::Sender<v1::FromHost>,
+        changed: &mut watch::Receiver<u64>,
+        interval_ms: u64,
+    ) -> Result<std::convert::Infallible, SessionEnd> {
+        let mut looking = interval(Duration::from_millis(interval_ms.max(10)));
+        looking.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Facts that waited for a session would look fresh: their age is measured from receipt.
+        while self.queues.looks.try_recv().is_ok() {}
+        self.report(&to).await?;
+        // A connection keeps its ping interval, and locks come later. Under one, the session pings by itself.
+        let (mut due, mut awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
+        loop {
+            tokio::select! {
+                () = sleep_until(due), if self.pings_seldom && self.link.is_locked() => {
+                    if awaits_echo {
+                        return Err(self.broken("the coordinator did not answer in time"));
+                    }
+                    let nonce = *self.ping.insert(self.link.number());
+                    self.send(&to, from_host::Message::Ping(v1::Ping { nonce })).await?;
+                    (due, awaits_echo) = (Instant::now() + KEEPALIVE_TIMEOUT, true);
+                }
+                message = from.message() => {
+                    (due, awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
+                    let message = message
+                        .map_err(|status| self.ended(&status))?
+                        .ok_or_else(|| self.broken("the coordinator ended the session"))?;
+                    self.receive(&to, message).await?;
+                }
+                done = self.queues.desk.done() => self.done(&to, done?).await?,
+                changed = changed.changed() => {
+                    changed.map_err(|_| self.broken("the ledger is gone"))?;
+                    self.readmitted()?;
+                    self.report(&to).await?;
+                }
+                Some(report) = self.queues.passing.recv() => {
+                    // Nobody should read of a step's progress before its beginning.
+                    self.report(&to).await?;
+                    self.send(&to, from_host::Message::Report(documents::wrap(&report))).await?;
+                }
+                Some(report) = self.queues.canary.recv() => {
+                    self.send(&to, from_host::Message::Canary(report)).await?;
+                }
+                Some(found) = self.queues.looks.recv() => {
+                    let message = match found {
+                        ProbeResult::Host(facts) => self.told.message(*facts),
+                        ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),
+                    };
+                    self.send(&to, message).await?;
+                }
+                _ = looking.tick() => {
+                    for installation in &self.link.settings.installations {
+                        self.looks.ask(&installation.cluster, ProbeKind::Host);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        to: &mpsc::Sender<v1::FromHost>,
+        message: from_host::Message,
+    ) -> Result<(), SessionEnd> {
+        send(to, message).await.map_err(|why| self.broken(why))
+    }
+
+    /// Sends what the ledger has to report beyond what was sent. The answer to an order goes before what follows from it.
+    async fn report(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
+        let ledger = &self.link.ledger;
+        while !self.stale_ledger && self.reported < ledger.position() && self.queues.desk.is_idle()
+        {
+            match ledger.recent_reports(self.reported, REPORTS_MAX) {
+                Some(reports) => self.send_reports(to, reports).await?,
+                None => self.hand_in(LedgerJob::Reports { after: self.reported, max: REPORTS_MAX }),
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_reports(
+        &mut self,
+        to: &mpsc::Sender<v1::FromHost>,
+        (reports, upto): ledger::Reports,
+    ) -> Result<(), SessionEnd> {
+        for report in reports {
+            self.send(to, from_host::Message::Report(documents::wrap(&report))).await?;
+        }
+        self.reported = upto;
+        Ok(())
+    }
+
+    fn hand_in(&mut self, job: LedgerJob) {
+        self.queues.desk.hand_in(self.link, self.stale_ledger, job);
+    }
+
+    async fn done(
+        &mut self,
+        to: &mpsc::Sender<v1::FromHost>,
+        done: LedgerJobResult,
+    ) -> Result<(), SessionEnd> {
+        match done {
+            LedgerJobResult::Welcomed => self.obey(to).await?,
+            LedgerJobResult::Answer(answer) => self.send(to, *answer).await?,
+            LedgerJobResult::Reports(reports) => self.send_reports(to, reports).await?,
+            LedgerJobResult::Late => {
+                return Err(self.broken("the ledger has changed since the hello"));
+            }
+        }
+        self.report(to).await?;
+        self.queues.desk.go_on(self.link, self.stale_ledger);
+        Ok(())
+    }
+
+    async fn receive(
+        &mut self,
+        to: &mpsc::Sender<v1::FromHost>,
+        message: v1::ToHost,
+    ) -> Result<(), SessionEnd> {
+        let Some(message) = message.message else {
+            tracing::warn!(
+                "ignored a message that this version does not know; the coordinator may be newer"
+            );
+            return Ok(());
+        };
+        match message {
+            to_host::Message::Welcome(_) | to_host::Message::Prove(_) => {
+                return Err(self.broken("the coordinator sent an unexpected message"));
+            }
+            to_host::Message::Observe(wanted) => self.observe(&wanted),
+            to_host::Message::Promise(asked) => {
+                self.queues.promised_at = Some(Instant::now());
+                self.hand_in(LedgerJob::Promise(asked));
+            }
+            to_host::Message::Order(order) => self.hand_in(LedgerJob::Order(order)),
+            to_host::Message::Temporary(settings) if !self.stale_ledger => {
+                if let Some(leader) = &mut self.new_leader {
+                    leader.temporary.retain(|it| it.cluster != settings.cluster);
+                    leader.temporary.push(settings);
+                } else {
+                    self.link.ask_controller(&settings);
+                }
+            }
+            to_host::Message::Temporary(_) => {}
+            to_host::Message::Committed(committed) => {
+                tracing::debug!(position = committed.position, "reports committed");
+            }
+            to_host::Message::Go(answer) => self.link.answer_go(answer),
+            // The echo of our own.
+            to_host::Message::Ping(ping) if self.ping == Some(ping.nonce) => {}
+            to_host::Message::Ping(ping) => self.send(to, from_host::Message::Ping(ping)).await?,
+        }
+        Ok(())
+    }
+
+    fn observe(&self, wanted: &v1::Observe) {
+        let cluster = wanted.cluster.parse().ok();
+        let installation = cluster.and_then(|c| self.link.settings.installation(&c));
+        let Some(installation) = installation else {
+            tracing::warn!(
+                cluster = wanted.cluster,
+                "the coordinator asked about a cluster that agent.toml does not name"
+            );
+            return;
+        };
+        self.looks.asked(wanted.asked_ms);
+        if wanted.package_version.is_empty() {
+            self.looks.ask(&installation.cluster, ProbeKind::Host);
+        } else {
+            let version = wanted.package_version.clone();
+            self.looks.ask(&installation.cluster, ProbeKind::Package { version });
+        }
+        if wanted.whole_cluster {
+            self.looks.ask(&installation.cluster, ProbeKind::cluster(wanted));
+        }
+    }
+}
+
+/// Tells a coordinator that it is not followed, so that people read it there as well.
+async fn say_why(
+    to: &mpsc::Sender<v1::FromHost>,
+    from: &mut Streaming<v1::ToHost>,
+    refusal: v1::Refusal,
+) -> SessionEnd {
+    let why = format!("{}: refused: {}", refusal.code, refusal.why);
+    if send(to, from_host::Message::Refusal(refusal)).await.is_ok() {
+        // It ends the session when it has read that; an older one waits for more.
+        let ended = async { while let Ok(Some(_)) = from.message().await {} };
+        timeout(HEARD_MAX, ended).await.ok();
+    }
+    SessionEnd::Refused { why }
+}
+
+fn promised_for((host, token): (&HostId, &Token)) -> v1::PromisedFor {
+    v1::PromisedFor { host: host.to_string(), token: token.0 }
+}
+
+async fn send(
+    to: &mpsc::Sender<v1::FromHost>,
+    message: from_host::Message,
+) -> Result<(), &'static str> {
+    let deadline = Instant::now() + SEND_MAX;
+    let message = v1::FromHost { message: Some(message) };
+    match tokio::time::timeout_at(deadline, to.send(message)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err("the connection is gone"),
+        Err(_) => Err("the coordinator does not read"),
+    }
+}

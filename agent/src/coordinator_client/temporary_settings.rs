@@ -1,0 +1,324 @@
+//! Keeps the DolphinDB controller of this host as the coordinators want it while a host of its cluster is down
+//! (S10).
+//!
+//! One loop for each cluster does all of it, one thing after the other. It needs no session: a controller that was
+//! restarted has forgotten its settings and gets them again.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use grayfin_agent_core::{
+    EntryBody, fence,
+    state::RecordedSettings,
+    temporary_settings::{calls_left, changes},
+};
+use grayfin_proto::{clock::wall_ms, documents, v1};
+use grayfin_types::{
+    ClusterId, Token,
+    reason::Observed,
+    temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings},
+};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::{
+    coordinator_client::{
+        Link, orders,
+        probe_scheduler::{ProbeKind, ProbeScheduler},
+    },
+    host_sequence::LedgerTrust,
+    probe::{Applied, CALL_LIVES, FactSource, LocalController},
+    step_context::StepInput,
+};
+
+/// The desired temporary settings, as input of the reconcilers.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SettingsTargets {
+    /// The newest settings that coordinators asked for in this life of the host agent.
+    asked: BTreeMap<ClusterId, TemporarySettings>,
+    /// How often a step asked for a look at once: it has just started a controller.
+    steps: u64,
+}
+
+/// Per cluster: the latest settings status, and the request count that it reflects.
+pub(super) type SettingsStatus = BTreeMap<ClusterId, (u64, TemporaryFacts)>;
+
+impl Link {
+    /// Takes what a coordinator asks for; what is older than the newest that is known changes nothing.
+    pub(super) fn ask_controller(&self, wire: &v1::TemporarySettings) {
+        let by = orders::authority(wire.authority.as_ref());
+        let counts = self.ledger.state(|state| fence::authority(state, &by).is_ok());
+        let asked = documents::read("temporary settings", wire.document.as_ref());
+        let (Ok(cluster), Ok(asked), true) = (wire.cluster.parse(), asked, counts) else {
+            tracing::warn!(
+                cluster = wire.cluster,
+                "ignored temporary settings: they cannot be read, or come from an older leader"
+            );
+            return;
+        };
+        let asked: TemporarySettings = asked;
+        self.wanted.send_if_modified(|wanted| {
+            let newest = wanted.asked.entry(cluster).or_default();
+            let newer = asked.version > newest.version;
+            if newer {
+                *newest = asked;
+            }
+            newer
+        });
+    }
+
+    /// Tells whether coordinators asked for the settings of a lock.
+    pub(super) fn is_told(&self, cluster: &ClusterId, token: Token) -> bool {
+        let known = self.ledger.state(|state| state.temporary(cluster).asked.lock);
+        let asked = self.wanted.borrow().asked.get(cluster).and_then(|asked| asked.lock);
+        known.max(asked) == Some(token)
+    }
+
+    /// Waits until the controller of this host, which has just been started, has its settings again.
+    pub(super) async fn set_controller_again(&self, work: &StepInput) -> Result<(), String> {
+        let (mut said, mut asked) = (self.said.subscribe(), 0);
+        self.wanted.send_modify(|wanted| {
+            wanted.steps += 1;
+            asked = wanted.steps;
+        });
+        let cluster = &work.installation.cluster;
+        let later =
+            |said: &SettingsStatus| said.get(cluster).is_some_and(|(steps, _)| *steps >= asked);
+        let said = said.wait_for(later).await.map_err(|e| e.to_string())?;
+        let problem = said.get(cluster).and_then(|(_, facts)| facts.problem.clone());
+        problem.map_or(Ok(()), Err)
+    }
+}
+
+/// Reconciles the temporary settings of one cluster's local DolphinDB controller.
+pub(super) struct SettingsReconciler<L> {
+    link: Arc<Link>,
+    looks: Arc<ProbeScheduler<L>>,
+    cluster: ClusterId,
+    /// When this process began: by then, those before it had ended.
+    began: Instant,
+    /// Which version the controller took last, and as which process.
+    taken: (u64, Option<String>),
+    /// What the controller's process has and lacks; none before it was first told.
+    told: Option<ControllerSettings>,
+}
+
+/// The settings applied to one controller process. A restart loses them.
+#[derive(Debug, Default)]
+struct ControllerSettings {
+    process: Option<String>,
+    /// It has them, or may. Only these must be restored.
+    made: Vec<TemporarySetting>,
+    /// It cannot take them.
+    unsupported: Vec<TemporarySetting>,
+    /// It takes them only as the leader, so it is asked again and again.
+    deferred: Vec<TemporarySetting>,
+}
+
+impl ControllerSettings {
+    fn lacks(&self, effect: TemporarySetting) -> bool {
+        let is_in = |list: &[TemporarySetting]| list.iter().any(|it| it.is_alike(effect));
+        (is_in(&self.unsupported) || is_in(&self.deferred)) && !is_in(&self.made)
+    }
+
+    /// Makes a setting or restores it, and notes what came of it. Returns whether the controller took it.
+    async fn change(
+        &mut self,
+        effect: TemporarySetting,
+        undo: bool,
+        call: impl Future<Output = Result<Applied, String>>,
+    ) -> Result<bool, String> {
+        let other = |it: &TemporarySetting| !it.is_alike(effect);
+        let was_made = !self.made.iter().all(other);
+        if !undo && !was_made {
+            self.made.push(effect);
+        }
+        let applied = call.await?;
+        let is_news = self.deferred.iter().chain(&self.unsupported).all(other);
+        self.deferred.retain(other);
+        self.unsupported.retain(other);
+        let (list, reason) = match applied {
+            Applied::Done => {
+                self.made.retain(|it| !undo || other(it));
+                return Ok(true);
+            }
+            Applied::Unsupported(why) | Applied::OnlyAsLeader(why) if undo => {
+                return if was_made { Err(why) } else { Ok(false) };
+            }
+            Applied::Unsupported(why) => (&mut self.unsupported, why),
+            Applied::OnlyAsLeader(why) => (&mut self.deferred, why),
+        };
+        list.push(effect);
+        self.made.retain(|it| was_made || other(it));
+        if is_news {
+            tracing::warn!(%reason, "the DolphinDB controller goes without a temporary setting");
+        }
+        Ok(false)
+    }
+}
+
+impl<L: FactSource> SettingsReconciler<L> {
+    pub(super) fn new(
+        link: &Arc<Link>,
+        looks: &Arc<ProbeScheduler<L>>,
+        cluster: &ClusterId,
+    ) -> Self {
+        let (link, looks, cluster) = (Arc::clone(link), Arc::clone(looks), cluster.clone());
+        Self { link, looks, cluster, began: Instant::now(), taken: (0, None), told: None }
+    }
+
+    pub(super) async fn run(mut self) {
+        let (mut wanted, mut trust) = (self.link.wanted.subscribe(), self.link.trust());
+        let pause = self.link.settings.look_interval;
+        loop {
+            let now = wanted.borrow_and_update().clone();
+            // Before coordinators have confirmed that the ledger is the newest one, only a step may ask.
+            let trusted = match *trust.borrow_and_update() {
+                LedgerTrust::Confirmed => true,
+                LedgerTrust::Unknown => now.steps > 0,
+                LedgerTrust::StaleLedger => false,
+            };
+            let known = self.link.ledger.state(|state| state.temporary(&self.cluster).asked);
+            let newest = now.asked.get(&self.cluster).filter(|it| it.version > known.version);
+            let asked = newest.cloned().unwrap_or(known);
+            let found = self.looks.look.controller(&self.cluster).await;
+            let done = match &found {
+                Ok(found) if trusted => self.settle(&asked, found.as_ref()).await,
+                Ok(_) => Err("no coordinator has confirmed this host's ledger yet".to_owned()),
+                Err(why) => Err(why.clone()),
+            };
+            if done == Ok(true) {
+                // It says something else now.
+                continue;
+            }
+            self.say(now.steps, &asked, found.ok().flatten(), done.err());
+            let changed =
+                async { tokio::select!(it = wanted.changed() => it, it = trust.changed() => it) };
+            drop(timeout(pause, changed).await);
+        }
+    }
+
+    /// Returns whether the controller was told something. Says why it is not as it should be.
+    async fn settle(
+        &mut self,
+        asked: &TemporarySettings,
+        found: Option<&LocalController>,
+    ) -> Result<bool, String> {
+        let Some(controller) = found.filter(|_| asked.version > 0) else { return Ok(false) };
+        let (now, undo) = ((asked.version, controller.process.clone()), asked.lock.is_none());
+        if self.taken == now {
+            let Some(told) = self.told.as_mut().filter(|_| !undo) else { return Ok(false) };
+            let mut took = false;
+            for effect in told.deferred.clone() {
+                let call = self.looks.look.change_controller(&self.cluster, effect, false);
+                took |= told.change(effect, false, call).await?;
+            }
+            return Ok(took);
+        }
+        if controller.process.is_none() && !undo {
+            return Err(format!("`{}` does not run", controller.alias));
+        }
+        let (ledger, interval_s) = (&self.link.ledger, controller.interval_s.known().copied());
+        let over = self.began + CALL_LIVES;
+        if Instant::now() < over && ledger.state(|state| calls_left(state, &self.cluster, asked)) {
+            // Coordinators are told. No step takes this for its answer: 0 stands for none.
+            let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
+            self.say(0, asked, Some(controller.clone()), Some(why.to_owned()));
+            sleep_until(over).await;
+        }
+        let changed = ledger.state(|state| changes(state, &self.cluster, asked, interval_s));
+        let process = controller.process.clone();
+        let mut told = match self.told.take() {
+            Some(told) if told.process == process => told,
+            // What a controller had set is gone with its process.
+            Some(_) => ControllerSettings { process, ..ControllerSettings::default() },
+            None => {
+                // An earlier process of the host agent may have made what the ledger has.
+                let earlier = || ledger.state(|state| state.temporary(&self.cluster).changed);
+                let made = if undo { changed.clone() } else { earlier() };
+                ControllerSettings { process, made, ..ControllerSettings::default() }
+            }
+        };
+        let done = async {
+            self.write(asked, &changed)?;
+            for effect in changed.iter().filter(|_| controller.process.is_some()) {
+                let call = self.looks.look.change_controller(&self.cluster, *effect, undo);
+                told.change(*effect, undo, call).await?;
+            }
+            Ok::<(), String>(())
+        };
+        let done = done.await;
+        self.told = Some(told);
+        done?;
+        if undo {
+            self.write(asked, &[])?;
+        }
+        tracing::info!(cluster = %self.cluster, version = asked.version, undo, "the DolphinDB controller has its settings");
+        self.taken = now;
+        Ok(true)
+    }
+
+    fn write(&self, asked: &TemporarySettings, changed: &[TemporarySetting]) -> Result<(), String> {
+        let new = RecordedSettings { asked: asked.clone(), changed: changed.to_vec() };
+        let written = self.link.ledger.decide(|state| {
+            let news = state.temporary(&self.cluster) != new;
+            let RecordedSettings { asked, changed } = new;
+            let cluster = self.cluster.clone();
+            (news.then_some(EntryBody::Temporary { cluster, asked, changed }), ())
+        });
+        written.map(drop).map_err(|error| format!("cannot write the ledger: {error}"))
+    }
+
+    /// Tells the coordinators at once what is new.
+    fn say(
+        &self,
+        steps: u64,
+        asked: &TemporarySettings,
+        found: Option<LocalController>,
+        problem: Option<String>,
+    ) {
+        let before = self.link.said.borrow().get(&self.cluster).map(|(_, said)| said.clone());
+        let same = before.as_ref().filter(|it| it.version == asked.version);
+        let since_ms = same.and_then(|it| it.since_ms).unwrap_or_else(wall_ms);
+        let none = || Observed::Unknown("no controller of this host tells it".to_owned());
+        let mut changed = self.link.ledger.state(|state| state.temporary(&self.cluster).changed);
+        changed.retain(|effect| !self.told.as_ref().is_some_and(|told| told.lacks(*effect)));
+        let facts = TemporaryFacts {
+            version: asked.version,
+            lock: asked.lock,
+            controller: found.as_ref().map(|it| it.alias.clone()),
+            restart_interval_s: found.map_or_else(none, |it| it.interval_s),
+            changed,
+            since_ms: problem.is_none().then_some(since_ms),
+            problem,
+        };
+        let news = before.as_ref() != Some(&facts);
+        self.link.said.send_modify(|said| drop(said.insert(self.cluster.clone(), (steps, facts))));
+        if news {
+            self.looks.ask(&self.cluster, ProbeKind::Host);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_what_a_controller_may_have_taken_must_be_restored() {
+        let effect = TemporarySetting::SuspendedRecovery;
+        let follows = || Ok(Applied::OnlyAsLeader("it follows".to_owned()));
+        for (answers, may_have_it) in [
+            (vec![follows(), follows()], false),
+            (vec![Ok(Applied::Unsupported("too old".to_owned()))], false),
+            (vec![follows(), Ok(Applied::Done)], true),
+            (vec![Err("no answer".to_owned()), follows()], true),
+        ] {
+            let mut told = ControllerSettings::default();
+            for answer in answers.clone() {
+                drop(told.change(effect, false, async { answer }).await);
+            }
+            assert_eq!(told.lacks(effect), !may_have_it, "{answers:?}");
+            let restored = told.change(effect, true, async { follows() }).await;
+            assert_eq!(restored.is_err(), may_have_it, "{answers:?}");
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Who can change what a path leads to, and what is ours in a folder that others can change.
+
+use std::{
+    collections::BTreeSet,
+    fs::Metadata,
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use crate::files::{Disk, PathExt, RealDisk, folder::parent};
+
+/// Others than their owner may write.
+const SHARED: u32 = 0o022;
+
+/// Finds a file or folder on the way to a path that accounts other than root, and than our own, can change. Each link
+/// leads over a way of its own.
+pub fn changeable(path: &Path) -> io::Result<Option<PathBuf>> {
+    changeable_but_by(path, rustix::process::geteuid().as_raw())
+}
+
+/// The same for a folder that we make files in, whether it is there yet or not.
+pub fn changeable_folder(folder: &Path) -> io::Result<Option<PathBuf>> {
+    let there = folder.ancestors().find(|part| part.look().is_ok()).unwrap_or(folder);
+    let found = there.look_behind()?;
+    // A sticky folder only protects what is in it already.
+    if found.mode() & SHARED != 0 {
+        return Ok(Some(there.to_path_buf()));
+    }
+    changeable_but_by(there, owner_of_ours(there, &found))
+}
+
+fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
+    // Links that go round and round end here.
+    path.real()?;
+    let (mut ways, mut seen) = (vec![path.to_path_buf()], BTreeSet::new());
+    while let Some(way) = ways.pop() {
+        for part in way.ancestors() {
+            let found = part.look()?;
+            // In a sticky folder nobody replaces what is not his own.
+            let shared =
+                found.mode() & SHARED != 0 && !(found.is_dir() && found.mode() & 0o1000 != 0);
+            let is_ours = [0, own].contains(&found.uid());
+            if !is_ours || shared && !found.is_symlink() {
+                return Ok(Some(part.to_path_buf()));
+            }
+            if found.is_symlink() {
+                let mut next = part.with_file_name(part.points_to()?);
+                next.extend(way.strip_prefix(part).unwrap_or(part));
+                ways.extend(seen.insert(next.clone()).then_some(next));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Tells whether a folder, or the one above if it is not there, belongs to an account, and lies inside another one if that
+/// is asked for.
+pub fn belongs_to(folder: &Path, uid: u32, inside: Option<&Path>) -> bool {
+    let there = if folder.look().is_ok() { folder } else { parent(folder) };
+    let real = there.real();
+    let is_inside = inside.is_none_or(|outer| {
+        outer.real().is_ok_and(|outer| real.as_ref().is_ok_and(|it| it.starts_with(outer)))
+    });
+    let found = there.look();
+    is_inside && found.is_ok_and(|found| found.is_dir() && found.uid() == uid)
+}
+
+/// Reads a small file that only we write. None if there is none, and if somebody else has put something in its place.
+pub fn read_own(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    let found = match path.look() {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+        found => found?,
+    };
+    let folder = parent(path);
+    if found.uid() != owner_of_ours(folder, &found) {
+        tracing::warn!(
+            file = %path.display(), user = found.uid(),
+            "left aside: it belongs to somebody else, who can change that folder"
+        );
+        return Ok(None);
+    }
+    let file = RealDisk.open_read(path)?;
+    let opened = file.metadata()?;
+    if !opened.is_file() || (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
+        return Err(io::Error::other("it is no file, or was replaced just now"));
+    }
+    let mut bytes = Vec::new();
+    file.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(Some(bytes))
+}
+
+/// Returns whom the files belong to that we make in a folder. On a volume of another machine that may be `nobody`, for
+/// root as well: there owners tell nothing of root. Only asked where `found` is not ours at first sight.
+fn owner_of_ours(folder: &Path, found: &Metadata) -> u32 {
+    let own = rustix::process::geteuid().as_raw();
+    if [0, own].contains(&found.uid()) {
+        return found.uid();
+    }
+    let trial = folder.join(format!(".grayfin-owner-{}", std::process::id()));
+    let made = RealDisk.create_file(&trial, 0o600).and_then(|file| file.metadata());
+    // What could not be made, or was made meanwhile by another thread, tells nothing.
+    let Ok(made) = made else { return own };
+    drop(RealDisk.remove_file(&trial));
+    made.uid()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        fs,
+        os::unix::fs::{PermissionsExt, chown, symlink},
+    };
+
+    use super::*;
+
+    fn mode(path: &Path, mode: u32) {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    /// Between two of root's own, somebody else's link leads where he likes.
+    #[test]
+    #[ignore = "needs root: `cargo lab suite --part root` runs it"]
+    fn every_link_on_the_way_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let [near, theirs, real] = ["near", "theirs", "real"].map(|name| dir.path().join(name));
+        fs::create_dir(&theirs).unwrap();
+        fs::create_dir(&real).unwrap();
+        fs::write(real.join("start.sh"), "").unwrap();
+        symlink(theirs.join("link"), &near).unwrap();
+        symlink(&real, theirs.join("link")).unwrap();
+        let script = near.join("start.sh");
+        assert_eq!(changeable(&script).unwrap(), None);
+        chown(&theirs, Some(4321), None).unwrap();
+        assert_eq!(changeable(&script).unwrap(), Some(theirs));
+    }
+
+    #[test]
+    fn a_folder_that_others_could_make_first_is_theirs() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, new) = (dir.path().join("data"), dir.path().join("data/backups/trade"));
+        fs::create_dir(&folder).unwrap();
+        for (shared, found) in [(0o755, None), (0o775, Some(&folder)), (0o1777, Some(&folder))] {
+            mode(&folder, shared);
+            assert_eq!(changeable_folder(&new).unwrap().as_ref(), found, "{shared:o}");
+        }
+        // There already, nobody else can replace it in a sticky one.
+        fs::create_dir_all(&new).unwrap();
+        assert_eq!(changeable_folder(&new).unwrap(), None);
+        mode(&folder, 0o777);
+        assert_eq!(changeable_folder(&new).unwrap(), Some(folder));
+    }
+
+    #[test]
+    fn what_is_too_long_or_no_file_is_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("mark");
+        assert_eq!(read_own(&path, 3).unwrap(), None);
+        fs::write(&path, "abc").unwrap();
+        assert_eq!(read_own(&path, 3).unwrap(), Some(b"abc".to_vec()));
+        assert_eq!(read_own(&path, 2).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        fs::remove_file(&path).unwrap();
+        symlink("/etc/passwd", &path).unwrap();
+        read_own(&path, 1 << 20).unwrap_err();
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        read_own(&path, 3).unwrap_err();
+    }
+}

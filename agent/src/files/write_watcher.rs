@@ -1,0 +1,74 @@
+//! Hearing that somebody writes to a file.
+
+use std::{collections::BTreeSet, os::fd::OwnedFd, path::Path};
+
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    runtime::Handle,
+};
+
+/// An inotify watch on the folders of some files: a log may not exist yet, or be rotated. It is only a hint. Without a
+/// free watch or the folder no event comes, so callers also poll.
+#[derive(Debug, Default)]
+pub(crate) struct WriteWatcher(Option<AsyncFd<OwnedFd>>);
+
+impl WriteWatcher {
+    /// Begins to listen.
+    pub(crate) fn to<'a>(files: impl IntoIterator<Item = &'a Path>) -> Self {
+        crate::threads::blocks();
+        let folders: BTreeSet<&Path> = files.into_iter().filter_map(Path::parent).collect();
+        let Ok(all) = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK) else {
+            return Self(None);
+        };
+        for folder in folders {
+            inotify::add_watch(&all, folder, WatchFlags::MODIFY | WatchFlags::ONLYDIR).ok();
+        }
+        #[expect(
+            deprecated,
+            reason = "its successor is `unsafe`; an `OwnedFd` that is moved in is sound"
+        )]
+        Self(AsyncFd::with_interest(all, Interest::READABLE).ok())
+    }
+
+    /// Waits until something was written since the last call.
+    pub(crate) async fn next(&self) {
+        // One look serves for all that have come.
+        let read = |all: &OwnedFd| Ok(rustix::io::read(all, &mut [0; 16 << 10])?);
+        match &self.0 {
+            Some(all) if all.async_io(Interest::READABLE, read).await.is_ok() => {}
+            Some(_) | None => std::future::pending().await,
+        }
+    }
+}
+
+impl Drop for WriteWatcher {
+    /// The kernel takes some milliseconds to end a watch, for which no node has to wait.
+    fn drop(&mut self) {
+        if let Some((all, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
+            runtime.spawn_blocking(move || drop(all));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        task::{Context, Waker},
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_log_is_heard_that_was_not_there_and_each_line_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = folder.path().join("node.log");
+        let writes = WriteWatcher::to([Path::new("/nowhere/other.log"), &log]);
+        for line in ["one", "two"] {
+            assert!(pin!(writes.next()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            std::fs::write(&log, line).unwrap();
+            writes.next().await;
+        }
+    }
+}

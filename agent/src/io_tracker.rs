@@ -1,0 +1,310 @@
+//! What one call of a step does with files: which of it hangs, and that nothing is changed once the call is over.
+//!
+//! A thread that waits for a silent volume cannot be ended. It is left behind, and wakes up hours later beside nodes that
+//! run again. So it asks before each change whether its call still counts. A change that has begun cannot be taken back
+//! like that: until it has returned, the runner does nothing on this host, and no other host agent gets the locks.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::{sync::watch, time::Instant};
+
+use crate::{
+    config::Installation,
+    files::{Attributes, Disk, DiskSpace, Folder, NewEntry, OwnerPolicy},
+    ledger::Locks,
+};
+
+/// Tracks the file IO of one step invocation, to name what hangs and to refuse IO after its end.
+#[derive(Debug, Clone, Default)]
+pub struct IoTracker {
+    open: Arc<watch::Sender<IoState>>,
+    /// Those of this host agent, where it has any.
+    locks: Option<Weak<Locks>>,
+}
+
+#[derive(Debug, Default)]
+struct IoState {
+    is_over: bool,
+    begun: u64,
+    /// What has not returned, the oldest first.
+    accesses: BTreeMap<u64, PendingIo>,
+}
+
+/// A disk access that has not returned.
+#[derive(Debug, Clone)]
+pub struct PendingIo {
+    /// To which file or folder.
+    pub path: PathBuf,
+    since: Instant,
+    /// Nothing else may happen on the host meanwhile.
+    holds_host: bool,
+}
+
+impl PendingIo {
+    /// Tells for how long it has not returned.
+    pub fn lasts(&self) -> Duration {
+        self.since.elapsed()
+    }
+}
+
+/// Registers a [`PendingIo`] until it is dropped.
+#[derive(Debug)]
+pub struct PendingIoGuard {
+    open: Arc<watch::Sender<IoState>>,
+    number: u64,
+    _locks: Option<Arc<Locks>>,
+}
+
+impl Drop for PendingIoGuard {
+    fn drop(&mut self) {
+        self.open.send_modify(|open| drop(open.accesses.remove(&self.number)));
+    }
+}
+
+impl IoTracker {
+    /// Makes the one of a host agent that works under these locks.
+    pub fn under(locks: &Arc<Locks>) -> Self {
+        Self { open: Arc::default(), locks: Some(Arc::downgrade(locks)) }
+    }
+
+    /// Makes that of the next call.
+    #[must_use]
+    pub fn next(&self) -> Self {
+        Self { open: Arc::default(), locks: self.locks.clone() }
+    }
+
+    /// Begins what may be left behind: a read, or a write to the volume of the backups.
+    pub fn look(&self, path: &Path) -> io::Result<PendingIoGuard> {
+        self.begin(path, false)
+    }
+
+    /// Begins a change of the host.
+    pub fn change(&self, path: &Path) -> io::Result<PendingIoGuard> {
+        self.begin(path, true)
+    }
+
+    fn begin(&self, path: &Path, holds_host: bool) -> io::Result<PendingIoGuard> {
+        let over = || io::Error::other("its step was given up");
+        let locks = self.locks.as_ref().filter(|_| holds_host);
+        let locks = locks.map(|locks| locks.upgrade().ok_or_else(over)).transpose()?;
+        let access = PendingIo { path: path.to_owned(), since: Instant::now(), holds_host };
+        let mut number = None;
+        self.open.send_if_modified(|open| {
+            if !open.is_over {
+                open.begun += 1;
+                open.accesses.insert(open.begun, access);
+                number = Some(open.begun);
+            }
+            false
+        });
+        let number = number.ok_or_else(over)?;
+        Ok(PendingIoGuard { open: Arc::clone(&self.open), number, _locks: locks })
+    }
+
+    /// The call is over: nothing begins any more.
+    pub fn end(&self) {
+        self.open.send_modify(|open| open.is_over = true);
+    }
+
+    /// Tells whether it is.
+    pub fn is_over(&self) -> bool {
+        self.open.borrow().is_over
+    }
+
+    /// Returns the access that is waited for: a change before any other, else the oldest one.
+    pub fn awaited(&self) -> Option<PendingIo> {
+        let open = self.open.borrow();
+        let change = open.accesses.values().find(|access| access.holds_host);
+        change.or_else(|| open.accesses.values().next()).cloned()
+    }
+
+    /// Waits until no change is under way.
+    pub async fn unchanging(&self) {
+        let rests = |open: &IoState| !open.accesses.values().any(|access| access.holds_host);
+        // An error is impossible while `self` keeps the sender.
+        drop(self.open.subscribe().wait_for(rests).await);
+    }
+}
+
+/// A [`Disk`] that registers each access with an [`IoTracker`].
+#[derive(Debug)]
+pub(crate) struct TrackedDisk {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) work: IoTracker,
+    pub(crate) installation: Arc<Installation>,
+}
+
+impl TrackedDisk {
+    fn read<T>(&self, path: &Path, read: impl FnOnce(&dyn Disk) -> io::Result<T>) -> io::Result<T> {
+        let _accessing = self.work.look(path)?;
+        read(&*self.disk)
+    }
+
+    fn write<T>(
+        &self,
+        path: &Path,
+        write: impl FnOnce(&dyn Disk) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let _accessing = self.work.begin(path, !self.is_backup(path))?;
+        write(&*self.disk)
+    }
+
+    /// Either folder may lie within the other one.
+    fn is_backup(&self, path: &Path) -> bool {
+        let Installation { backup_dir, server_dir, .. } = &*self.installation;
+        let is_software = server_dir.starts_with(backup_dir) && path.starts_with(server_dir);
+        path.starts_with(backup_dir) && !is_software
+    }
+}
+
+impl Disk for TrackedDisk {
+    fn open_read(&self, path: &Path) -> io::Result<File> {
+        self.read(path, |disk| disk.open_read(path))
+    }
+
+    fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
+        self.read(path, |disk| disk.open_read_in(folder, path))
+    }
+
+    fn read(&self, file: &File, path: &Path, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read(path, |disk| disk.read(file, path, buffer))
+    }
+
+    fn create_file(&self, path: &Path, mode: u32) -> io::Result<File> {
+        self.write(path, |disk| disk.create_file(path, mode))
+    }
+
+    fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
+        self.write(path, |disk| disk.create_file_in(folder, path, mode))
+    }
+
+    fn share_blocks(&self, from: &File, to: &File, path: &Path) -> io::Result<bool> {
+        self.write(path, |disk| disk.share_blocks(from, to, path))
+    }
+
+    fn write_all(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.write(path, |disk| disk.write_all(file, path, bytes))
+    }
+
+    fn set_len(&self, file: &File, path: &Path, length: u64) -> io::Result<()> {
+        self.write(path, |disk| disk.set_len(file, path, length))
+    }
+
+    // A sync changes nothing that anybody sees.
+    fn sync_file(&self, file: &File, path: &Path) -> io::Result<()> {
+        self.read(path, |disk| disk.sync_file(file, path))
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.read(path, |disk| disk.sync_dir(path))
+    }
+
+    fn sync_volume(&self, path: &Path) -> io::Result<()> {
+        self.read(path, |disk| disk.sync_volume(path))
+    }
+
+    fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()> {
+        self.write(path, |disk| disk.create_dir(path, mode))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.write(if self.is_backup(to) { from } else { to }, |disk| disk.rename(from, to))
+    }
+
+    fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.write(if self.is_backup(to) { from } else { to }, |disk| disk.rename_over(from, to))
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.write(path, |disk| disk.remove_file(path))
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.write(path, |disk| disk.remove_dir(path))
+    }
+
+    fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
+        self.write(path, |disk| disk.symlink(target, path))
+    }
+
+    fn make(
+        &self,
+        new: NewEntry<'_>,
+        path: &Path,
+        to: &Attributes,
+        owners: OwnerPolicy,
+    ) -> io::Result<()> {
+        self.write(path, |disk| disk.make(new, path, to, owners))
+    }
+
+    fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()> {
+        self.write(path, |disk| disk.set_attributes(path, to, owners))
+    }
+
+    fn set_attributes_of(
+        &self,
+        file: &File,
+        path: &Path,
+        to: &Attributes,
+        owners: OwnerPolicy,
+    ) -> io::Result<()> {
+        self.write(path, |disk| disk.set_attributes_of(file, path, to, owners))
+    }
+
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+        self.read(path, |disk| disk.space(path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{files::RealDisk, testing::installation};
+
+    #[test]
+    fn a_thread_that_was_left_behind_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (work, installation) = (IoTracker::default(), Arc::new(installation(dir.path())));
+        let disk = TrackedDisk { disk: Arc::new(RealDisk), work: work.clone(), installation };
+        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        disk.create_file(&old, 0o600).unwrap();
+        work.end();
+        assert!(disk.rename(&old, &new).is_err() && disk.remove_file(&old).is_err());
+        assert!(old.exists() && !new.exists());
+    }
+
+    #[test]
+    fn only_what_lies_with_the_backups_may_be_left_behind() {
+        let is_backup = |backups: &str, path: &str| {
+            let site = Installation { backup_dir: backups.into(), ..installation(Path::new("/d")) };
+            let (disk, work) = (Arc::new(RealDisk), IoTracker::default());
+            TrackedDisk { disk, work, installation: Arc::new(site) }.is_backup(Path::new(path))
+        };
+        assert!(
+            is_backup("/d/backups", "/d/backups/b1") && !is_backup("/d/backups", "/d/server/x")
+        );
+        assert!(is_backup("/d/server/backups", "/d/server/backups/b1"));
+        assert!(is_backup("/d", "/d/b1") && !is_backup("/d", "/d/server/x"));
+    }
+
+    #[test]
+    fn no_other_host_agent_begins_while_a_change_hangs() {
+        let dir = tempfile::tempdir().unwrap();
+        let take = || Locks::take(dir.path(), []);
+        let locks = Arc::new(take().unwrap());
+        let work = IoTracker::under(&locks);
+        let (_reads, changes) = (work.look(dir.path()).unwrap(), work.change(dir.path()).unwrap());
+        drop(locks);
+        assert!(take().is_err());
+        drop(changes);
+        let _next = take().unwrap();
+        assert!(work.change(dir.path()).is_err(), "the next one has the host");
+    }
+}

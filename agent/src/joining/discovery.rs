@@ -1,0 +1,579 @@
+//! DolphinDB installations of this machine: found by what runs and by what lies there, without asking anybody.
+//!
+//! It reads what runs, looks for server folders where sites put them, and reads which unit or script starts what.
+//! Nothing is changed, and nothing is asked of a node. What a folder says of its cluster comes from its own
+//! files, as [`crate::host::config_files`] reads them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fs, io,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::{
+    NodeAlias,
+    host::{NodeSpec, ProcessIdentity},
+    ids::NodeRole,
+};
+
+use crate::{
+    checks::start_command,
+    files::{self, volumes::remote},
+    host::{
+        EXECUTABLE, INIT_SCRIPT, NodeProcess,
+        config_files::{ConfigPaths, DdbConfig, is_here},
+    },
+    process::{
+        installation::{InstallationProcess, OWN_PREFIX},
+        launch_spec::user_name,
+        service_of,
+        units::UNITS,
+    },
+    shell::{self, ShellCommand, Word},
+};
+
+/// Where to look. Tests play a machine of their own.
+#[derive(Debug, Clone)]
+pub struct Machine {
+    /// The kernel's view.
+    pub proc: PathBuf,
+    /// Folders with systemd's units.
+    pub units: Vec<PathBuf>,
+    /// Where server folders may lie.
+    pub disk: Vec<PathBuf>,
+}
+
+impl Machine {
+    /// This machine.
+    pub fn own() -> Self {
+        Self {
+            proc: PathBuf::from("/proc"),
+            units: UNITS.map(PathBuf::from).to_vec(),
+            disk: places(),
+        }
+    }
+}
+
+/// A running node that discovery found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiscoveredNode {
+    /// Its process.
+    pub pid: u32,
+    /// What it is, from its command line.
+    pub role: Option<NodeRole>,
+    /// Its alias, where command line or files say it.
+    pub alias: Option<NodeAlias>,
+    /// The systemd service that it runs in, whatever that is for; empty for none.
+    pub unit: String,
+    /// The account's number.
+    pub uid: u32,
+}
+
+/// A DolphinDB installation found on this machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiscoveredInstallation {
+    /// The folder with the executable.
+    pub server_dir: PathBuf,
+    /// The executable's name.
+    pub executable: String,
+    /// Where scripts are run.
+    pub work_dir: PathBuf,
+    /// Its nodes that run.
+    pub running: Vec<DiscoveredNode>,
+    /// The account that it belongs to.
+    pub owner: String,
+    /// How its controller is started where no unit does it, if that is not the vendor's script.
+    pub start_controller: Option<Vec<String>>,
+    /// The same for its DolphinDB agent.
+    pub start_ddb_agent: Option<Vec<String>>,
+    /// `controller` and `ddb_agent` with the units that start them.
+    pub units: BTreeMap<String, String>,
+    /// Every node that its files name.
+    pub nodes: Vec<NodeSpec>,
+    /// Those of this machine.
+    pub own: Vec<NodeSpec>,
+    /// The name that the site gave the cluster, if DolphinDB's own files have one.
+    pub cluster: Option<String>,
+    /// What a person should know.
+    pub notes: Vec<String>,
+}
+
+/// The result of searching this machine for installations.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Discovery {
+    /// Installations, those that run first.
+    pub installations: Vec<DiscoveredInstallation>,
+    /// What a person should know of the machine as a whole.
+    pub notes: Vec<String>,
+}
+
+/// Looks at a machine. `named` are server folders that somebody named.
+pub fn discover(machine: &Machine, named: &[PathBuf]) -> Discovery {
+    let (processes, mut notes) = nodes(&machine.proc);
+    let mut by_folder: BTreeMap<PathBuf, Vec<Process>> = BTreeMap::new();
+    for process in processes {
+        by_folder.entry(process.server_dir.clone()).or_default().push(process);
+    }
+    for folder in named.iter().cloned().chain(servers(&machine.disk)) {
+        let real = folder.canonicalize().unwrap_or(folder);
+        by_folder.entry(real).or_default();
+    }
+    let units = read_units(&machine.units);
+    let found = by_folder.into_iter().map(|(folder, running)| one(&folder, &running, &units));
+    let mut installations: Vec<DiscoveredInstallation> = found.collect();
+    // Those that run are the site's; others may be copies that somebody keeps.
+    installations.sort_by_key(|it| (it.running.is_empty(), it.server_dir.clone()));
+    notes.sort();
+    notes.dedup();
+    Discovery { installations, notes }
+}
+
+fn one(folder: &Path, processes: &[Process], units: &[Unit]) -> DiscoveredInstallation {
+    let of_role = |role| processes.iter().find(|it| it.node.role == Some(role));
+    let leading = of_role(NodeRole::Controller).or_else(|| of_role(NodeRole::DdbAgent));
+    let first = leading.or_else(|| processes.first());
+    let work_dir = first.map_or_else(|| folder.join("clusterDemo"), |it| it.work_dir.clone());
+    let executable = first.map_or_else(|| EXECUTABLE.to_owned(), |it| it.executable.clone());
+    let mut places = ConfigPaths::below(&work_dir);
+    processes.iter().for_each(|it| places.follow(&it.node));
+    let mut configured = DdbConfig::load(&places);
+    let roles = processes.iter().filter_map(|it| Some((it.node.role?, it.node.site.clone())));
+    configured.believe(&places, &roles.collect(), &is_here);
+    let nodes = configured.named();
+    let runs =
+        |node: &NodeSpec| processes.iter().any(|it| it.node.alias.as_ref() == Some(&node.alias));
+    let own: Vec<NodeSpec> = nodes
+        .iter()
+        .filter(|node| configured.is_own(&nodes, node) || runs(node))
+        .cloned()
+        .collect();
+    let running: Vec<DiscoveredNode> = processes.iter().map(Process::running).collect();
+    let of_units = units_of(units, folder, &running);
+    let started = |role, key: &str, script: &str| {
+        let by_script = start_of(role, script, &work_dir);
+        let has_way = of_units.contains_key(key) || work_dir.join(script).is_file();
+        by_script.or_else(|| {
+            let typed = of_role(role).filter(|_| !has_way)?;
+            start_command::typed_command(
+                &typed.arguments,
+                &folder.join(&typed.executable),
+                &work_dir,
+            )
+        })
+    };
+    let mut notes: Vec<String> = configured.problems.iter().map(ToString::to_string).collect();
+    notes.extend(processes.iter().filter_map(|it| it.note.clone()));
+    notes.extend(
+        configured.copied.as_ref().map(|copied| {
+            format!("{copied}: it is not used. Correct its `localSite`, or remove it")
+        }),
+    );
+    let said = [&configured.controller_cfg, &configured.cluster_cfg, &configured.agent_cfg];
+    let cluster = said.iter().find_map(|cfg| cfg.get("clusterName")).map(str::to_owned);
+    DiscoveredInstallation {
+        server_dir: folder.to_owned(),
+        executable: executable.clone(),
+        owner: owner(&running, &folder.join(&executable)),
+        start_controller: started(NodeRole::Controller, "controller", "startController.sh"),
+        start_ddb_agent: started(NodeRole::DdbAgent, "ddb_agent", "startAgent.sh"),
+        units: of_units,
+        work_dir,
+        running,
+        nodes,
+        own,
+        cluster,
+        notes,
+    }
+}
+
+/// The account of the processes; where none runs, that of the executable.
+fn owner(running: &[DiscoveredNode], executable: &Path) -> String {
+    use std::os::unix::fs::MetadataExt;
+    let of_file = || fs::metadata(executable).map(|it| it.uid()).ok();
+    let uid = running.first().map(|it| it.uid).or_else(of_file);
+    uid.map(|uid| user_name(uid).unwrap_or_else(|| uid.to_string())).unwrap_or_default()
+}
+
+impl DiscoveredInstallation {
+    /// Other machines that its files name, by address.
+    pub fn others(&self) -> BTreeSet<&str> {
+        let own: BTreeSet<&str> = self.own.iter().map(|node| node.address.as_str()).collect();
+        let all = self.nodes.iter().map(|node| node.address.as_str());
+        all.filter(|address| !own.contains(address)).collect()
+    }
+
+    /// `host:port:alias` of each controller: what tells one cluster from others.
+    pub fn controllers(&self) -> BTreeSet<String> {
+        let all = self.nodes.iter().filter(|node| node.role == NodeRole::Controller);
+        all.map(|node| format!("{}:{}:{}", node.address, node.port, node.alias)).collect()
+    }
+}
+
+// ----
+// Which processes are DolphinDB's nodes, and where they are installed.
+
+/// The host agent's own unit.
+const OWN_UNIT: &str = "grayfin-agent.service";
+
+/// What the kernel appends to the path of an executable that was replaced.
+const DELETED: &[u8] = b" (deleted)";
+
+/// A node's process.
+#[derive(Debug, Clone)]
+struct Process {
+    server_dir: PathBuf,
+    executable: String,
+    work_dir: PathBuf,
+    node: NodeProcess,
+    /// What it was started with.
+    arguments: Vec<String>,
+    /// The service that it runs in, whatever that is for; empty for none.
+    unit: String,
+    uid: u32,
+    note: Option<String>,
+}
+
+impl Process {
+    fn running(&self) -> DiscoveredNode {
+        DiscoveredNode {
+            pid: self.node.identity.pid,
+            role: self.node.role,
+            alias: self.node.alias.clone(),
+            unit: self.unit.clone(),
+            uid: self.uid,
+        }
+    }
+}
+
+/// Lists the nodes that run, and says what could not be seen.
+fn nodes(proc: &Path) -> (Vec<Process>, Vec<String>) {
+    let (mut found, mut notes) = (Vec::new(), Vec::new());
+    let entries = match fs::read_dir(proc) {
+        Ok(entries) => entries,
+        Err(error) => {
+            return (found, vec![format!("`{}` cannot be read: {error}", proc.display())]);
+        }
+    };
+    let own = CallerOwned {
+        namespace: fs::read_link(proc.join("self/ns/mnt")).ok(),
+        root: root(&proc.join("self")),
+        unit: unit(&proc.join("self")),
+    };
+    for entry in entries.flatten() {
+        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
+            continue;
+        };
+        match read_process(&entry.path(), pid, &own) {
+            Ok(process) => found.extend(process),
+            Err(note) => notes.push(note),
+        }
+    }
+    found.sort_by_key(|it| it.node.identity.pid);
+    (found, notes)
+}
+
+/// The namespace, root and unit of the searching process, to tell them from a node's.
+struct CallerOwned {
+    namespace: Option<PathBuf>,
+    root: Option<(u64, u64)>,
+    unit: String,
+}
+
+/// The service that a process runs in; a person's login is none.
+fn unit(place: &Path) -> String {
+    let groups = fs::read_to_string(place.join("cgroup")).unwrap_or_default();
+    let service = service_of(&groups).filter(|unit| !unit.starts_with("user@"));
+    service.unwrap_or_default().to_owned()
+}
+
+/// Reads a process; none if it is no node. An error says why one that may be is left out.
+fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<Process>, String> {
+    let arguments = arguments(place);
+    let named = arguments.first().map(Path::new).and_then(Path::file_name);
+    let looks_so = named.is_some_and(|name| name == EXECUTABLE);
+    let (executable, replaced) = match executable(place) {
+        Ok(found) => found,
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied && looks_so => {
+            return Err(format!(
+                "process {pid} is a node of another account: run this as root to see it"
+            ));
+        }
+        // A thread of the kernel, another account's process, or one that has ended.
+        Err(_) => return Ok(None),
+    };
+    let theirs = fs::read_link(place.join("ns/mnt")).ok();
+    let apart = looker.namespace.is_some() && theirs.is_some() && theirs != looker.namespace;
+    // A service with a `/tmp` of its own has mounts of its own, too. A container has another root folder.
+    let elsewhere = apart && (looker.root.is_none() || root(place) != looker.root);
+    if elsewhere {
+        let container =
+            format!("process {pid} is a node in a container, which Grayfin does not upgrade");
+        return if looks_so { Err(container) } else { Ok(None) };
+    }
+    let Some(folder) = executable.parent() else { return Ok(None) };
+    let (name, own) = (executable.file_name().unwrap_or_default(), folder.file_name());
+    let is_node = name == EXECUTABLE || folder.join(INIT_SCRIPT).is_file();
+    // What Grayfin keeps of an old version is no installation.
+    let kept = own.is_some_and(|own| own.as_bytes().starts_with(OWN_PREFIX.as_bytes()));
+    if !is_node || kept {
+        return Ok(None);
+    }
+    let work_dir = fs::read_link(place.join("cwd")).unwrap_or_else(|_| folder.to_owned());
+    let identity = ProcessIdentity {
+        pid,
+        start_ticks: 0,
+        executable: executable.display().to_string(),
+        executable_deleted: replaced,
+        working_directory: work_dir.display().to_string(),
+    };
+    let member = InstallationProcess { identity, arguments: arguments.clone() };
+    let mode = member.argument("-mode").map(str::to_owned);
+    let node = NodeProcess::of(member);
+    // The host agent of an earlier life may have started it: that is no unit of DolphinDB's.
+    let mut unit = unit(place);
+    if unit == OWN_UNIT || unit == looker.unit {
+        unit.clear();
+    }
+    if node.role.is_none() {
+        let mode = mode
+            .map_or_else(|| "without `-mode`".to_owned(), |mode| format!("with `-mode {mode}`"));
+        return Err(format!(
+            "process {pid} runs {mode}: it does not belong to a cluster, and is left out"
+        ));
+    }
+    let note =
+        replaced.then(|| format!("process {pid} runs an executable that was replaced since"));
+    let server_dir = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+    let executable = name.to_string_lossy().into_owned();
+    // It has ended meanwhile.
+    let Some(uid) = uid(place) else { return Ok(None) };
+    Ok(Some(Process { server_dir, executable, work_dir, node, arguments, unit, uid, note }))
+}
+
+/// Device and inode of the folder that a process has for its root.
+fn root(place: &Path) -> Option<(u64, u64)> {
+    fs::metadata(place.join("root")).ok().map(|found| (found.dev(), found.ino()))
+}
+
+fn executable(place: &Path) -> io::Result<(PathBuf, bool)> {
+    let target = fs::read_link(place.join("exe"))?;
+    let stripped = target.as_os_str().as_bytes().strip_suffix(DELETED);
+    Ok(match stripped {
+        Some(path) => (PathBuf::from(std::ffi::OsStr::from_bytes(path)), true),
+        None => (target, false),
+    })
+}
+
+fn arguments(place: &Path) -> Vec<String> {
+    let bytes = fs::read(place.join("cmdline")).unwrap_or_default();
+    let parts = bytes.split(|byte| *byte == 0).filter(|part| !part.is_empty());
+    parts.map(|part| String::from_utf8_lossy(part).into_owned()).collect()
+}
+
+fn uid(place: &Path) -> Option<u32> {
+    let status = fs::read_to_string(place.join("status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+    line.split_ascii_whitespace().next()?.parse().ok()
+}
+
+// ----
+// What starts a node: a systemd unit, the vendor's script, or one of the site's own.
+
+/// No unit and no start script is larger.
+const SCRIPT_MAX: u64 = 1 << 20;
+
+/// Scripts of a folder that are read.
+const SCRIPTS_MAX: usize = 200;
+
+/// A unit that starts something of DolphinDB's.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Unit {
+    name: String,
+    text: String,
+}
+
+/// Reads the services of a machine that may start a node.
+fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
+    let mut units: Vec<Unit> = Vec::new();
+    for folder in folders {
+        for file in files(folder, "service") {
+            let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let Ok(Some(found)) = files::read_text(&file, SCRIPT_MAX) else { continue };
+            let starts = found.text.lines().any(|line| line.trim_start().starts_with("ExecStart="));
+            // The first folder wins, as for systemd.
+            if starts && units.iter().all(|unit| unit.name != name) {
+                units.push(Unit { name, text: found.text });
+            }
+        }
+    }
+    units
+}
+
+/// Finds the units that start an installation's controller and DolphinDB agent. The service that a node runs in is
+/// one of them only if it names the node or its folder: otherwise it is `crond.service`, `sshd.service` or another
+/// one that an upgrade must never stop.
+fn units_of(
+    units: &[Unit],
+    server_dir: &Path,
+    running: &[DiscoveredNode],
+) -> BTreeMap<String, String> {
+    let folder = server_dir.display().to_string();
+    let roles = [(NodeRole::Controller, "controller"), (NodeRole::DdbAgent, "ddb_agent")];
+    let of_role = |(role, key): (NodeRole, &str)| {
+        let process = running.iter().find(|it| it.role == Some(role));
+        let is_its_own = |unit: &&Unit| {
+            let names_folder = unit.text.contains(&folder);
+            let names_node = unit.text.lines().any(|line| starts(line, role));
+            match process {
+                Some(process) => {
+                    is_file_of(&unit.name, &process.unit)
+                        && (names_folder || names_node || leads_to(&unit.text, server_dir))
+                }
+                None => names_folder && names_node,
+            }
+        };
+        let found = units.iter().find(is_its_own)?;
+        let name = process.map_or(&found.name, |process| &process.unit);
+        Some((key.to_owned(), name.clone()))
+    };
+    roles.into_iter().filter_map(of_role).collect()
+}
+
+/// Tells whether a file is that of a unit. `ddb@.service` is that of `ddb@trade.service`, too.
+fn is_file_of(file: &str, unit: &str) -> bool {
+    let template = unit.split_once('@').map(|(name, _)| format!("{name}@.service"));
+    file == unit || template.is_some_and(|template| file == template)
+}
+
+/// Tells whether a unit names a place in a folder by a way with links.
+fn leads_to(text: &str, folder: &Path) -> bool {
+    let words = text.split(|c: char| c.is_whitespace() || ['=', ':', ';', '"', '\''].contains(&c));
+    // `WorkingDirectory=-/srv` may be missing.
+    let mut paths = words.map(|word| word.trim_start_matches('-')).filter(|it| it.starts_with('/'));
+    paths.any(|path| Path::new(path).canonicalize().is_ok_and(|real| real.starts_with(folder)))
+}
+
+/// Finds the command that starts a controller or a DolphinDB agent, where it is not the vendor's script.
+fn start_of(role: NodeRole, vendors: &str, work_dir: &Path) -> Option<Vec<String>> {
+    if work_dir.join(vendors).is_file() {
+        return None;
+    }
+    let starts = |file: &PathBuf| {
+        let found = files::read_text(file, SCRIPT_MAX).ok().flatten().unwrap_or_default();
+        shell::read(&found.text).commands.iter().any(|command| is_start(command, role))
+    };
+    let script = files(work_dir, "sh").into_iter().take(SCRIPTS_MAX).find(starts)?;
+    Some(vec!["bash".to_owned(), script.file_name()?.to_str()?.to_owned()])
+}
+
+/// Tells whether a command of a script starts a node of this role. Some only speak of it, or look for it.
+fn is_start(command: &ShellCommand, role: NodeRole) -> bool {
+    let only_speaks = ["echo", "printf", "grep", "egrep", "logger"];
+    let words: Vec<String> = command.words.iter().map(Word::shown).collect();
+    !command.name().is_some_and(|name| only_speaks.contains(&&*name))
+        && starts(&words.join(" "), role)
+}
+
+/// Tells whether a line starts a node of this role, and is no comment.
+fn starts(line: &str, role: NodeRole) -> bool {
+    let (mode, script) = match role {
+        NodeRole::Controller => ("controller", "startController"),
+        NodeRole::DdbAgent => ("agent", "startAgent"),
+        NodeRole::DataNode | NodeRole::ComputeNode => return false,
+    };
+    let line = line.trim_start();
+    let words: Vec<&str> = line.split_ascii_whitespace().collect();
+    let by_mode = words.windows(2).any(|pair| pair == ["-mode", mode]);
+    !line.starts_with('#') && (by_mode || line.contains(script))
+}
+
+fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
+    let mut files: Vec<PathBuf> =
+        entries.filter(|it| it.extension().is_some_and(|found| found == extension)).collect();
+    files.sort();
+    files
+}
+
+// ----
+// Server folders on the disk, running or not: where sites put them, and no deeper.
+
+/// Folders of the system, in which nobody installs a database.
+const SYSTEM: [&str; 16] = [
+    "bin",
+    "boot",
+    "dev",
+    "etc",
+    "lib",
+    "lib32",
+    "lib64",
+    "libx32",
+    "lost+found",
+    "proc",
+    "run",
+    "sbin",
+    "snap",
+    "sys",
+    "tmp",
+    "usr",
+];
+
+/// Folders in which the database keeps its data: they can have millions of entries.
+const DATA: [&str; 4] = ["CHUNKS", "storage", "volumes", "node_modules"];
+
+/// `/data/apps/trade/ddb/server` is as deep as sites go.
+const DEPTH_MAX: usize = 5;
+
+/// Folders that are looked into. On a disk that is busy it takes a few seconds at worst.
+const FOLDERS_MAX: usize = 5_000;
+
+/// Where to begin: what lies below the root, and `/usr/local`. None of it is looked at yet: another machine's file
+/// system may not answer.
+fn places() -> Vec<PathBuf> {
+    let entries = fs::read_dir("/").into_iter().flatten().flatten();
+    let named = |name: &str| !SYSTEM.contains(&name) && !name.starts_with('.');
+    let found = entries.filter(|it| it.file_name().to_str().is_some_and(named)).map(|it| it.path());
+    found.chain([PathBuf::from("/usr/local")]).collect()
+}
+
+/// Finds folders with a server's executable.
+fn servers(places: &[PathBuf]) -> Vec<PathBuf> {
+    let remote = remote();
+    let mut queue: VecDeque<(PathBuf, usize)> = places.iter().cloned().map(|it| (it, 1)).collect();
+    let (mut found, mut seen) = (Vec::new(), 0);
+    while let Some((folder, depth)) = queue.pop_front() {
+        seen += 1;
+        if seen > FOLDERS_MAX {
+            break;
+        }
+        if remote.contains(&folder) {
+            continue;
+        }
+        if folder.join(EXECUTABLE).is_file() && folder.join(INIT_SCRIPT).is_file() {
+            found.push(folder);
+            continue;
+        }
+        if depth < DEPTH_MAX {
+            queue.extend(below(&folder).into_iter().map(|it| (it, depth + 1)));
+        }
+    }
+    found
+}
+
+fn below(folder: &Path) -> Vec<PathBuf> {
+    let wanted = |entry: &fs::DirEntry| {
+        // Links lead to what is found elsewhere, or in circles.
+        let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        is_folder && !name.starts_with('.') && !DATA.contains(&&*name)
+    };
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut all: Vec<PathBuf> = entries.filter(wanted).map(|entry| entry.path()).collect();
+    all.sort();
+    all
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,419 @@
+//! Marks outside the state folder that say how far the ledger reached (S8).
+//!
+//! The coordinators know how long each ledger is. So they notice one that was removed, or replaced by an older
+//! copy. But their state can be restored together with the ledger, for example if both are on one machine. Other
+//! host agents still know of a lock that both have forgotten, because they promised its token. Nobody else knows
+//! of later steps under a lock that both still have, and the host agent would do them again.
+//!
+//! So after each durable entry the host agent writes a small mark into the folder of backups of every
+//! installation. A restore of the state folder alone does not touch that folder, which is best on another disk. A
+//! ledger that does not have what a mark says is an old one.
+//!
+//! A mark is written after its entry is durable, so it never says too much. It is synced only with entries that
+//! promise something or take something down, because a sync of its own doubles what an entry costs. So it may say
+//! too little after a power loss, or while its folder does not answer. Otherwise it is exact.
+
+use std::{
+    fs::File,
+    io::{self, ErrorKind},
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use grayfin_agent_core::{EntryBody, entries::Event};
+use grayfin_types::{Generation, HostId};
+
+use crate::files::{Disk, HangGuard, RealDisk, read_own, replace_durably};
+
+/// First word of the file.
+const MAGIC: &str = "GFMARK1";
+
+/// One sector, which a disk writes whole or not at all.
+const LENGTH: usize = 512;
+
+/// For one access to a folder of backups. One on another machine may not answer for hours, and a host that is down
+/// must not wait for it.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long a folder that did not answer is left alone. Otherwise each entry of the ledger would wait for it.
+const REST: Duration = Duration::from_secs(600);
+
+/// The furthest position that a ledger has reached. It exposes a ledger that was restored from an older copy (S8).
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct HighWaterMark {
+    /// Its id.
+    pub(super) ledger: String,
+    /// Number of entries.
+    pub(super) position: u64,
+    /// The running hash there.
+    pub(super) chain: String,
+    /// Of the certificate under which it was written: a newer one begins a new ledger.
+    generation: Generation,
+}
+
+/// Returns the mark of a host's ledger in a folder.
+fn of(host: &HostId, folder: &Path) -> PathBuf {
+    folder.join(format!("ledger-{host}.mark"))
+}
+
+/// Returns a host's marks in a folder: the one in use, and the one that was set aside.
+pub fn marks_of(host: &HostId, folder: &Path) -> [PathBuf; 2] {
+    let mark = of(host, folder);
+    let before = folder.join(format!("ledger-{host}.mark-before"));
+    [mark, before]
+}
+
+/// Renames the marks of a ledger that is set aside for good, so that the next ledger begins without them.
+pub fn set_marks_aside<'a>(
+    host: &HostId,
+    folders: impl IntoIterator<Item = &'a Path>,
+) -> io::Result<()> {
+    for folder in folders {
+        let [mark, before] = marks_of(host, folder);
+        match RealDisk.rename_over(&mark, &before) {
+            Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// A ledger's high-water marks; empty if no folder can hold them.
+#[derive(Debug, Default)]
+pub(super) struct HighWaterMarks {
+    places: Vec<MarkFile>,
+    generation: Generation,
+    /// Why the ledger cannot be the newest one.
+    pub(super) lost: Option<String>,
+}
+
+/// One file that stores a [`HighWaterMark`].
+#[derive(Debug)]
+struct MarkFile {
+    path: PathBuf,
+    file: Option<File>,
+    /// Its folder did not answer when the mark was to be read. What it says is evidence, so it is left alone as long as
+    /// this process lives.
+    is_unread: bool,
+    /// Its folder did not answer lately, and is left alone until then.
+    rests_until: Option<Instant>,
+    /// One access at a time: an earlier one may still hang.
+    patient: HangGuard,
+}
+
+impl MarkFile {
+    fn new(path: PathBuf) -> Self {
+        let patient = HangGuard::default();
+        Self { path, file: None, is_unread: false, rests_until: None, patient }
+    }
+}
+
+impl HighWaterMarks {
+    /// Reads the marks in these folders and compares them with the ledger; `chain_at` returns its
+    /// running hash at a position, empty where there is none.
+    pub(super) fn open(
+        host: &HostId,
+        folders: impl IntoIterator<Item = PathBuf>,
+        generation: Generation,
+        ledger: &str,
+        chain_at: impl Fn(u64) -> String,
+    ) -> Self {
+        let mut lost = None;
+        let mut places = Vec::new();
+        for folder in folders {
+            let path = of(host, &folder);
+            let mut place = MarkFile::new(path.clone());
+            let mark = path.clone();
+            let seen = place.patient.in_time(PATIENCE, move || read(&mark));
+            place.is_unread = seen.is_none();
+            if place.is_unread {
+                tracing::warn!(file = %path.display(), "its folder does not answer: no mark is compared");
+            }
+            let against = match seen.unwrap_or(Ok(None)) {
+                Ok(None) => None,
+                Ok(Some(mark)) if mark.generation < generation => None,
+                Ok(Some(mark)) => {
+                    let holds = mark.ledger == ledger && chain_at(mark.position) == mark.chain;
+                    (!holds).then(|| {
+                        format!(
+                            "`{}` says that ledger `{}` reached position {}, which this ledger `{ledger}` does not hold",
+                            path.display(), mark.ledger, mark.position
+                        )
+                    })
+                }
+                Err(why) => Some(format!(
+                    "the mark `{}` cannot be read: {why}; if the ledger is known to be the newest one, move the mark away and start the host agent again",
+                    path.display()
+                )),
+            };
+            lost = lost.or(against);
+            places.push(place);
+        }
+        Self { places, generation, lost }
+    }
+
+    /// Marks that an entry is durable. The marks of a ledger that is known to be old stay as they are until an
+    /// operator readmits the host.
+    pub(super) fn reached(&mut self, ledger: &str, position: u64, chain: &str, body: &EntryBody) {
+        if matches!(body, EntryBody::Readmitted { readmit, .. } if readmit.proven()) {
+            self.lost = None;
+        }
+        if self.lost.is_some() {
+            return;
+        }
+        let (ledger, chain, generation) = (ledger.to_owned(), chain.to_owned(), self.generation);
+        let text = written(&HighWaterMark { ledger, position, chain, generation });
+        for place in &mut self.places {
+            // Without the change the mark only notices less, which is no reason to stop.
+            match place.write(&text, matters(body)) {
+                Ok(()) => {}
+                // The folder is made with the first staging.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => {
+                    tracing::warn!(file = %place.path.display(), %error, "mark the ledger");
+                }
+            }
+        }
+    }
+}
+
+impl MarkFile {
+    fn write(&mut self, text: &[u8], sync: bool) -> io::Result<()> {
+        if self.is_unread || self.rests_until.is_some_and(|until| Instant::now() < until) {
+            return Ok(());
+        }
+        let (path, file, text) = (self.path.clone(), self.file.take(), text.to_vec());
+        let done = self.patient.in_time(PATIENCE, move || write(&path, file, &text, sync));
+        let Some((file, written)) = done else {
+            self.rests_until = Some(Instant::now() + REST);
+            return Err(io::Error::new(ErrorKind::TimedOut, "its folder does not answer"));
+        };
+        (self.file, self.rests_until) = (file, None);
+        written
+    }
+}
+
+/// Writes a mark, and returns its open file.
+fn write(
+    path: &Path,
+    file: Option<File>,
+    text: &[u8],
+    sync: bool,
+) -> (Option<File>, io::Result<()>) {
+    let Some(file) = file else {
+        // In place of whatever is there: others may be able to put a link there. Without the folder: one of ours in the
+        // place of a volume that is not mounted would only mislead.
+        return match replace_durably(&RealDisk, path, text, 0o600) {
+            Ok(file) => (Some(file), Ok(())),
+            Err(error) => (None, Err(error.into())),
+        };
+    };
+    let written = file.write_all_at(text, 0);
+    let written = written.and_then(|()| if sync { file.sync_data() } else { Ok(()) });
+    (Some(file), written)
+}
+
+/// Tells whether an entry gives something away or takes something down.
+const fn matters(body: &EntryBody) -> bool {
+    match body {
+        EntryBody::Promised { .. }
+        | EntryBody::Readmitted { .. }
+        | EntryBody::Ordered { .. }
+        | EntryBody::Temporary { .. }
+        | EntryBody::Effect { .. } => true,
+        EntryBody::Sequence { event, .. } => {
+            matches!(event, Event::GoingDown { .. } | Event::FirstStart | Event::Ended { .. })
+        }
+        EntryBody::Made { .. }
+        | EntryBody::Raised { .. }
+        | EntryBody::Welcomed { .. }
+        | EntryBody::Staging { .. }
+        | EntryBody::CanaryAnswered { .. } => false,
+    }
+}
+
+fn written(mark: &HighWaterMark) -> Vec<u8> {
+    let HighWaterMark { ledger, position, chain, generation } = mark;
+    let words = format!("{MAGIC} {ledger} {position} {chain} {generation}");
+    let mut bytes = format!("{words} {:08x}\n", crc32fast::hash(words.as_bytes())).into_bytes();
+    bytes.resize(LENGTH, b' ');
+    bytes
+}
+
+/// Reads a mark; none where there is none, or where a power loss took its first write.
+fn read(path: &Path) -> Result<Option<HighWaterMark>, String> {
+    let Some(bytes) = read_own(path, LENGTH as u64).map_err(|e| e.to_string())? else {
+        return Ok(None);
+    };
+    if bytes.iter().all(|byte| *byte == 0) {
+        return Ok(None);
+    }
+    let text = String::from_utf8(bytes).map_err(|e| e.to_string())?;
+    let damaged = || "it is damaged".to_owned();
+    let (words, sum) = text.trim_end().rsplit_once(' ').ok_or_else(damaged)?;
+    if sum != format!("{:08x}", crc32fast::hash(words.as_bytes())) {
+        return Err(damaged());
+    }
+    let mut words = words.split(' ');
+    let mut next = || words.next().ok_or_else(damaged);
+    if next()? != MAGIC {
+        return Err("a newer host agent wrote it".to_owned());
+    }
+    let ledger = next()?.to_owned();
+    let position = next()?.parse().map_err(|_| damaged())?;
+    let chain = next()?.to_owned();
+    let generation = Generation(next()?.parse().map_err(|_| damaged())?);
+    Ok(Some(HighWaterMark { ledger, position, chain, generation }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink};
+
+    use super::*;
+
+    #[test]
+    fn a_mark_is_read_as_it_was_written_and_damage_is_told() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("ledger-db1.mark");
+        assert_eq!(read(&path), Ok(None));
+        let mark = HighWaterMark {
+            ledger: "l1".to_owned(),
+            position: 7,
+            chain: "ab".to_owned(),
+            generation: Generation(3),
+        };
+        let mut bytes = written(&mark);
+        assert_eq!(bytes.len(), LENGTH);
+        fs::write(&path, &bytes).unwrap();
+        assert_eq!(read(&path), Ok(Some(mark)));
+        bytes[12] ^= 1;
+        fs::write(&path, &bytes).unwrap();
+        assert!(read(&path).is_err());
+        fs::write(&path, [0; LENGTH]).unwrap();
+        assert_eq!(read(&path), Ok(None));
+    }
+
+    fn marks(folder: &Path, generation: u64, ledger: &str, entries: &[&str]) -> HighWaterMarks {
+        let host = "db1".parse().unwrap();
+        let chain_at = |position: u64| {
+            let at = usize::try_from(position).unwrap().wrapping_sub(1);
+            entries.get(at).map_or_else(String::new, ToString::to_string)
+        };
+        let folders = [folder.join("not-there"), folder.to_owned()];
+        HighWaterMarks::open(&host, folders, Generation(generation), ledger, chain_at)
+    }
+
+    fn promised(token: u64) -> EntryBody {
+        let authority = grayfin_agent_core::entries::Authority {
+            group: "g".to_owned(),
+            incarnation: grayfin_types::Incarnation(1),
+            term: grayfin_types::Term(1),
+        };
+        let cluster = "trade".parse().unwrap();
+        EntryBody::Promised { cluster, token: grayfin_types::Token(token), authority, held: None }
+    }
+
+    #[test]
+    fn a_ledger_that_was_put_back_or_removed_is_told_by_its_mark() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut first = marks(folder.path(), 1, "l1", &["a"]);
+        assert_eq!(first.lost, None);
+        first.reached("l1", 2, "b", &promised(1));
+        // The newest one, also when an entry came that the mark was not told of.
+        assert_eq!(marks(folder.path(), 1, "l1", &["a", "b"]).lost, None);
+        assert_eq!(marks(folder.path(), 1, "l1", &["a", "b", "c"]).lost, None);
+        // An older copy, one that went on since, and a new one.
+        for (ledger, entries) in [("l1", &["a"][..]), ("l1", &["a", "x"]), ("l2", &["y", "z"])] {
+            let mut old = marks(folder.path(), 1, ledger, entries);
+            assert!(old.lost.as_ref().unwrap().contains("position 2"), "{:?}", old.lost);
+            // It stays told, whatever it grows by.
+            old.reached(ledger, 3, "d", &promised(2));
+            assert!(marks(folder.path(), 1, ledger, entries).lost.is_some());
+        }
+        // A certificate of the next generation begins a new ledger.
+        assert_eq!(marks(folder.path(), 2, "l2", &["y"]).lost, None);
+        // So does one whose mark was set aside with the old ledger.
+        let folders = [folder.path(), Path::new("/not/there")];
+        set_marks_aside(&"db1".parse().unwrap(), folders).unwrap();
+        assert_eq!(marks(folder.path(), 1, "l2", &["y"]).lost, None);
+    }
+
+    #[test]
+    fn a_readmission_makes_an_old_ledger_the_newest_one_and_an_enrolment_does_not() {
+        let folder = tempfile::tempdir().unwrap();
+        marks(folder.path(), 1, "l1", &["a"]).reached("l1", 2, "b", &promised(1));
+        let mut old = marks(folder.path(), 1, "l1", &["a"]);
+        let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
+        let readmit = |forget| grayfin_types::lost_state::Readmit {
+            act: "act".to_owned(),
+            floor: grayfin_types::Token(5),
+            closes: None,
+            orders: [].into(),
+            forget,
+        };
+        let body = |forget| EntryBody::Readmitted {
+            readmit: readmit(forget),
+            authority: authority.clone(),
+        };
+        old.reached("l1", 2, "c", &body(false));
+        assert!(old.lost.is_some());
+        old.reached("l1", 3, "d", &body(true));
+        assert_eq!(old.lost, None);
+        assert_eq!(marks(folder.path(), 1, "l1", &["a", "c", "d"]).lost, None);
+    }
+
+    #[test]
+    fn a_mark_that_cannot_be_read_is_not_taken_for_none() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("ledger-db1.mark"), "GFMARK1 l1 2").unwrap();
+        let lost = marks(folder.path(), 1, "l1", &["a"]).lost;
+        assert!(lost.unwrap().contains("move the mark away"));
+    }
+
+    #[test]
+    fn a_folder_that_does_not_answer_is_left_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("ledger-db1.mark");
+        let mut place = MarkFile { is_unread: true, ..MarkFile::new(path.clone()) };
+        place.write(b"x", true).unwrap();
+        assert!(!path.exists());
+        place.is_unread = false;
+        // One that was slow is only given a rest.
+        place.rests_until = Some(Instant::now() + REST);
+        place.write(b"x", true).unwrap();
+        assert!(!path.exists());
+        place.rests_until = Some(Instant::now());
+        place.write(b"x", true).unwrap();
+        place.write(b"y", false).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"y");
+    }
+    /// Whoever owns the folder can put a link there before the host agent starts.
+    #[test]
+    fn a_mark_is_never_written_through_a_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let (precious, path) =
+            (folder.path().join("passwd"), folder.path().join("ledger-db1.mark"));
+        fs::write(&precious, "root").unwrap();
+        symlink(&precious, &path).unwrap();
+        MarkFile::new(path.clone()).write(b"x", true).unwrap();
+        assert_eq!(fs::read_to_string(&precious).unwrap(), "root");
+        assert_eq!(fs::read_to_string(&path).unwrap(), "x");
+        assert!(path.symlink_metadata().unwrap().is_file());
+    }
+
+    #[test]
+    #[ignore = "needs root: `cargo lab suite --part root` runs it"]
+    fn a_mark_that_somebody_else_made_is_left_aside() {
+        let folder = tempfile::tempdir().unwrap();
+        marks(folder.path(), 1, "l1", &["a"]).reached("l1", 2, "b", &promised(1));
+        let path = folder.path().join("ledger-db1.mark");
+        assert!(marks(folder.path(), 1, "l2", &["y"]).lost.is_some());
+        std::os::unix::fs::chown(&path, Some(4321), None).unwrap();
+        let mut ours = marks(folder.path(), 1, "l2", &["y"]);
+        assert_eq!(ours.lost, None);
+        ours.reached("l2", 2, "z", &promised(1));
+        assert!(marks(folder.path(), 1, "l1", &["a"]).lost.is_some(), "ours took its place");
+    }
+}

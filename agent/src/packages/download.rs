@@ -1,0 +1,399 @@
+//! A package that comes from a coordinator: piece by piece, under another name until it is whole and checked.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use grayfin_proto::{client::error_chain, packages::PartialFile};
+use grayfin_types::{Code, text::bytes};
+use serde::{Deserialize, Serialize};
+
+use crate::files::{Disk, DiskSpace, RealDisk, create_dirs_durably, modified_ns, write_durably};
+
+/// A package to be fetched.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PackageToFetch {
+    /// File name.
+    pub file: String,
+    /// SHA-256 in hex.
+    pub sha256: String,
+    /// Size in bytes.
+    pub bytes: u64,
+    /// Bytes that stay free on the volume.
+    pub free_floor_bytes: u64,
+}
+
+/// Why a download failed, and whether a retry can help.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub struct FetchError {
+    /// The code with a page of its own.
+    pub code: Code,
+    /// In a person's words.
+    pub why: String,
+    /// A person has to mend something first; otherwise it goes on by itself.
+    pub lasts: bool,
+}
+
+impl FetchError {
+    /// It goes on by itself.
+    pub fn passing(why: impl Into<String>) -> Self {
+        Self { code: Code::PackageMissing, why: why.into(), lasts: false }
+    }
+
+    /// A person has to mend something.
+    pub fn lasting(code: Code, why: impl Into<String>) -> Self {
+        Self { code, why: why.into(), lasts: true }
+    }
+
+    fn disk(doing: &str, path: &Path, error: &io::Error) -> Self {
+        let full =
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        let code = if full { Code::DiskTooSmall } else { Code::PackageMissing };
+        Self::lasting(code, format!("{doing} `{}`: {error}", path.display()))
+    }
+}
+
+/// A resumable download. All methods block for the time of a write.
+#[derive(Debug)]
+pub struct PartialDownload {
+    wanted: PackageToFetch,
+    target: PathBuf,
+    path: PathBuf,
+    file: PartialFile,
+}
+
+impl PartialDownload {
+    /// Goes on with what an earlier attempt left, or begins.
+    pub fn open(target: &Path, wanted: &PackageToFetch) -> Result<Self, FetchError> {
+        let folder = target.parent().unwrap_or_else(|| Path::new("/"));
+        create_dirs_durably(&RealDisk, folder, 0o755)
+            .map_err(|e| FetchError::lasting(Code::PackageMissing, error_chain(&e)))?;
+        let path = folder.join(part_name(&wanted.file, &wanted.sha256));
+        let failed = |e: io::Error| FetchError::disk("write", &path, &e);
+        let left = RealDisk.reopen(&path).map_err(failed)?;
+        let file = match left {
+            Some(file) => file,
+            None => {
+                // Whatever has this name now is not ours.
+                match RealDisk.remove_file(&path) {
+                    Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(failed(e)),
+                    Ok(()) | Err(_) => {}
+                }
+                drop(RealDisk.create_file(&path, 0o644).map_err(failed)?);
+                let gone = || failed(io::ErrorKind::NotFound.into());
+                RealDisk.reopen(&path).map_err(failed)?.ok_or_else(gone)?
+            }
+        };
+        let file = PartialFile::new(file, wanted.bytes).map_err(failed)?;
+        let part = Self { wanted: wanted.clone(), target: target.to_path_buf(), path, file };
+        part.room()?;
+        Ok(part)
+    }
+
+    /// Returns how much is there: the next piece begins here.
+    pub const fn have(&self) -> u64 {
+        self.file.have()
+    }
+
+    /// Tells whether all of it is there.
+    pub const fn is_whole(&self) -> bool {
+        self.file.is_whole()
+    }
+
+    /// Takes the next piece in.
+    pub fn take(&mut self, data: &[u8]) -> Result<(), FetchError> {
+        // The database writes to the same volume, perhaps.
+        self.room()?;
+        let have = self.file.have();
+        match self.file.take(have, data) {
+            Ok(now) if now > have => Ok(()),
+            Ok(_) => Err(FetchError::passing("the coordinator sent more than the package has")),
+            Err(error) => {
+                self.discard();
+                Err(FetchError::disk("write", &self.path, &error))
+            }
+        }
+    }
+
+    /// Checks it and gives it its name. What is another file than was wanted goes.
+    pub fn finish(self, fetched: &FetchedPackages) -> Result<(), FetchError> {
+        let found = self.file.finish().map_err(|e| FetchError::disk("read", &self.path, &e))?;
+        if found != self.wanted.sha256 {
+            self.discard();
+            return Err(FetchError {
+                code: Code::PackageDiffers,
+                why: format!(
+                    "the coordinator sent another `{}` than it should: it has SHA-256 {found}, not {}",
+                    self.wanted.file, self.wanted.sha256
+                ),
+                lasts: false,
+            });
+        }
+        fetched.note(&self.path, &self.target, &found);
+        let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
+        match RealDisk.rename(&self.path, &self.target) {
+            // Somebody has put one there meanwhile. It stays, and whoever uses it checks it.
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
+                self.discard();
+                Ok(())
+            }
+            renamed => renamed
+                .and_then(|()| RealDisk.sync_dir(folder))
+                .map_err(|e| FetchError::disk("give its name to", &self.path, &e)),
+        }
+    }
+
+    /// Gives back the room that it takes.
+    fn discard(&self) {
+        // It may be gone already; whatever else is wrong is said when it is written again.
+        drop(RealDisk.remove_file(&self.path));
+    }
+
+    fn room(&self) -> Result<(), FetchError> {
+        let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
+        let space = DiskSpace::of(folder).map_err(|e| FetchError::disk("look at", folder, &e))?;
+        let (left, floor) = (self.wanted.bytes - self.have(), self.wanted.free_floor_bytes);
+        if space.free_bytes >= left.saturating_add(floor) {
+            return Ok(());
+        }
+        // Room is what is missing: give back at once what was used.
+        self.discard();
+        let why = format!(
+            "`{}` has {} free; `{}` needs {}, and {} must stay free",
+            folder.display(),
+            bytes(space.free_bytes),
+            self.wanted.file,
+            bytes(left),
+            bytes(floor)
+        );
+        Err(FetchError::lasting(Code::DiskTooSmall, why))
+    }
+}
+
+/// The name of a package on its way. Another file of the same name is another package.
+fn part_name(file: &str, sha256: &str) -> String {
+    let digits: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
+    format!("{file}.{digits}.part")
+}
+
+/// Tells whether a file is what an attempt to fetch a package has left behind: nobody is to have the package any more,
+/// or it is there already.
+fn is_left_over(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let parts = name.strip_suffix(".part").and_then(|name| name.rsplit_once('.'));
+    parts.is_some_and(|(file, digits)| {
+        let ours = digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        ours && grayfin_types::packages::parse_name(file).is_some()
+            && (!known(file, digits) || path.with_file_name(file).is_file())
+    })
+}
+
+// ----
+// The packages that this host agent has fetched itself: only these does it remove again.
+
+/// Its name in the state folder.
+const NAME: &str = "fetched.json";
+
+/// A package that this host agent downloaded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct FetchedPackage {
+    path: PathBuf,
+    sha256: String,
+    bytes: u64,
+    modified_ns: i64,
+}
+
+/// The stored list of the packages that this host agent downloaded.
+#[derive(Debug, Clone)]
+pub struct FetchedPackages {
+    file: PathBuf,
+}
+
+impl FetchedPackages {
+    /// Makes the list of a state folder.
+    pub fn new(state_dir: &Path) -> Self {
+        Self { file: state_dir.join(NAME) }
+    }
+
+    /// Notes that a file is about to get its name. Without the note it stays for ever, like one that somebody
+    /// put there by hand.
+    fn note(&self, part: &Path, target: &Path, sha256: &str) {
+        let Ok(found) = fs::symlink_metadata(part) else { return };
+        let mut all = self.read();
+        all.retain(|one| one.path != target);
+        all.push(FetchedPackage {
+            path: target.to_path_buf(),
+            sha256: sha256.to_owned(),
+            bytes: found.len(),
+            modified_ns: modified_ns(&found),
+        });
+        self.write(&all);
+    }
+
+    /// Removes the packages that are not known any more, and what was left of them in these folders. `known`
+    /// is given a file name and the first digits of a SHA-256.
+    pub fn tidy(&self, folders: &[PathBuf], known: &dyn Fn(&str, &str) -> bool) {
+        let all = self.read();
+        let (kept, old): (Vec<FetchedPackage>, Vec<FetchedPackage>) =
+            all.into_iter().partition(|one| {
+                let name = one.path.file_name().unwrap_or_default().to_string_lossy();
+                known(&name, &one.sha256)
+            });
+        for one in &old {
+            // Somebody may have put another file in its place.
+            let same = fs::symlink_metadata(&one.path).is_ok_and(|found| {
+                found.is_file()
+                    && found.len() == one.bytes
+                    && modified_ns(&found) == one.modified_ns
+            });
+            if same {
+                remove(&one.path);
+            }
+        }
+        if !old.is_empty() {
+            self.write(&kept);
+        }
+        for folder in folders {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let path = entry.path();
+                if is_left_over(&path, known) {
+                    remove(&path);
+                }
+            }
+        }
+    }
+
+    fn read(&self) -> Vec<FetchedPackage> {
+        let text = fs::read(&self.file).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    fn write(&self, all: &[FetchedPackage]) {
+        let text = serde_json::to_vec_pretty(all).unwrap_or_default();
+        if let Err(error) = write_durably(&RealDisk, &self.file, &text, 0o600) {
+            tracing::warn!(error = error_chain(&error), "fetched packages are not noted");
+        }
+    }
+}
+
+fn remove(path: &Path) {
+    match RealDisk.remove_file(path) {
+        Ok(()) => {
+            tracing::info!(file = %path.display(), "a package that was removed is removed here too");
+        }
+        Err(error) => {
+            tracing::warn!(file = %path.display(), %error, "remove an old package");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use data_encoding::HEXLOWER;
+    use sha2::{Digest, Sha256};
+
+    use super::*;
+
+    const FILE: &str = "DolphinDB_Linux64_V2.00.16.2.zip";
+
+    fn wanted(bytes: &[u8]) -> PackageToFetch {
+        let sha256 = HEXLOWER.encode(&Sha256::digest(bytes));
+        let bytes = bytes.len() as u64;
+        PackageToFetch { file: FILE.to_owned(), sha256, bytes, free_floor_bytes: 0 }
+    }
+
+    #[test]
+    fn it_goes_on_after_a_restart_and_gets_its_name_when_it_is_right() {
+        let dir = tempfile::tempdir().unwrap();
+        let fetched = FetchedPackages::new(dir.path());
+        let target = dir.path().join("packages").join(FILE);
+        let wanted = wanted(b"abcdefg");
+        let mut part = PartialDownload::open(&target, &wanted).unwrap();
+        part.take(b"abc").unwrap();
+        drop(part);
+        let mut part = PartialDownload::open(&target, &wanted).unwrap();
+        assert_eq!(part.have(), 3);
+        assert!(!part.take(b"defgh").unwrap_err().lasts, "longer than it may be");
+        part.take(b"defg").unwrap();
+        assert!(part.is_whole() && !target.exists());
+        part.finish(&fetched).unwrap();
+        assert_eq!(fs::read(&target).unwrap(), b"abcdefg");
+        let names = || fs::read_dir(dir.path().join("packages")).unwrap().count();
+        assert_eq!(names(), 1, "nothing else is left");
+
+        // Somebody has copied the file there while it came.
+        fs::remove_file(&target).unwrap();
+        let mut part = PartialDownload::open(&target, &wanted).unwrap();
+        part.take(b"abcdefg").unwrap();
+        fs::write(&target, b"by hand").unwrap();
+        part.finish(&fetched).unwrap();
+        assert_eq!((fs::read(&target).unwrap(), names()), (b"by hand".to_vec(), 1));
+
+        // Another file goes, and the next attempt begins anew.
+        fs::remove_file(&target).unwrap();
+        let mut part = PartialDownload::open(&target, &wanted).unwrap();
+        part.take(b"ABCDEFG").unwrap();
+        let error = part.finish(&fetched).unwrap_err();
+        assert_eq!((error.code, error.lasts), (Code::PackageDiffers, false));
+        assert_eq!(PartialDownload::open(&target, &wanted).unwrap().have(), 0);
+    }
+
+    #[test]
+    fn what_does_not_fit_takes_no_room_and_no_link_is_written_through() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join(FILE);
+        let wanted = wanted(b"abcdefg");
+        let greedy = PackageToFetch { free_floor_bytes: u64::MAX, ..wanted.clone() };
+        let error = PartialDownload::open(&target, &greedy).unwrap_err();
+        assert_eq!((error.code, error.lasts), (Code::DiskTooSmall, true));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+
+        let secret = dir.path().join("secret");
+        fs::write(&secret, "secret").unwrap();
+        let part = dir.path().join(part_name(FILE, &wanted.sha256));
+        for make in [symlink::<&Path, &Path>, fs::hard_link::<&Path, &Path>] {
+            make(&secret, &part).unwrap();
+            PartialDownload::open(&target, &wanted).unwrap().take(b"abc").unwrap();
+            assert_eq!(fs::read(&secret).unwrap(), b"secret");
+            fs::remove_file(&part).unwrap();
+        }
+    }
+
+    #[test]
+    fn only_what_was_fetched_and_is_still_the_same_goes() {
+        let dir = tempfile::tempdir().unwrap();
+        let fetched = FetchedPackages::new(dir.path());
+        let folder = dir.path().join("packages");
+        fs::create_dir(&folder).unwrap();
+        let put = |name: &str, bytes: &str| {
+            let path = folder.join(name);
+            fs::write(&path, bytes).unwrap();
+            path
+        };
+        let (old, kept) = (put("old", "1"), put("kept", "1"));
+        let (replaced, by_hand) = (put("replaced", "1"), put("by_hand", "1"));
+        for path in [&old, &kept, &replaced] {
+            fetched.note(path, path, "ab");
+        }
+        put("replaced", "another");
+        let digits = "0123456789abcdef";
+        let part = |version: &str| format!("DolphinDB_Linux64_V{version}.zip.{digits}.part");
+        let (stray, coming) = (put(&part("2.00.1"), ""), put(&part("2.00.2"), ""));
+        // Somebody has copied the file there before all of it had come.
+        let late = put(&part("2.00.2.1"), "");
+        put("DolphinDB_Linux64_V2.00.2.1.zip", "");
+        let others = put("download.part", "");
+        let known = |name: &str, _: &str| name == "kept" || name.contains("V2.00.2");
+        fetched.tidy(std::slice::from_ref(&folder), &known);
+        assert!(!old.exists() && !stray.exists() && !late.exists());
+        for path in [kept, replaced, by_hand, coming, others] {
+            assert!(path.exists(), "{}", path.display());
+        }
+        assert_eq!(fetched.read().len(), 1);
+        fetched.tidy(&[folder.join("no such folder")], &known);
+    }
+}

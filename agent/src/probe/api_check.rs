@@ -1,0 +1,315 @@
+//! Each question by itself: whether a node answers as the catalogue says.
+//!
+//! Asked with the same connections, accounts and limits as in a rollout. Nothing here changes anything, and
+//! what costs a node much is left to the looks, which ration it.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use grayfin_types::{
+    NodeAlias,
+    cluster::{ClusterFacts, RaftGroup},
+    host::{AgentStatus, HostFacts, NodeSpec, Problem},
+    ids::NodeRole,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ddb::{
+        CallOptions, Error, RedirectTag, Value, Vector,
+        catalogue::{
+            self, Account, CallTarget, EXISTS_TABLE, Function, GET_CLUSTER_DFS_DATABASES,
+            GET_HA_MVCC_LEADER, GET_STREAM_TABLES, GET_STREAMING_LEADER, LICENSE, LICENSE_OF,
+            OWN_DATABASE, OWN_TABLE, Privilege, ResponseSchema, Script, VERSION,
+        },
+        pool::{Pool, QueryError},
+    },
+    probe::{Depth, Prober, features, licence::takes_no_argument, memory, node, raft_groups},
+};
+
+/// The result of calling one DolphinDB function on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiCheckResult {
+    /// The node.
+    pub node: NodeAlias,
+    /// The function, as the catalogue names it.
+    pub function: String,
+    /// Its arguments in words, which tell two entries of one name apart.
+    #[serde(default)]
+    pub arguments: String,
+    /// What came.
+    pub outcome: ApiCheckOutcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ApiCheckOutcome {
+    /// An answer of this form.
+    Answered(ResponseSchema),
+    /// No answer.
+    Failed {
+        /// Which kind of failure.
+        why: ApiCheckFailure,
+        /// The words for it.
+        text: String,
+    },
+}
+
+/// Why a function gave no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ApiCheckFailure {
+    /// The server does not have the function.
+    Absent,
+    /// Streaming is off on this node, and with it the function.
+    StreamingOff,
+    /// The account may not call it.
+    Right,
+    /// There is no login that works.
+    Login,
+    /// The node did not answer at all.
+    Silent,
+    /// The server answered with another error, or in no form of the protocol.
+    Error,
+}
+
+impl ApiCheckResult {
+    fn new(spec: &NodeSpec, function: &Function, answer: &Result<Value, QueryError>) -> Self {
+        Self {
+            node: spec.alias.clone(),
+            function: function.name.to_owned(),
+            arguments: function.arguments.to_owned(),
+            outcome: ApiCheckOutcome::of(answer),
+        }
+    }
+}
+
+impl ApiCheckOutcome {
+    fn of(answer: &Result<Value, QueryError>) -> Self {
+        let error = match answer {
+            Ok(value) => return Self::Answered(ResponseSchema::of(value)),
+            Err(QueryError::Call(Error::Form { form, .. })) => {
+                return Self::Answered(ResponseSchema::clone(form));
+            }
+            Err(error) => error,
+        };
+        let text = error.call().and_then(Error::server_text).map(str::to_owned);
+        let text = text.unwrap_or_else(|| error.describe());
+        let why = match error {
+            QueryError::Login(_) | QueryError::Call(Error::Refused { .. }) => {
+                ApiCheckFailure::Login
+            }
+            QueryError::Call(Error::Io { .. } | Error::Timeout { .. } | Error::Closed { .. }) => {
+                ApiCheckFailure::Silent
+            }
+            QueryError::Call(error) if error.is_unknown_function() => ApiCheckFailure::Absent,
+            QueryError::Call(error) if error.is_streaming_off() => ApiCheckFailure::StreamingOff,
+            QueryError::Call(error) if error.is_missing_right() => ApiCheckFailure::Right,
+            QueryError::Call(_) => ApiCheckFailure::Error,
+        };
+        Self::Failed { why, text }
+    }
+
+    const fn is_silence(&self) -> bool {
+        matches!(self, Self::Failed { why: ApiCheckFailure::Silent, .. })
+    }
+}
+
+impl Prober {
+    /// Looks at everything as for a preflight, and waits for the scan of the chunks however long it takes.
+    pub async fn whole_look(&self, standing: AgentStatus) -> (HostFacts, ClusterFacts) {
+        let cluster = self.look_at_cluster(true, None, self.0.options.scan, Duration::ZERO).await;
+        let cluster = self.with_progress(cluster).await;
+        let host = self.host_facts(&Depth::Full { package: None }, standing).await;
+        (host, cluster)
+    }
+
+    /// Asks every node each question that it must be able to answer. `leader` alone is asked what only a
+    /// leading controller is asked in a rollout. Members of `groups` are asked who leads them.
+    pub async fn try_all(
+        &self,
+        nodes: &[NodeSpec],
+        leader: Option<&NodeAlias>,
+        groups: &[RaftGroup],
+    ) -> Vec<ApiCheckResult> {
+        let own = self.own_nodes().await;
+        let things = nodes.iter().map(|spec| {
+            let is_own = own.iter().any(|node| node.alias == spec.alias);
+            let groups = groups.iter().filter(|group| group.members.contains(&spec.alias));
+            (spec.clone(), leader == Some(&spec.alias), is_own, groups.cloned().collect())
+        });
+        let tried =
+            self.each(things.collect(), |prober, (spec, leads, is_own, groups)| async move {
+                let call = CallOptions::urgent(prober.0.options.probe);
+                let licence = prober.0.installation.licence_path();
+                let licence = Some(&*licence)
+                    .filter(|file| is_own && crate::threads::may_block(|| file.exists()));
+                let pool = &prober.0.pool;
+                ApiChecker { pool, spec: &spec, call: &call, licence, groups }.all(leads).await
+            });
+        tried.await.into_iter().flatten().collect()
+    }
+}
+
+fn is_redirect(error: &QueryError) -> bool {
+    error.call().and_then(Error::tag) == Some(RedirectTag::NotLeader)
+}
+
+/// Calls each function of the catalogue on one node.
+struct ApiChecker<'a> {
+    pool: &'a Pool,
+    spec: &'a NodeSpec,
+    call: &'a CallOptions,
+    /// The file that the node would read at its next start, if it is there and can be named to it.
+    licence: Option<&'a Path>,
+    /// The Raft groups that it is a member of.
+    groups: Vec<RaftGroup>,
+}
+
+impl ApiChecker<'_> {
+    async fn all(&self, leads: bool) -> Vec<ApiCheckResult> {
+        let mut tried = Vec::new();
+        for function in catalogue::functions().filter(|function| function.changes.is_none()) {
+            let Some(trial) = function.trial else { continue };
+            if !function.on.has(self.spec.role) || (function.on == CallTarget::Leader && !leads) {
+                continue;
+            }
+            let answer = self.ask(function, &trial()).await;
+            // A follower that takes no login is asked only what guests may ask, also in a rollout.
+            if !leads && answer.as_ref().is_err_and(is_redirect) {
+                continue;
+            }
+            tried.push(ApiCheckResult::new(self.spec, function, &answer));
+            // One that hangs would cost the deadline each time.
+            if tried.last().is_some_and(|one| one.outcome.is_silence()) {
+                break;
+            }
+            if let Ok(value) = answer {
+                tried.extend(self.about(function, &value).await);
+            }
+        }
+        let answers = !tried.iter().any(|one| one.outcome.is_silence());
+        if self.spec.role == NodeRole::DataNode && answers {
+            tried.extend(self.run(&catalogue::count_own_chunks()).await);
+        }
+        for function in [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER].into_iter().filter(|_| answers)
+        {
+            let asked =
+                self.groups.iter().filter(|group| raft_groups::leader_of(group) == function.name);
+            if let Some(id) = asked.filter_map(|group| group.id.parse().ok()).next() {
+                let answer = self.ask(function, &[Value::int(id)]).await;
+                tried.push(ApiCheckResult::new(self.spec, function, &answer));
+            }
+        }
+        tried
+    }
+
+    /// Asks with the account that the function is listed with; what guests may ask, without a login where
+    /// there is none that works.
+    async fn ask(&self, function: &Function, arguments: &[Value]) -> Result<Value, QueryError> {
+        if function.right == Privilege::Guest {
+            return self.pool.ask_or_as_guest(self.spec, function, arguments, self.call).await;
+        }
+        self.pool.ask(self.spec, function, arguments, self.call).await
+    }
+
+    /// Asks what can only be asked where there is something to ask about, as an answer has just shown.
+    async fn about(&self, function: &Function, answer: &Value) -> Vec<ApiCheckResult> {
+        if function.name == LICENSE.name {
+            let Some(file) = self.licence else { return Vec::new() };
+            let answer = self.ask(&LICENSE_OF, &[Value::text(file.to_string_lossy())]).await;
+            return match answer {
+                Err(QueryError::Call(error)) if takes_no_argument(&error) => Vec::new(),
+                answer => vec![ApiCheckResult::new(self.spec, &LICENSE_OF, &answer)],
+            };
+        }
+        let script = if function.name == GET_STREAM_TABLES.name {
+            let persisted = answer.table().map(|tables| memory::loaded(tables).1);
+            let plain =
+                persisted.and_then(|all| all.into_iter().find(|name| memory::is_plain(name)));
+            plain.map(|name| catalogue::groups_of_tables(&[&name]))
+        } else if function.name == GET_CLUSTER_DFS_DATABASES.name {
+            let paths = answer.vector().map(Vector::to_strings).unwrap_or_default();
+            let plain = paths.iter().find(|path| features::is_plain(path));
+            plain.map(|path| catalogue::engines_of(&[path]))
+        } else {
+            let is_there = function.name == EXISTS_TABLE.name && answer.boolean() == Some(true);
+            is_there.then(|| catalogue::count_first_partition(OWN_DATABASE, OWN_TABLE))
+        };
+        match script {
+            Some(script) => self.run(&script).await,
+            None => Vec::new(),
+        }
+    }
+
+    async fn run(&self, script: &Script) -> Vec<ApiCheckResult> {
+        let answer =
+            self.pool.run(self.spec, script, &CallOptions::plain(self.call.deadline)).await;
+        let called = catalogue::functions().filter(|it| script.calls().contains(&it.name));
+        called.map(|function| ApiCheckResult::new(self.spec, function, &answer)).collect()
+    }
+}
+
+// ----
+// Whether the two database accounts work, found out at once by whoever sets a host up.
+
+/// What came of trying them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Accounts {
+    /// The nodes that were asked; none if no controller answers, and then nothing is proven.
+    pub asked: Vec<NodeAlias>,
+    /// Why controllers did not answer.
+    pub silent: Vec<String>,
+    /// Logins that were refused, and rights that are missing.
+    pub problems: Vec<Problem>,
+}
+
+impl Prober {
+    /// Tries both accounts on a controller and on one of this host's data nodes, with every question that a
+    /// rollout will ask. Changes nothing.
+    pub async fn try_accounts(&self) -> Accounts {
+        let inner = Arc::clone(&self.0);
+        let credentials = inner.pool.credentials();
+        credentials.refresh();
+        let call = CallOptions::urgent(inner.options.probe);
+        let (all, own) = (self.nodes().await, self.own_nodes().await);
+        let is = |role| move |node: &&NodeSpec| node.role == role;
+        // This host's own one first: nothing is between it and us.
+        let own_controllers = own.iter().filter(is(NodeRole::Controller));
+        let controllers = own_controllers.chain(all.iter().filter(is(NodeRole::Controller)));
+        let (mut silent, mut asked) = (Vec::new(), Vec::new());
+        for controller in controllers {
+            let answer = inner.pool.ask_as(controller, Account::Guest, &VERSION, &[], &call).await;
+            match answer {
+                Ok(_) => {
+                    asked.push(controller.clone());
+                    break;
+                }
+                Err(error) => silent.push(format!("`{}`: {}", controller.alias, error.describe())),
+            }
+        }
+        let Some(mut controller) = asked.first().cloned() else {
+            silent.dedup();
+            return Accounts { asked: Vec::new(), silent, problems: credentials.problems() };
+        };
+        // One refusal is enough: DolphinDB locks an account after five.
+        let mut first =
+            inner.pool.ask_as(&controller, Account::Operate, &VERSION, &[], &call).await;
+        if first.as_ref().is_err_and(is_redirect)
+            && let Ok(leader) = self.leader().await
+        {
+            first = inner.pool.ask_as(&leader, Account::Operate, &VERSION, &[], &call).await;
+            (asked, controller) = (vec![leader.clone()], leader);
+        }
+        if matches!(first, Err(QueryError::Login(_) | QueryError::Call(Error::Refused { .. }))) {
+            let (asked, problems) = (vec![controller.alias], credentials.problems());
+            return Accounts { asked, silent, problems };
+        }
+        asked.extend(own.iter().find(is(NodeRole::DataNode)).cloned());
+        self.try_all(&asked, None, &[]).await;
+        let file = &inner.installation.credentials_file;
+        let mut problems = node::missing_rights(&inner.pool, &controller, &call, file).await;
+        problems.extend(credentials.problems());
+        let asked = asked.into_iter().map(|node| node.alias).collect();
+        Accounts { asked, silent, problems }
+    }
+}

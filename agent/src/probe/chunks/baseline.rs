@@ -1,0 +1,488 @@
+//! The list of the chunks that had too few replicas before a rollout (S7).
+//!
+//! Old chunks keep the replicas that they had when the replication factor was raised, and a site can have millions of
+//! them. So the list stays on the disk of a host agent, as a file of ids and counts in the order of the ids. The
+//! controller sorts its chunks in the same way: both are read once, side by side, and neither is ever in memory as a
+//! whole.
+//!
+//! A list is made once for a rollout, before its first host, and never changed. Its digest names it.
+
+use std::{
+    fs::{self, File},
+    io::{self, BufReader, BufWriter, Read, Write},
+    path::{Path, PathBuf},
+};
+
+use grayfin_proto::client::error_chain;
+use grayfin_types::{
+    RolloutId,
+    cluster::{
+        BaselineComparison, BaselineRef, BaselineRequest, UnderReplicatedChunk,
+        UnderReplicatedChunks,
+    },
+    rule::check_rule,
+};
+use tokio::sync::mpsc;
+use uuid::Uuid;
+
+use crate::{
+    ddb::catalogue::{self, ReplicaFilter},
+    files::{Disk, Hasher, RealDisk, create_dirs_durably, fresh_name, rename_durably},
+    probe::{
+        chunks::{Replicas, ScanSession, count, number, table, text},
+        off_thread,
+    },
+};
+
+/// Chunks that are asked for at once.
+const PAGE: usize = 100_000;
+/// Chunks that are named, of those that have fewer replicas than they need.
+const NAMED_MAX: usize = 10;
+/// Bytes of an entry: the id, and the number of replicas.
+const ENTRY: usize = 17;
+
+/// A chunk that was under-replicated before the rollout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct BaselineEntry {
+    id: u128,
+    replicas: u8,
+}
+
+impl BaselineEntry {
+    pub(super) fn new(id: &str, replicas: u32) -> Result<Self, String> {
+        let parsed = Uuid::parse_str(id)
+            .map_err(|_| format!("the chunk id `{id}` has a form that Grayfin does not know"))?;
+        Ok(Self { id: parsed.as_u128(), replicas: u8::try_from(replicas).unwrap_or(u8::MAX) })
+    }
+}
+
+/// A page of entries from the controller, or their end.
+enum BaselinePage {
+    Entries(Vec<BaselineEntry>),
+    /// That was all. Without it the scan was broken off.
+    End,
+}
+
+/// A chunk that has fewer replicas than it needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct DegradedChunk {
+    id: u128,
+    replicas: u8,
+    needed: u32,
+}
+
+/// The result of comparing the chunks with a baseline.
+#[derive(Debug, PartialEq, Eq)]
+struct BaselineResult {
+    list: BaselineRef,
+    fewer: u64,
+    examples: Vec<DegradedChunk>,
+}
+
+/// Compares the chunks with a list, or makes it. Counts them exactly in passing.
+pub(super) async fn compare(
+    session: &mut ScanSession<'_>,
+    replicas: &Replicas<'_>,
+    short: &ReplicaFilter,
+    wanted: &BaselineRequest,
+    folder: &Path,
+    found: &mut UnderReplicatedChunks,
+) -> Result<BaselineComparison, String> {
+    let path = existing_path(folder, wanted)?;
+    session.ask(catalogue::sort_short_chunks(short)).await?;
+    let all = count(&session.ask(catalogue::count_sorted_chunks()).await?);
+    let (send, receive) = mpsc::channel(1);
+    let (list, factor) = (wanted.clone(), short.factor);
+    let work = tokio::spawn(off_thread(move || run(&path, &list, factor, receive)));
+    (found.chunks, found.complete) = (0, 0);
+    for from in (0..all).step_by(PAGE) {
+        let answer = session.ask(catalogue::sorted_chunks(&(from..from + PAGE))).await?;
+        let rows = table(&answer)?;
+        let mut entries = Vec::with_capacity(rows.rows);
+        for at in 0..rows.rows {
+            let has = replicas.of(rows, at)?;
+            if has >= short.factor {
+                continue;
+            }
+            entries.push(BaselineEntry::new(&text(rows, "id", at)?, has)?);
+            found.chunks = found.chunks.saturating_add(1);
+            found.complete = found.complete.saturating_add(number(rows, "complete", at)?);
+        }
+        if send.send(BaselinePage::Entries(entries)).await.is_err() {
+            break;
+        }
+    }
+    // Where it has ended early, it says why.
+    send.send(BaselinePage::End).await.ok();
+    let outcome = work.await.map_err(|error| error.to_string())??;
+    let examples = named(session, &outcome.examples).await?;
+    let rollout = wanted.rollout.clone();
+    Ok(BaselineComparison { rollout, list: outcome.list, fewer: outcome.fewer, examples })
+}
+
+/// The same for the plain scan, which has all entries in memory. `paths` are those of some of the chunks.
+pub(super) async fn compare_entries(
+    mut entries: Vec<BaselineEntry>,
+    paths: &[(String, String)],
+    factor: u32,
+    wanted: &BaselineRequest,
+    folder: &Path,
+) -> Result<BaselineComparison, String> {
+    let (path, list) = (existing_path(folder, wanted)?, wanted.clone());
+    let outcome = off_thread(move || {
+        entries.sort_unstable_by_key(|entry| entry.id);
+        let (send, receive) = mpsc::channel(2);
+        for part in [BaselinePage::Entries(entries), BaselinePage::End] {
+            send.try_send(part).map_err(|_| broken_off())?;
+        }
+        run(&path, &list, factor, receive)
+    });
+    let BaselineResult { list, fewer, examples } = outcome.await?;
+    let examples = with_paths(&examples, paths);
+    Ok(BaselineComparison { rollout: wanted.rollout.clone(), list, fewer, examples })
+}
+
+/// Returns where the list is, or is to be made.
+fn existing_path(folder: &Path, wanted: &BaselineRequest) -> Result<PathBuf, String> {
+    let path = path(folder, &wanted.rollout);
+    if wanted.digest.is_some() && !path.is_file() {
+        return Err("this host agent has lost its list of them".to_owned());
+    }
+    Ok(path)
+}
+
+/// Asks for the paths of chunks.
+async fn named(
+    session: &mut ScanSession<'_>,
+    fewer: &[DegradedChunk],
+) -> Result<Vec<UnderReplicatedChunk>, String> {
+    if fewer.is_empty() {
+        return Ok(Vec::new());
+    }
+    let id = |fewer: &DegradedChunk| Uuid::from_u128(fewer.id).to_string();
+    let ids: Vec<String> = fewer.iter().map(id).collect();
+    let answer = session.ask(catalogue::paths_of_chunks(&ids)).await?;
+    let rows = table(&answer)?;
+    let mut paths = Vec::new();
+    for at in 0..rows.rows {
+        paths.push((text(rows, "id", at)?, text(rows, "file", at)?));
+    }
+    Ok(with_paths(fewer, &paths))
+}
+
+/// Adds the paths that are known, by the chunks' ids.
+fn with_paths(fewer: &[DegradedChunk], paths: &[(String, String)]) -> Vec<UnderReplicatedChunk> {
+    let one = |fewer: &DegradedChunk| {
+        let id = Uuid::from_u128(fewer.id).to_string();
+        let path = paths.iter().find(|(known, _)| known.eq_ignore_ascii_case(&id));
+        let path = path.map(|(_, path)| path.clone()).unwrap_or_default();
+        UnderReplicatedChunk { id, path, replicas: u32::from(fewer.replicas), needed: fewer.needed }
+    };
+    fewer.iter().map(one).collect()
+}
+
+fn path(folder: &Path, rollout: &RolloutId) -> PathBuf {
+    folder.join(format!("{rollout}.chunks"))
+}
+
+/// The first line of a list: it says what the file is, and for which rollout.
+fn head(rollout: &RolloutId) -> String {
+    format!("grayfin: chunks with too few replicas before rollout {rollout}, form 1\n")
+}
+
+/// Compares what comes with the list, or makes a list of it. Blocks.
+fn run(
+    path: &Path,
+    wanted: &BaselineRequest,
+    factor: u32,
+    parts: mpsc::Receiver<BaselinePage>,
+) -> Result<BaselineResult, String> {
+    if !path.exists() {
+        return make(path, &wanted.rollout, parts);
+    }
+    let outcome = beside(path, &wanted.rollout, factor, parts);
+    let is_it = |list: &BaselineRef| wanted.digest.as_ref().is_none_or(|it| *it == list.digest);
+    match outcome {
+        Ok(outcome) if is_it(&outcome.list) => Ok(outcome),
+        Ok(_) => Err(format!("`{}` is not the list that was made then", path.display())),
+        Err(BaselineError::Damaged) => {
+            if wanted.digest.is_none() {
+                // Nothing depends on it yet: the next scan makes another one.
+                drop(fs::remove_file(path));
+            }
+            Err(format!("`{}` is damaged", path.display()))
+        }
+        Err(BaselineError::Other(why)) => Err(why),
+    }
+}
+
+fn broken_off() -> String {
+    "the scan was broken off".to_owned()
+}
+
+/// Takes what comes, in its order; none at the end.
+fn next(
+    parts: &mut mpsc::Receiver<BaselinePage>,
+    last: &mut Option<u128>,
+) -> Result<Option<Vec<BaselineEntry>>, String> {
+    let entries = match parts.blocking_recv() {
+        Some(BaselinePage::Entries(entries)) => entries,
+        Some(BaselinePage::End) => return Ok(None),
+        None => return Err(broken_off()),
+    };
+    for entry in &entries {
+        if *last >= Some(entry.id) {
+            return Err("the controller did not sort the chunks by their ids".to_owned());
+        }
+        *last = Some(entry.id);
+    }
+    Ok(Some(entries))
+}
+
+fn make(
+    path: &Path,
+    rollout: &RolloutId,
+    mut parts: mpsc::Receiver<BaselinePage>,
+) -> Result<BaselineResult, String> {
+    let folder = path.parent().unwrap_or(path);
+    create_dirs_durably(&RealDisk, folder, 0o700).map_err(|error| error_chain(&error))?;
+    let fresh = fresh_name(path);
+    // An attempt that ended has left it behind.
+    drop(fs::remove_file(&fresh));
+    let failed = |error: io::Error| format!("write `{}`: {error}", fresh.display());
+    let written = write(&fresh, rollout, &mut parts, &failed);
+    let list = match written {
+        Ok(list) => list,
+        Err(why) => {
+            drop(fs::remove_file(&fresh));
+            return Err(why);
+        }
+    };
+    rename_durably(&RealDisk, &fresh, path).map_err(|error| error_chain(&error))?;
+    // Only one rollout of a cluster runs: those of others are of no use.
+    for other in fs::read_dir(folder).into_iter().flatten().flatten() {
+        if other.path() != path {
+            drop(fs::remove_file(other.path()));
+        }
+    }
+    Ok(BaselineResult { list, fewer: 0, examples: Vec::new() })
+}
+
+fn write(
+    fresh: &Path,
+    rollout: &RolloutId,
+    parts: &mut mpsc::Receiver<BaselinePage>,
+    failed: &impl Fn(io::Error) -> String,
+) -> Result<BaselineRef, String> {
+    let file = RealDisk.create_file(fresh, 0o600).map_err(failed)?;
+    let (mut file, mut hash) = (BufWriter::new(file), Hasher::default());
+    let (mut chunks, mut last) = (0_u64, None);
+    let mut put = |bytes: &[u8]| {
+        hash.update(bytes);
+        file.write_all(bytes).map_err(failed)
+    };
+    put(head(rollout).as_bytes())?;
+    while let Some(entries) = next(parts, &mut last)? {
+        for entry in entries {
+            put(&entry.id.to_be_bytes())?;
+            put(&[entry.replicas])?;
+            chunks = chunks.saturating_add(1);
+        }
+    }
+    let file = file.into_inner().map_err(|error| failed(error.into_error()))?;
+    file.sync_all().map_err(failed)?;
+    Ok(BaselineRef { digest: hash.finish(), chunks })
+}
+
+/// Why a baseline cannot be used.
+enum BaselineError {
+    Damaged,
+    Other(String),
+}
+
+impl From<String> for BaselineError {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
+}
+
+/// Streams a stored baseline, and hashes it on the way.
+struct BaselineReader {
+    path: PathBuf,
+    file: BufReader<File>,
+    hash: Hasher,
+    next: Option<BaselineEntry>,
+    chunks: u64,
+}
+
+impl BaselineReader {
+    fn open(path: &Path, rollout: &RolloutId) -> Result<Self, BaselineError> {
+        let file = RealDisk.open_read(path);
+        let file = file.map_err(|error| format!("read `{}`: {error}", path.display()))?;
+        let file = BufReader::new(file);
+        let (path, hash) = (path.to_owned(), Hasher::default());
+        let mut reader = Self { path, file, hash, next: None, chunks: 0 };
+        let expected = head(rollout);
+        let mut head = vec![0; expected.len()];
+        if reader.fill(&mut head)? != head.len() || head != expected.as_bytes() {
+            return Err(BaselineError::Damaged);
+        }
+        reader.advance()?;
+        Ok(reader)
+    }
+
+    /// Reads as much as there is.
+    fn fill(&mut self, buffer: &mut [u8]) -> Result<usize, BaselineError> {
+        let mut have = 0;
+        while let Some(rest) = buffer.get_mut(have..).filter(|rest| !rest.is_empty()) {
+            match self.file.read(rest) {
+                Ok(0) => break,
+                Ok(read) => have += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => {
+                    return Err(format!("read `{}`: {error}", self.path.display()).into());
+                }
+            }
+        }
+        self.hash.update(buffer.get(..have).unwrap_or_default());
+        Ok(have)
+    }
+
+    fn advance(&mut self) -> Result<(), BaselineError> {
+        let mut bytes = [0; ENTRY];
+        self.next = match self.fill(&mut bytes)? {
+            0 => None,
+            ENTRY => {
+                let (id, replicas) =
+                    bytes.split_first_chunk::<16>().ok_or(BaselineError::Damaged)?;
+                self.chunks = self.chunks.saturating_add(1);
+                let replicas = replicas.first().copied().unwrap_or_default();
+                Some(BaselineEntry { id: u128::from_be_bytes(*id), replicas })
+            }
+            _ => return Err(BaselineError::Damaged),
+        };
+        Ok(())
+    }
+}
+
+/// Reads the list beside what comes. A chunk of the list needs as many replicas as it had, any other one as many as
+/// the factor says. One that does not come has enough, or is gone.
+fn beside(
+    path: &Path,
+    rollout: &RolloutId,
+    factor: u32,
+    mut parts: mpsc::Receiver<BaselinePage>,
+) -> Result<BaselineResult, BaselineError> {
+    let mut before = BaselineReader::open(path, rollout)?;
+    let (mut last, mut fewer, mut examples) = (None, 0_u64, Vec::new());
+    while let Some(entries) = next(&mut parts, &mut last)? {
+        for now in entries {
+            while before.next.is_some_and(|entry| entry.id < now.id) {
+                before.advance()?;
+            }
+            let known = before.next.filter(|entry| entry.id == now.id);
+            let needed = known.map_or(factor, |entry| u32::from(entry.replicas));
+            if !check_rule("chunk-has-enough", u32::from(now.replicas) >= needed) {
+                fewer = fewer.saturating_add(1);
+                if examples.len() < NAMED_MAX {
+                    examples.push(DegradedChunk { id: now.id, replicas: now.replicas, needed });
+                }
+            }
+        }
+    }
+    while before.next.is_some() {
+        before.advance()?;
+    }
+    let list = BaselineRef { digest: before.hash.finish(), chunks: before.chunks };
+    Ok(BaselineResult { list, fewer, examples })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(list: &[(u128, u8)]) -> Vec<BaselineEntry> {
+        list.iter().map(|(id, replicas)| BaselineEntry { id: *id, replicas: *replicas }).collect()
+    }
+
+    /// Runs with what comes in parts of two.
+    fn with(
+        path: &Path,
+        rollout: &str,
+        digest: Option<&str>,
+        now: &[(u128, u8)],
+    ) -> Result<BaselineResult, String> {
+        let (send, receive) = mpsc::channel(100);
+        for part in now.chunks(2) {
+            send.try_send(BaselinePage::Entries(entries(part))).ok().unwrap();
+        }
+        send.try_send(BaselinePage::End).ok().unwrap();
+        let rollout = RolloutId::new(rollout).unwrap();
+        let wanted = BaselineRequest { rollout, digest: digest.map(str::to_owned) };
+        run(path, &wanted, 3, receive)
+    }
+
+    const BEFORE: [(u128, u8); 5] = [(1, 1), (5, 2), (7, 1), (9, 2), (u128::MAX, 0)];
+
+    #[test]
+    fn each_chunk_needs_what_it_had_and_others_the_factor() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lists/r1.chunks");
+        let made = with(&path, "r1", None, &BEFORE).unwrap();
+        assert_eq!((made.list.chunks, made.fewer), (5, 0));
+        let digest = made.list.digest.as_str();
+        let again = with(&path, "r1", Some(digest), &BEFORE).unwrap();
+        assert_eq!(again, made, "it is not made again");
+
+        // 1 has more than before, 5 has lost one, 7 has enough or is gone, 8 is new; the sum is the same.
+        let now = [(1, 2), (5, 1), (8, 2), (9, 2), (u128::MAX, 0)];
+        let found = with(&path, "r1", Some(digest), &now).unwrap();
+        assert_eq!(found.fewer, 2, "one has lost a replica, and one is new");
+        assert_eq!(found.list, made.list);
+        let named: Vec<_> =
+            found.examples.iter().map(|it| (it.id, it.replicas, it.needed)).collect();
+        assert_eq!(named, [(5, 1, 2), (8, 2, 3)]);
+        let found = with(&path, "r1", Some(digest), &[]).unwrap();
+        assert_eq!((found.fewer, &found.list), (0, &made.list), "it is read to its end");
+    }
+
+    #[test]
+    fn no_other_list_is_taken_for_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("r1.chunks");
+        let made = with(&path, "r1", None, &BEFORE).unwrap();
+        assert!(with(&path, "r2", None, &BEFORE).unwrap_err().contains("damaged"));
+        assert!(!path.exists(), "nothing depended on it");
+
+        with(&path, "r1", None, &BEFORE[1..]).unwrap();
+        let why = with(&path, "r1", Some(&made.list.digest), &BEFORE).unwrap_err();
+        assert!(why.contains("is not the list"), "{why}");
+        fs::write(&path, &fs::read(&path).unwrap()[..90]).unwrap();
+        let why = with(&path, "r1", Some(&made.list.digest), &BEFORE).unwrap_err();
+        assert!(why.contains("damaged") && path.exists(), "{why}");
+    }
+
+    #[test]
+    fn half_a_scan_makes_no_list() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("r1.chunks");
+        let (send, receive) = mpsc::channel(9);
+        send.try_send(BaselinePage::Entries(entries(&BEFORE))).ok().unwrap();
+        drop(send);
+        let rollout = RolloutId::new("r1").unwrap();
+        let wanted = BaselineRequest { rollout, digest: None };
+        assert_eq!(run(&path, &wanted, 2, receive), Err(broken_off()));
+        let why = with(&path, "r1", None, &[(2, 1), (1, 1)]).unwrap_err();
+        assert!(why.contains("did not sort"), "{why}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn only_the_list_of_the_last_rollout_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        with(&dir.path().join("r1.chunks"), "r1", None, &BEFORE).unwrap();
+        with(&dir.path().join("r2.chunks"), "r2", None, &BEFORE).unwrap();
+        let names = fs::read_dir(dir.path()).unwrap().map(|it| it.unwrap().file_name());
+        assert_eq!(names.collect::<Vec<_>>(), ["r2.chunks"]);
+    }
+}

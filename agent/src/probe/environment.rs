@@ -1,0 +1,466 @@
+//! What else a host has: room, packages, plugins, the startup script.
+
+use std::{
+    collections::HashMap,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use grayfin_proto::client::error_chain;
+use grayfin_types::{
+    Code, DdbVersion,
+    host::{NodeSpec, PackageFacts, Problem, VolumeFacts},
+    ids::NodeRole,
+    known_problems::{SettingValue, SettingsFacts, setting_names},
+    reason::Observed,
+};
+
+use crate::{
+    config::Installation,
+    files::{DiskSpace, HangGuard, IoControl, RealDisk, changeable_folder},
+    host::config_files::{DdbConfig, Properties, effective},
+    packages::{self, Inspection, PackageFile, Plugin},
+    probe::node::NodeSettings,
+};
+
+/// A startup script larger than this is not read.
+pub(super) const TEXT_MAX: u64 = 1 << 20;
+/// A package has some hundred files, and a backup more.
+const FILES_MIN: u64 = 5_000;
+/// How long a volume may take to answer. Facts are as old as that, and no host is stopped on facts of 15 s.
+const SILENT: Duration = Duration::from_secs(5);
+/// The purpose of the volume with the packages.
+pub(super) const PACKAGES: &str = "package";
+/// The purpose of the volume with the backups.
+pub(super) const BACKUPS: &str = "backup";
+
+/// Which file it was, so that a result is not used for another one.
+pub(super) type FileId = (u64, u64, u64, i64, i64);
+/// The result of verifying a package, or an error code and message.
+type PackageVerification = Result<Inspection, (Code, String)>;
+
+/// Reads a file's identity.
+pub(super) fn file_id(path: &Path) -> std::io::Result<FileId> {
+    let m = std::fs::metadata(path)?;
+    Ok((m.dev(), m.ino(), m.size(), m.mtime(), m.mtime_nsec()))
+}
+
+/// Volumes that are asked at each look. One on another machine may be silent for hours.
+#[derive(Debug, Default)]
+pub(crate) struct Volumes([HangGuard; 4]);
+
+impl Volumes {
+    /// Reads the room on the volumes that matter.
+    pub(crate) fn look(
+        &self,
+        installation: &Installation,
+        state_dir: &Path,
+    ) -> (Vec<VolumeFacts>, Vec<Problem>) {
+        let places: [(&Path, &'static str); 4] = [
+            (&installation.backup_dir, BACKUPS),
+            (&installation.package_dir, PACKAGES),
+            (&installation.server_dir, "installation"),
+            (state_dir, "ledger"),
+        ];
+        let (mut volumes, mut problems) = (Vec::new(), Vec::new());
+        for ((path, purpose), asked) in places.into_iter().zip(&self.0) {
+            let place = path.to_path_buf();
+            let found = asked.in_time(SILENT, move || room_at(&place, purpose));
+            let (volume, wrong) = found.unwrap_or_else(|| {
+                let silent = Problem {
+                    code: Code::FactUnknown,
+                    subject: path.display().to_string(),
+                    detail:
+                        "its volume does not answer: see whether its server runs and it is mounted"
+                            .to_owned(),
+                };
+                (None, vec![silent])
+            });
+            volumes.extend(volume);
+            problems.extend(wrong);
+        }
+        (volumes, problems)
+    }
+}
+
+/// Reads the room for one purpose, and what is wrong with it.
+fn room_at(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
+    let problem = |code, detail| Problem { code, subject: path.display().to_string(), detail };
+    let mut problems = Vec::new();
+    // A folder that will be made lies on the volume of the nearest one above it.
+    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+    // Packages are only read.
+    if purpose != PACKAGES && is_read_only(existing) {
+        let detail = format!("it is read-only: there is no room for {purpose}");
+        problems.push(problem(Code::DiskTooSmall, detail));
+    }
+    if purpose != PACKAGES && has_few_inodes(existing) {
+        let detail = format!(
+            "fewer than {FILES_MIN} more files fit on its volume (`df -i`): too few for {purpose}"
+        );
+        problems.push(problem(Code::DiskTooSmall, detail));
+    }
+    let volume = match DiskSpace::of(existing) {
+        Ok(space) => Some(VolumeFacts {
+            path: path.display().to_string(),
+            purpose: purpose.to_owned(),
+            device: space.device,
+            free_bytes: space.free_bytes,
+            total_bytes: space.total_bytes,
+        }),
+        Err(error) => {
+            let detail = format!("the room for {purpose} cannot be read: {error}");
+            problems.push(problem(Code::FactUnknown, detail));
+            None
+        }
+    };
+    (volume, problems)
+}
+
+/// Says that others than root can change the folder of the backups.
+pub(crate) fn exposed_backups(installation: &Installation) -> Option<Problem> {
+    let folder = &installation.backup_dir;
+    // What cannot be looked at has no room either, and that is a problem.
+    let part = changeable_folder(folder).ok().flatten()?;
+    let detail = format!(
+        "accounts other than root can change {}, and so replace a backup: `sudo grayfin-agent backup move --cluster {}`",
+        part.display(),
+        installation.cluster
+    );
+    let subject = folder.display().to_string();
+    Some(Problem { code: Code::BackupsExposed, subject, detail })
+}
+
+/// Reads how full the volumes are on which data nodes keep their chunks, each once.
+pub(super) fn data_volumes(nodes: &[NodeSettings]) -> Vec<VolumeFacts> {
+    let mut volumes: Vec<VolumeFacts> = Vec::new();
+    for node in nodes.iter().filter(|node| node.source.spec.role == NodeRole::DataNode) {
+        let configured = node.get("volumes").filter(|text| !text.trim().is_empty());
+        let paths =
+            configured.unwrap_or_else(|| node.source.home.join("storage").display().to_string());
+        for path in paths.split(',').map(|path| node.source.home.join(path.trim())) {
+            let Ok(space) = DiskSpace::of(&path) else { continue };
+            if volumes.iter().all(|volume| volume.device != space.device) {
+                volumes.push(VolumeFacts {
+                    path: path.display().to_string(),
+                    purpose: VolumeFacts::DATA.to_owned(),
+                    device: space.device,
+                    free_bytes: space.free_bytes,
+                    total_bytes: space.total_bytes,
+                });
+            }
+        }
+    }
+    volumes
+}
+
+/// File systems that make inodes as they need them count none.
+fn has_few_inodes(path: &Path) -> bool {
+    rustix::fs::statvfs(path).is_ok_and(|all| all.f_files > 0 && all.f_favail < FILES_MIN)
+}
+
+/// Tells whether nothing can be written there, however much is free. What cannot be asked is told by
+/// the question for the room.
+fn is_read_only(path: &Path) -> bool {
+    rustix::fs::statvfs(path)
+        .is_ok_and(|all| all.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+}
+
+/// What was found out about package files by reading them through.
+#[derive(Debug, Default)]
+pub(crate) struct Packages {
+    known: Mutex<HashMap<PathBuf, (FileId, PackageVerification)>>,
+}
+
+impl Packages {
+    /// Lists the packages for this machine. With `read` the one of that version is read through,
+    /// unless that was done for this very file before. Blocks for as long as that takes.
+    pub(crate) fn look(
+        &self,
+        folder: &Path,
+        read: Option<&DdbVersion>,
+    ) -> (Vec<PackageFacts>, Vec<Problem>) {
+        let listed = match packages::list(folder) {
+            Ok(listed) => listed,
+            Err(error) => {
+                let problem = Problem {
+                    code: Code::PackageMissing,
+                    subject: folder.display().to_string(),
+                    detail: error_chain(&error),
+                };
+                return (vec![], vec![problem]);
+            }
+        };
+        let (mut facts, mut problems) = (Vec::new(), Vec::new());
+        for package in listed.into_iter().filter(|p| p.platform == packages::own_platform()) {
+            let result = self.read_through(&package, read == Some(&package.version));
+            let file = package.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            if let Some(Err((code, why))) = &result {
+                let (code, detail) = (*code, why.clone());
+                problems.push(Problem { code, subject: file.clone(), detail });
+            }
+            facts.push(package_facts(file, package.version, package.bytes, result.as_ref()));
+        }
+        (facts, problems)
+    }
+
+    /// What is known of the package of a version at this path, without reading it.
+    pub(super) fn inspected(&self, path: &Path, version: &DdbVersion) -> Option<Inspection> {
+        let package = packages::find(path.parent()?, version).ok().filter(|it| it.path == path)?;
+        self.read_through(&package, false)?.ok()
+    }
+
+    /// What reading this very file through has shown. It is read now if that is asked for and was not done yet.
+    fn read_through(&self, package: &PackageFile, now: bool) -> Option<PackageVerification> {
+        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let id = file_id(&package.path).ok()?;
+        let same = |(of, _): &&(FileId, PackageVerification)| *of == id;
+        let found = known().get(&package.path).filter(same).map(|(_, found)| found.clone());
+        if found.is_some() || !now {
+            return found;
+        }
+        // It can take a minute, and nothing is locked meanwhile: quick looks go on.
+        let control = IoControl::default();
+        let found = packages::inspect(&RealDisk, &package.path, &package.version, &control);
+        let found = found.map_err(|error| (error.code(), error_chain(&error)));
+        known().insert(package.path.clone(), (id, found.clone()));
+        Some(found)
+    }
+}
+
+fn package_facts(
+    file: String,
+    version: DdbVersion,
+    bytes: u64,
+    result: Option<&PackageVerification>,
+) -> PackageFacts {
+    let (sha256, intact, unpacked_bytes) = match result {
+        None => {
+            let why = "the package has not been read through yet";
+            (
+                Observed::Unknown(why.to_owned()),
+                Observed::Unknown(why.to_owned()),
+                Observed::Unknown(why.to_owned()),
+            )
+        }
+        Some(Ok(found)) => (
+            Observed::Known(found.sha256.clone()),
+            Observed::Known(true),
+            Observed::Known(found.unpacked_bytes),
+        ),
+        Some(Err((code, why))) => {
+            // Whether the file could be read at all, and only then what it is.
+            let damaged = matches!(code, Code::PackageCorrupt | Code::PackageWrongVersion);
+            let intact =
+                if damaged { Observed::Known(false) } else { Observed::Unknown(why.clone()) };
+            (Observed::Unknown(why.clone()), intact, Observed::Unknown(why.clone()))
+        }
+    };
+    let plugins = match result {
+        Some(Ok(found)) => found.plugins.clone(),
+        Some(Err(_)) | None => Vec::new(),
+    };
+    PackageFacts { file, version, bytes, sha256, intact, unpacked_bytes, plugins }
+}
+
+/// Lists installed plugins with their versions.
+pub(super) fn plugins(
+    installation: &Installation,
+    nodes: &[NodeSettings],
+) -> Observed<Vec<(String, String)>> {
+    let own = installation.server_dir.join("plugins");
+    let mut folders = vec![own.clone()];
+    for node in nodes {
+        folders.push(node.source.home.join("plugins"));
+        if let Some(path) = node.get("pluginDir") {
+            for base in [&node.source.home, &installation.work_dir, &installation.server_dir] {
+                folders.push(base.join(&path));
+            }
+        }
+    }
+    // Nodes share most of them.
+    folders.sort();
+    folders.dedup();
+    let mut found = Vec::new();
+    for folder in folders {
+        let here = match packages::installed_in(&folder) {
+            Ok(here) => here.into_iter().map(Plugin::into_pair),
+            Err(why) => return Observed::Unknown(why),
+        };
+        // A package replaces those of its own folder only.
+        let elsewhere = folder != own;
+        found.extend(here.map(|(name, version)| match elsewhere {
+            true => (format!("{name} in {}", folder.display()), version),
+            false => (name, version),
+        }));
+    }
+    found.sort();
+    found.dedup();
+    Observed::Known(found)
+}
+
+/// Names the scripts that a script runs: `run("tables.dos")`, `run 'tables.dos'`, `#include "tables.dos"`. What works a
+/// name out is passed over, and so is `run{"tables.dos"}`: that is handed on, mostly to a scheduled job, and runs later.
+pub(super) fn run_by(script: &str) -> impl Iterator<Item = &str> {
+    ["run", "#include"].into_iter().flat_map(move |word| {
+        script.match_indices(word).filter_map(move |(at, _)| {
+            let rest = script.get(at + word.len()..)?.trim_start_matches([' ', '(']);
+            let quote = rest.chars().next().filter(|first| ['"', '\''].contains(first))?;
+            rest.split(quote).nth(1)
+        })
+    })
+}
+
+/// Leaves out `// …` and `/* … */`: what is commented out is not made again.
+pub(super) fn without_comments(text: &str) -> String {
+    let mut kept = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once("/*") {
+        kept.push_str(before);
+        rest = after.split_once("*/").map_or("", |(_, after)| after);
+    }
+    kept.push_str(rest);
+    let lines = kept.lines().map(|line| line.split_once("//").map_or(line, |(code, _)| code));
+    lines.fold(String::new(), |text, line| text + line + "\n")
+}
+
+// ----
+// Settings that an upgrade depends on: exactly those that the knowledge about releases names.
+
+/// The longest value that is reported.
+const VALUE_MAX: usize = 200;
+
+/// What this host's own nodes are configured with. A controller reads its file again when it starts;
+/// what data and compute nodes start with is in the live `cluster.cfg`: see [`cluster_settings`].
+pub(super) fn own_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> SettingsFacts {
+    let mut values = Vec::new();
+    for node in nodes {
+        let spec = &node.source.spec;
+        let file = match spec.role {
+            NodeRole::Controller => &configured.controller_cfg,
+            NodeRole::DdbAgent | NodeRole::DataNode | NodeRole::ComputeNode => {
+                &Properties::default()
+            }
+        };
+        let file = effective(&file.pairs(), spec.alias.as_str());
+        let lives = if node.running { "getConfig()" } else { "configuration files" };
+        values.extend(setting_names().filter_map(|name| {
+            let in_file = file.get(name).map(|value| (value, "controller.cfg"));
+            let (value, place) =
+                in_file.or_else(|| node.source.config.get(name).map(|value| (value, lives)))?;
+            Some(setting(spec, name, value, place))
+        }));
+    }
+    SettingsFacts::of(values)
+}
+
+/// What the live `cluster.cfg` says for each data and compute node.
+pub(super) fn cluster_settings(cfg: &Properties, nodes: &[NodeSpec]) -> SettingsFacts {
+    let lines = cfg.pairs();
+    let worker = |node: &&NodeSpec| matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode);
+    let mut values = Vec::new();
+    for spec in nodes.iter().filter(worker) {
+        let config = effective(&lines, spec.alias.as_str());
+        let found = |name: &str| Some(setting(spec, name, config.get(name)?, "cluster.cfg"));
+        values.extend(setting_names().filter_map(found));
+    }
+    SettingsFacts::of(values)
+}
+
+fn setting(spec: &NodeSpec, key: &str, value: &str, place: &str) -> SettingValue {
+    SettingValue {
+        node: spec.alias.clone(),
+        key: key.to_owned(),
+        value: value.chars().take(VALUE_MAX).collect(),
+        place: place.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::probe::init_script::Startup;
+
+    #[test]
+    fn a_silent_volume_is_reported_and_holds_nothing_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = crate::testing::installation(dir.path());
+        let volumes = Volumes::default();
+        let (end, never) = std::sync::mpsc::channel::<()>();
+        let hangs = volumes.0[0].in_time(Duration::from_millis(20), move || never.recv().is_ok());
+        assert_eq!(hangs, None);
+        let (found, problems) = volumes.look(&installation, dir.path());
+        let found: Vec<&str> = found.iter().map(|it| it.purpose.as_str()).collect();
+        assert_eq!(found, [PACKAGES, "installation", "ledger"]);
+        let backups = installation.backup_dir.display().to_string();
+        let unknown = problems.iter().find(|it| it.code == Code::FactUnknown).unwrap();
+        assert!(unknown.subject == backups && unknown.detail.contains("does not answer"));
+        drop(end);
+    }
+
+    #[test]
+    fn what_scripts_make_that_a_startup_script_runs_is_made_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = crate::testing::installation(dir.path());
+        std::fs::create_dir_all(&installation.work_dir).unwrap();
+        for (name, script) in [
+            (
+                "startup.dos",
+                "run(\"tables.dos\")\n// run(\"old.dos\")\n\
+                scheduleJob(`again, `again, run{\"later.dos\"}, 08:30m, today(), 2099.12.31, 'D')\n",
+            ),
+            ("later.dos", "share(t, `late)\n"),
+            ("tables.dos", "#include \"more.dos\"\nshare(t, `trades)\n"),
+            ("more.dos", "share(t, `quotes)\nrun 'startup.dos'\n"),
+            ("old.dos", "share(t, `gone)\n"),
+        ] {
+            std::fs::write(installation.work_dir.join(name), script).unwrap();
+        }
+        let startup = Startup::read(&installation, &[]);
+        let provided = ["trades", "quotes", "gone", "late"];
+        let provided = provided.map(|it| startup.provides("shared_table", it));
+        assert_eq!(provided, [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_startup_script_provides_what_it_names_outside_comments() {
+        let script = "share streamTable(1:0, `a, [INT]) as trades // and quotes\n/* old_engine */\n\
+            subscribeTable(tableName=`trades, actionName=`agg, handler=f)\n\
+            try { loadPlugin(\"zip\") } catch(e) {}\n";
+        let preload = vec!["plugins::mysql".to_owned()];
+        let startup = Startup { text: without_comments(script), preload };
+        assert!(startup.provides("stream_table", "trades"));
+        assert!(!startup.provides("stream_table", "trade"), "only whole words");
+        assert!(!startup.provides("shared_table", "quotes"));
+        assert!(!startup.provides("engine", "old_engine"));
+        assert!(startup.provides("subscription", "h:8922:n1/trades/agg"));
+        assert!(!startup.provides("subscription", "h:8922:n1/trades/other"));
+        assert!(startup.provides("plugin", "zip") && startup.provides("plugin", "MySQL"));
+        assert!(!startup.provides("batch_job", "trades"), "a job is never made again");
+    }
+
+    #[test]
+    fn only_what_upgrades_depend_on_is_reported() {
+        let spec = |alias: &str, role| NodeSpec {
+            alias: alias.parse().unwrap(),
+            role,
+            address: "10.0.0.1".to_owned(),
+            port: 8902,
+            compute_group: String::new(),
+        };
+        let text = "maxMemSize=8\nn1.OLAPCacheEngineSize=6\nworkerNum=4\n%.TSDBCacheEngineSize=2\n";
+        let cfg = Properties::parse("cluster.cfg", text).unwrap();
+        let nodes = [spec("c1", NodeRole::Controller), spec("n1", NodeRole::DataNode)];
+        let facts = cluster_settings(&cfg, &nodes);
+        let found: Vec<String> =
+            facts.values.iter().map(|v| format!("{} {}={}", v.node, v.key, v.value)).collect();
+        assert_eq!(
+            found,
+            ["n1 OLAPCacheEngineSize=6", "n1 TSDBCacheEngineSize=2", "n1 maxMemSize=8"]
+        );
+        assert!(facts.looked_for.contains(&"chunkCacheEngineMemSize".to_owned()));
+        assert!(!facts.looked_for.contains(&"workerNum".to_owned()));
+    }
+}

@@ -1,0 +1,398 @@
+//! What the cluster uses of DolphinDB: the engines that its data is in, and what else two versions side by side
+//! must understand.
+//!
+//! A cluster can have thousands of databases. Their list is read every few minutes, and each database is asked for
+//! its engine once, many in one question. All of that happens beside the looks, which tell what is known so far.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_types::{
+    NodeAlias,
+    cluster::RaftGroup,
+    host::NodeSpec,
+    ids::NodeRole,
+    proofs::{FeaturesInUse, features},
+    reason::Observed,
+};
+use tokio::sync::{Semaphore, watch};
+
+use crate::{
+    ddb::{
+        CallOptions, Vector,
+        catalogue::{
+            GET_CLUSTER_DFS_DATABASES, GET_USER_ACCESS, LICENSE, OWN_DATABASE, STAND_IN, engines_of,
+        },
+        pool::Pool,
+    },
+    host::config_files::Properties,
+    probe::{Prober, memory, node},
+};
+
+/// It is asked for again after this time.
+const AGE_MAX: Duration = Duration::from_secs(120);
+/// What was found out once holds for so long while nobody can be asked, for example because a host is down.
+const GOOD_FOR: Duration = Duration::from_secs(600);
+/// After a failure it is tried again sooner.
+const RETRY_AFTER: Duration = Duration::from_secs(15);
+/// Databases in one question.
+const AT_ONCE: usize = 100;
+/// A look waits so long for the first answer, and for no other.
+const FIRST_WAIT: Duration = Duration::from_millis(700);
+/// Whoever needs to know it as of now waits so long.
+const NOW_WAIT: Duration = Duration::from_secs(5);
+/// DolphinDB's own name for the engine of databases that do not name one.
+pub(crate) const OLAP: &str = "OLAP";
+
+/// Caches the storage engines and features that the cluster uses.
+#[derive(Debug)]
+pub(super) struct UsageCache {
+    known: Mutex<UsageState>,
+    /// Taken while somebody asks.
+    turn: Arc<Semaphore>,
+    /// Changes with each list of databases, and when asking has ended.
+    asked: watch::Sender<u64>,
+}
+
+impl Default for UsageCache {
+    fn default() -> Self {
+        Self {
+            known: Mutex::default(),
+            turn: Arc::new(Semaphore::new(1)),
+            asked: watch::Sender::new(0),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct UsageState {
+    /// When it was asked for last, and why that failed, if it did.
+    last: Option<(Instant, Option<String>)>,
+    /// The last time that it was found out.
+    good: Option<(Instant, FeaturesInUse)>,
+    /// The account is an administrator: the generation of credentials of which that is known.
+    sees_all: Option<u64>,
+    /// Databases with their engines, and when their list was read.
+    databases: BTreeMap<String, String>,
+    listed: Option<Instant>,
+    /// Whether nodes have stream tables or subscriptions.
+    streams: BTreeMap<NodeAlias, bool>,
+    stand_in: bool,
+}
+
+impl UsageState {
+    fn is_due(&self) -> bool {
+        self.last.as_ref().is_none_or(|(at, why)| {
+            at.elapsed() >= if why.is_some() { RETRY_AFTER } else { AGE_MAX }
+        })
+    }
+
+    /// Notes how asking has ended.
+    fn ended(&mut self, why: Option<String>) {
+        let now = Instant::now();
+        if why.is_none() {
+            let streams = self.streams.values().any(|has| *has);
+            let uses = FeaturesInUse {
+                engines: self.engines(),
+                features: streams.then(|| features::STREAMS.to_owned()).into_iter().collect(),
+                stand_in: self.stand_in,
+            };
+            self.good = Some((now, uses));
+        }
+        self.last = Some((now, why));
+    }
+
+    /// The engines of the site's databases.
+    fn engines(&self) -> BTreeSet<String> {
+        let theirs = self.databases.iter().filter(|(path, _)| !is_canarys(path));
+        theirs.map(|(_, engine)| engine.clone()).collect()
+    }
+
+    fn uses(&self) -> Observed<FeaturesInUse> {
+        let good = self.good.as_ref().filter(|(at, _)| at.elapsed() < GOOD_FOR);
+        good.map_or_else(|| self.unknown(), |(_, uses)| Observed::Known(uses.clone()))
+    }
+
+    fn unknown<T>(&self) -> Observed<T> {
+        let why = self.last.as_ref().and_then(|(_, why)| why.clone());
+        Observed::Unknown(why.unwrap_or_else(|| "nobody has found it out yet".to_owned()))
+    }
+}
+
+/// Tells whether the canary made a database, in whichever engine.
+fn is_canarys(path: &str) -> bool {
+    path.strip_prefix(OWN_DATABASE).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+}
+
+impl UsageCache {
+    fn known(&self) -> MutexGuard<'_, UsageState> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Prober {
+    /// The storage engines of the site's databases, as of now if that can be found out soon.
+    pub(crate) async fn engines_now(&self) -> Observed<BTreeSet<String>> {
+        let listed = |known: &UsageState, since| known.listed.is_some_and(|at| at >= since);
+        self.look_for_uses(true, NOW_WAIT, listed).await;
+        let known = self.0.used.known();
+        let is_good = known.listed.is_some_and(|at| at.elapsed() < GOOD_FOR);
+        if is_good { Observed::Known(known.engines()) } else { known.unknown() }
+    }
+
+    /// Asks beside the caller, who waits at most this long, until enough is known since now.
+    async fn look_for_uses(
+        &self,
+        ask: bool,
+        wait: Duration,
+        is_enough: impl Fn(&UsageState, Instant) -> bool,
+    ) {
+        let now = Instant::now();
+        let used = &self.0.used;
+        let mut asked = used.asked.subscribe();
+        asked.borrow_and_update();
+        if ask && let Ok(turn) = Arc::clone(&used.turn).try_acquire_owned() {
+            let prober = self.clone();
+            tokio::spawn(async move {
+                prober.ask_what_is_used().await;
+                drop(turn);
+                prober.0.used.asked.send_modify(|count| *count += 1);
+            });
+        }
+        let news = async {
+            while used.turn.available_permits() == 0 && !is_enough(&used.known(), now) {
+                if asked.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        // Too late: what is known so far has to do.
+        drop(tokio::time::timeout(wait, news).await);
+    }
+
+    /// The storage engine of a database, if it was found out.
+    pub(crate) fn engine_of(&self, database: &str) -> Option<String> {
+        self.0.used.known().databases.get(database).cloned()
+    }
+
+    /// What the cluster uses in all, with what the leading controller says of its configuration.
+    pub(super) async fn uses(
+        &self,
+        groups: &Observed<Vec<RaftGroup>>,
+        replicates: &Observed<bool>,
+        may_wait: bool,
+    ) -> Observed<FeaturesInUse> {
+        let (due, first) = {
+            let known = self.0.used.known();
+            (known.is_due(), known.last.is_none())
+        };
+        let wait = if first && may_wait { FIRST_WAIT } else { Duration::ZERO };
+        let ended =
+            |known: &UsageState, since| known.last.as_ref().is_some_and(|(at, _)| *at >= since);
+        self.look_for_uses(due, wait, ended).await;
+        let mut uses = match self.0.used.known().uses() {
+            Observed::Known(uses) => uses,
+            Observed::Unknown(why) => return Observed::Unknown(why),
+        };
+        let (groups, replicates) = match (groups, replicates) {
+            (Observed::Known(groups), Observed::Known(replicates)) => (groups, *replicates),
+            (Observed::Unknown(why), _) | (_, Observed::Unknown(why)) => {
+                return Observed::Unknown(why.clone());
+            }
+        };
+        let kinds = [("streaming", features::STREAMS_HA), ("mvcc", features::MVCC_HA)];
+        let kept = kinds.iter().filter(|(kind, _)| groups.iter().any(|group| group.kind == *kind));
+        uses.features.extend(kept.map(|(_, feature)| (*feature).to_owned()));
+        uses.features.extend(replicates.then(|| features::REPLICATION.to_owned()));
+        Observed::Known(uses)
+    }
+
+    async fn ask_what_is_used(&self) {
+        let nodes = self.nodes().await;
+        let of = |role| nodes.iter().filter(move |node| node.role == role);
+        let own = self.own_nodes().await;
+        // This host's own ones first: nothing is between them and us.
+        let mut data: Vec<&NodeSpec> = of(NodeRole::DataNode).collect();
+        data.sort_by_key(|node| !own.contains(node));
+        let controllers: Vec<&NodeSpec> = of(NodeRole::Controller).collect();
+        let mut why = Some("no data node is known".to_owned());
+        for node in data {
+            why = self.databases(node, &controllers).await.err();
+            if why.is_none() {
+                break;
+            }
+        }
+        if why.is_none() {
+            self.0.used.known().listed = Some(Instant::now());
+            // Whoever writes needs no more than this.
+            self.0.used.asked.send_modify(|count| *count += 1);
+            let workers =
+                of(NodeRole::DataNode).chain(of(NodeRole::ComputeNode)).cloned().collect();
+            why = self.streams(workers).await.err();
+        }
+        self.0.used.known().ended(why);
+    }
+
+    /// Finds the databases' engines out, from one data node.
+    async fn databases(&self, node: &NodeSpec, controllers: &[&NodeSpec]) -> Result<(), String> {
+        let (pool, call) = (&self.0.pool, CallOptions::plain(self.0.options.probe));
+        let words = |name: &str, why: String| format!("`{name}` on `{}`: {why}", node.alias);
+        let licence = pool.ask(node, &LICENSE, &[], &call).await;
+        let licence = licence.map_err(|error| words("license", error.describe()))?;
+        let client = licence.dictionary().and_then(|it| it.word("clientName"));
+        self.sees_all(controllers, &call).await?;
+        let name = GET_CLUSTER_DFS_DATABASES.name;
+        let answer = pool.ask(node, &GET_CLUSTER_DFS_DATABASES, &[], &call).await;
+        let answer = answer.map_err(|error| words(name, error.describe()))?;
+        let listed = answer.vector().map(Vector::to_strings).unwrap_or_default();
+        let listed: BTreeSet<String> = listed.into_iter().filter(|path| !path.is_empty()).collect();
+        let asked: Vec<String> = {
+            let mut known = self.0.used.known();
+            known.stand_in = client.as_deref() == Some(STAND_IN);
+            known.databases.retain(|path, _| listed.contains(path));
+            listed.iter().filter(|path| !known.databases.contains_key(*path)).cloned().collect()
+        };
+        for paths in asked.chunks(AT_ONCE) {
+            let found = engines(pool, node, paths, &call).await?;
+            self.0.used.known().databases.extend(found);
+        }
+        Ok(())
+    }
+
+    /// Fails if the account is told of some databases only. Every controller knows the accounts.
+    async fn sees_all(&self, controllers: &[&NodeSpec], call: &CallOptions) -> Result<(), String> {
+        let generation = self.0.pool.credentials().generation();
+        if self.0.used.known().sees_all == Some(generation) {
+            return Ok(());
+        }
+        let mut why = "no controller is known".to_owned();
+        for controller in controllers {
+            match self.0.pool.ask(controller, &GET_USER_ACCESS, &[], call).await {
+                Ok(answer) => {
+                    return match node::is_administrator(&answer) {
+                        Some((_, true)) => {
+                            self.0.used.known().sees_all = Some(generation);
+                            Ok(())
+                        }
+                        Some((user, false)) => Err(partial(&user)),
+                        None => Err(format!(
+                            "`{}` does not say whether the account `operate` is an administrator",
+                            GET_USER_ACCESS.name
+                        )),
+                    };
+                }
+                Err(error) if error.call().is_some_and(crate::ddb::Error::is_missing_right) => {
+                    return Err(partial(""));
+                }
+                Err(error) => why = format!("`{}`: {}", controller.alias, error.describe()),
+            }
+        }
+        Err(why)
+    }
+
+    /// Finds out which nodes have streams. One that does not answer is taken for what it was.
+    async fn streams(&self, nodes: Vec<NodeSpec>) -> Result<(), String> {
+        let call = CallOptions::plain(self.0.options.probe);
+        let found = self.each(nodes, |prober, node| {
+            let call = call.clone();
+            async move {
+                let has = memory::has_streams(&prober.0.pool, &node, &call).await;
+                (node.alias, has)
+            }
+        });
+        let found = found.await;
+        let mut known = self.0.used.known();
+        let mut silent = None;
+        for (alias, has) in found {
+            match has {
+                Ok(has) => drop(known.streams.insert(alias, has)),
+                Err(why) if !known.streams.contains_key(&alias) => silent = Some(why),
+                Err(_) => {}
+            }
+        }
+        // With one that has some, the others do not matter.
+        let any = known.streams.values().any(|has| *has);
+        silent.filter(|_| !any).map_or(Ok(()), Err)
+    }
+}
+
+fn partial(user: &str) -> String {
+    let user = if user.is_empty() { String::new() } else { format!(" (user `{user}`)") };
+    format!(
+        "the account `operate`{user} is no administrator, so DolphinDB may not tell it of every database"
+    )
+}
+
+/// Tells whether the path of a database can stand in a script as it is.
+pub(super) fn is_plain(path: &str) -> bool {
+    !path.is_empty() && !path.contains(['"', '\\', '\n', '\r'])
+}
+
+/// Asks for the engines of databases. If one cannot be told, each is asked for by itself, so that it is named: it may
+/// have been dropped meanwhile, and then the next list lacks it.
+async fn engines(
+    pool: &Pool,
+    node: &NodeSpec,
+    paths: &[String],
+    call: &CallOptions,
+) -> Result<Vec<(String, String)>, String> {
+    if let Some(odd) = paths.iter().find(|path| !is_plain(path)) {
+        return Err(format!("the database {odd:?} has a name that Grayfin cannot ask for"));
+    }
+    let names: Vec<&str> = paths.iter().map(String::as_str).collect();
+    let answer = pool.run(node, &engines_of(&names), call).await;
+    let failed =
+        |why: String| format!("the engine of `{}` on `{}`: {why}", names.join(", "), node.alias);
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(error) if paths.len() > 1 && error.call().is_some_and(crate::ddb::Error::is_server) => {
+            let mut found = Vec::new();
+            for path in paths {
+                found
+                    .extend(Box::pin(engines(pool, node, std::slice::from_ref(path), call)).await?);
+            }
+            return Ok(found);
+        }
+        Err(error) => return Err(failed(error.describe())),
+    };
+    let words = answer.vector().map(Vector::to_strings).unwrap_or_default();
+    if words.len() != paths.len() {
+        return Err(failed(format!("{} answers to {} questions", words.len(), paths.len())));
+    }
+    let engine = |word: String| if word.is_empty() { OLAP.to_owned() } else { word.to_uppercase() };
+    Ok(paths.iter().cloned().zip(words.into_iter().map(engine)).collect())
+}
+
+/// Tells whether a live `cluster.cfg` has data nodes replicate to or from another cluster.
+pub(super) fn replicates(cfg: &Properties) -> bool {
+    let mode = |value: &str| matches!(value.trim().to_lowercase().as_str(), "master" | "slave");
+    cfg.all("clusterReplicationMode").any(mode)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_canarys_own_databases_are_no_use() {
+        for (path, own) in [
+            ("dfs://grayfin_canary", true),
+            ("dfs://grayfin_canary_tsdb", true),
+            ("dfs://grayfin_canary2", false),
+            ("dfs://trade", false),
+        ] {
+            assert_eq!(is_canarys(path), own, "{path}");
+        }
+    }
+
+    #[test]
+    fn replication_is_read_from_each_nodes_line() {
+        let replicates = |text: &str| replicates(&Properties::parse("c", text).unwrap());
+        assert!(replicates("n1.clusterReplicationMode=master\n"));
+        assert!(replicates("clusterReplicationMode=Slave\n"));
+        assert!(!replicates("clusterReplicationExecutionUsername=admin\n"));
+    }
+}

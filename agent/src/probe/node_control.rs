@@ -1,0 +1,674 @@
+//! The port through which steps see DolphinDB and ask things of it.
+//!
+//! Steps decide by what they see here and on the host; they speak no protocol. The real one asks the
+//! nodes (`crate::probe`); the tests' one plays a small cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use grayfin_agent_core::guard::{GuardInput, judge};
+use grayfin_types::{
+    Code, DdbVersion, NodeAlias,
+    host::{MemoryObject, NodeSpec, Problem, ProcessIdentity, ProcessState},
+    ids::NodeRole,
+    reason::Observed,
+    rule::mutant_active,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::{
+    checks::comes_again,
+    ddb::{CallOptions, catalogue::count_own_chunks},
+    host::{logs, state_folders::NodeSource},
+    packages::Inspection,
+    probe::{CommandError, Prober, Topology, cluster::LiveSettings, off_thread},
+    step_context::{Backoff, Boxed, Context, StepError, StepSummary},
+};
+
+/// A node of this host, with its process if it runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalNode {
+    /// The node.
+    pub spec: NodeSpec,
+    /// Its process, none if there surely is none.
+    pub process: Option<ProcessIdentity>,
+    /// Where it logs, if its process says so.
+    pub log: Option<PathBuf>,
+}
+
+/// A node's version, readiness and leader, as the steps need them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeSelfReport {
+    /// Its version.
+    pub version: Observed<DdbVersion>,
+    /// Whether it is ready.
+    pub ready: Observed<bool>,
+    /// For a controller: whom it takes for the leader.
+    pub leader: Option<Observed<NodeAlias>>,
+    /// Its start marker is in its log, behind the place that was marked.
+    pub start_marker: Observed<bool>,
+    /// It answered, although perhaps in a form that cannot be read.
+    pub answered: bool,
+}
+
+/// Whether the leading controller accepted a request to start nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StartRequestOutcome {
+    /// It took the order.
+    Taken,
+    /// It did not, or could not be asked: nothing will come of it.
+    NotTaken(String),
+    /// Nobody knows whether something will come of it.
+    Unknown(String),
+}
+
+/// The interface through which steps probe and command DolphinDB nodes.
+pub trait NodeControl: Send + Sync + 'static {
+    /// Every node configured for this host with its process. Fails if that is unknown, and if a
+    /// process of the installation is no configured node.
+    fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>>;
+
+    /// S4 from here, now, by direct probes: may `gone` go (they and whatever of this host is down
+    /// already)?
+    fn guard<'a>(
+        &'a self,
+        ctx: &'a Context,
+        gone: &'a [NodeAlias],
+    ) -> Boxed<'a, Result<StepSummary, StepError>>;
+
+    /// Waits for the end of a count of the chunks that [`Self::guard`] has begun: in a large cluster it takes minutes,
+    /// and a guard has seconds. Tells whether one has ended.
+    fn chunks_counted<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// Looks afresh for what would keep the nodes of this host from starting again (S14), but for what an operator
+    /// set aside.
+    fn obstacles<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>>;
+
+    /// Home folder and running configuration of each node of this host.
+    fn sources<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>>;
+
+    /// Asks data nodes to write out their caches and waits, bounded, for transactions and redo logs.
+    /// Returns what was seen; what could not be waited for is said there and is no error.
+    fn flush<'a>(
+        &'a self,
+        ctx: &'a Context,
+        nodes: &'a [NodeSpec],
+    ) -> Boxed<'a, Result<StepSummary, StepError>>;
+
+    /// Asks the leading controller to start data and compute nodes.
+    fn ask_start<'a>(
+        &'a self,
+        ctx: &'a Context,
+        nodes: &'a [NodeSpec],
+    ) -> Boxed<'a, StartRequestOutcome>;
+
+    /// What the nodes of this host hold only in memory.
+    fn memory<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>>;
+
+    /// How many chunks the data nodes of this host have, those that tell it.
+    fn chunks<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>>;
+
+    /// Tells whether DolphinDB copies the chunks of a host that stays away to others. Not if that is unknown.
+    fn copies_chunks<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// Tells whether each of these controllers says that it starts no stopped node by itself.
+    fn restarts_are_off<'a>(&'a self, _controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// What a probe has found in this package of this version, if one has read it through and found it intact. May block.
+    fn inspected(&self, package: &Path, version: &DdbVersion) -> Option<Inspection>;
+
+    /// Asks the leading controller for the live settings, now; or says why they are unknown.
+    fn live_settings<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<LiveSettings, String>>;
+
+    /// Remembers how far each node's log has been written, so that a later start marker is told from
+    /// an earlier one. What it returns is stored as it is.
+    fn mark_logs<'a>(
+        &'a self,
+        ctx: &'a Context,
+        nodes: &'a [LocalNode],
+    ) -> Boxed<'a, Result<Value, StepError>>;
+
+    /// Tells whether a node still runs a startup script of the site, as far as its log says so. `marks` is what
+    /// [`Self::mark_logs`] returned.
+    fn runs_script<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// Tells whether a node has written to its log since it was marked.
+    fn has_written<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// Asks one node. `marks` is what [`Self::mark_logs`] returned, null if nothing was marked.
+    fn look<'a>(
+        &'a self,
+        ctx: &'a Context,
+        node: &'a LocalNode,
+        marks: &'a Value,
+    ) -> Boxed<'a, NodeSelfReport>;
+}
+
+// ----
+// How the steps see what is looked at.
+
+/// Gates that an operator may set aside.
+const CAPACITY_GATE: &str = "partition-capacity";
+const CHECKS_GATE: &str = "host-checks";
+const LICENCE_GATE: &str = "licence";
+/// How long transactions are waited for that were pending when a node was told to write out its
+/// caches. The engines do so by themselves every 30 and 60 s; what is left after that only makes the
+/// stop and the next start longer.
+const FLUSH_MAX: Duration = Duration::from_secs(75);
+/// The part of a step's remaining time that waiting for them may take.
+const FLUSH_SHARE: u32 = 4;
+
+/// The nodes of one installation, for the steps.
+#[derive(Debug, Clone)]
+pub struct ProbedNodes(Prober);
+
+impl ProbedNodes {
+    /// Sees through a prober.
+    pub const fn new(prober: Prober) -> Self {
+        Self(prober)
+    }
+
+    /// Every node of this host with its process.
+    async fn all_here(&self, ctx: &Context) -> Result<Vec<LocalNode>, StepError> {
+        let local = self.0.0.local().await;
+        let topology = self.0.topology(&local).await;
+        if let Some(bad) = &local.configured.unclear {
+            return Err(StepError::new(Code::ConfigUnreadable, bad.to_string()));
+        }
+        if let Some(stranger) = topology.strangers.first() {
+            let text = format!("{} is no configured node of this host", stranger.describe());
+            return Err(StepError::new(Code::NodeUnclaimed, text));
+        }
+        let own = own_or_planned(topology, &ctx.host_plan().nodes);
+        if own.is_empty() {
+            let text = "which nodes are this host's is unknown";
+            return Err(StepError::new(Code::FactUnknown, text));
+        }
+        let mut here = Vec::new();
+        for spec in own {
+            let process = match local.processes.state(&spec) {
+                ProcessState::Running(identity) => Some(identity),
+                ProcessState::Absent => None,
+                ProcessState::Unknown(why) => {
+                    let text = format!("whether `{}` runs is unknown: {why}", spec.alias);
+                    return Err(StepError::new(Code::FactUnknown, text));
+                }
+            };
+            let log = Some(self.0.0.log_of(&local, &spec));
+            here.push(LocalNode { spec, process, log });
+        }
+        Ok(here)
+    }
+
+    async fn evaluated(&self, ctx: &Context, gone: &[NodeAlias]) -> Result<StepSummary, StepError> {
+        let mut all: BTreeSet<NodeAlias> = gone.iter().cloned().collect();
+        let here = self.all_here(ctx).await?;
+        let runs = here.iter().any(|node| node.process.is_some());
+        // A node of this host that the plan did not know goes down with it all the same.
+        all.extend(here.into_iter().map(|node| node.spec.alias));
+        let facts = self.0.guard_facts().await;
+        let plan = ctx.plan();
+        let hosts: BTreeMap<_, _> = plan
+            .hosts
+            .iter()
+            .flat_map(|host| host.nodes.iter().map(|n| (n.alias.clone(), host.host.clone())))
+            .collect();
+        let question = GuardInput {
+            facts: &facts,
+            gone: &all,
+            runs,
+            hosts: &hosts,
+            fact_age_max_ms: plan.policy.fact_age_max_ms,
+            capacity_overridden: plan.overrides.iter().any(|o| o.gate == CAPACITY_GATE),
+        };
+        match judge(&question) {
+            Ok(seen) => Ok(seen.into()),
+            Err(refusal) => {
+                let text =
+                    format!("as seen from this host, its nodes must stay up: {}", refusal.message);
+                Err(StepError::new(refusal.code, text))
+            }
+        }
+    }
+
+    async fn against_a_start(&self, ctx: &Context) -> Vec<Problem> {
+        let plan = ctx.plan();
+        let counts = |gate: &str| !plan.overrides.iter().any(|aside| aside.gate == gate);
+        let found = self.0.obstacles(Some(&plan.target)).await;
+        let checks = found
+            .checks
+            .into_iter()
+            .filter(|problem| counts(CHECKS_GATE) || comes_again(problem, ctx.mode()));
+        checks.chain(found.licence.into_iter().filter(|_| counts(LICENCE_GATE))).collect()
+    }
+
+    /// Has the caches written out and waits, bounded, for what was pending then. Clients go on
+    /// writing meanwhile; what comes later is the stop's own affair.
+    async fn flushed(&self, ctx: &Context, nodes: &[NodeSpec]) -> Result<StepSummary, StepError> {
+        let until = Instant::now() + FLUSH_MAX.min(ctx.remaining() / FLUSH_SHARE);
+        let mut words = Vec::new();
+        for node in nodes {
+            let flushed = match node.role {
+                NodeRole::DataNode => self.flushed_one(ctx, node, until).await?,
+                NodeRole::ComputeNode => {
+                    ctx.check()?;
+                    let flushed = ctx.with_deadline(self.0.flush_caches(node)).await?;
+                    flushed.map_err(|error| error.to_string()).map(|why| told(&node.alias, &why))
+                }
+                NodeRole::Controller | NodeRole::DdbAgent => continue,
+            };
+            words.push(flushed.unwrap_or_else(|why| format!("`{}`: {why}", node.alias)));
+        }
+        let text = if words.is_empty() { "nothing to flush".to_owned() } else { words.join("; ") };
+        Ok(text.into())
+    }
+
+    /// The same for one node; what it does not answer is no reason not to stop it.
+    async fn flushed_one(
+        &self,
+        ctx: &Context,
+        node: &NodeSpec,
+        until: Instant,
+    ) -> Result<Result<String, String>, StepError> {
+        ctx.check()?;
+        let alias = &node.alias;
+        let before = ctx.with_deadline(self.0.pending_transactions(node)).await?;
+        let refused = match ctx.with_deadline(self.0.flush_caches(node)).await? {
+            Ok(refused) => refused,
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        let before = match before {
+            Ok(before) => before,
+            Err(why) => return Ok(Err(why)),
+        };
+        let mut pauses = Backoff::default();
+        loop {
+            match ctx.with_deadline(self.0.pending_transactions(node)).await? {
+                Ok(now) if now.is_past(&before) => return Ok(Ok(told(alias, &refused))),
+                Ok(now) if Instant::now() >= until => {
+                    let left = now.flush;
+                    return Ok(Ok(format!("`{alias}` still has {left} transactions to write out")));
+                }
+                Ok(_) => {
+                    pauses.pause(ctx).await?;
+                }
+                Err(why) => return Ok(Err(why)),
+            }
+        }
+    }
+
+    async fn in_memory(&self) -> Result<Vec<MemoryObject>, StepError> {
+        let local = self.0.0.local().await;
+        let topology = self.0.topology(&local).await;
+        match self.0.memory(&local, &topology, true).await {
+            Observed::Known(objects) => Ok(objects),
+            Observed::Unknown(why) => Err(StepError::new(Code::FactUnknown, why)),
+        }
+    }
+
+    /// What a data node does not answer is not compared. It is no urgent call: a node has one worker for those, which
+    /// also serves logins.
+    async fn own_chunks(&self) -> BTreeMap<NodeAlias, u64> {
+        let (pool, call) = (self.0.pool(), CallOptions::plain(self.0.0.options.scan));
+        let mut all = BTreeMap::new();
+        for spec in self.0.own_nodes().await {
+            if spec.role == NodeRole::DataNode {
+                let told = pool.run(&spec, &count_own_chunks(), &call).await;
+                let count = told.ok().and_then(|answer| u64::try_from(answer.integer()?).ok());
+                all.extend(count.map(|count| (spec.alias, count)));
+            }
+        }
+        all
+    }
+
+    /// Of every node or of none: a backup would be proven without the state of one that is missing here.
+    async fn all_sources(&self) -> Result<Vec<NodeSource>, StepError> {
+        let local = self.0.0.local().await;
+        let topology = self.0.topology(&local).await;
+        let settings = self.0.settings(&local, &topology).await;
+        if settings.is_empty() || settings.len() != topology.own.len() {
+            let text = "where the nodes of this host keep their state is unknown";
+            return Err(StepError::new(Code::FactUnknown, text));
+        }
+        Ok(settings.into_iter().map(|settings| settings.source).collect())
+    }
+
+    async fn looked(&self, node: &LocalNode, marks: &Value) -> NodeSelfReport {
+        let mut answer = self.0.ask(&node.spec).await;
+        let (inner, node, marks) = (Arc::clone(&self.0.0), node.clone(), marks.clone());
+        let (answer, start_marker) = off_thread(move || {
+            let marker = match inner.host_cache.is_quiet(&node.spec) {
+                true => Observed::Unknown("its `logLevel` leaves the marker out".to_owned()),
+                false => marked(&inner.markers, &node, &marks),
+            };
+            let unmarked = || {
+                let log = node.log.as_ref().filter(|_| marks.is_null());
+                log.is_some_and(|log| has_written(&inner.markers, &node, log))
+            };
+            let has_marker = || marker == Observed::Known(true) || unmarked();
+            inner.complete(&mut answer, node.process.as_ref(), has_marker);
+            (answer, marker)
+        })
+        .await;
+        NodeSelfReport {
+            version: answer.version,
+            ready: answer.ready,
+            leader: answer.leader,
+            start_marker,
+            answered: answer.answered,
+        }
+    }
+}
+
+/// The nodes of this host, also those that only their process shows to be its own, and that are down now: in
+/// `cluster.nodes` they have another name or network than their neighbours.
+fn own_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
+    let Topology { all, own, .. } = topology;
+    let same = |one: &NodeSpec, other: &NodeSpec| {
+        (&one.alias, &one.address, one.port) == (&other.alias, &other.address, other.port)
+    };
+    let is_here = |spec: &NodeSpec| {
+        own.iter().any(|it| it.alias == spec.alias) || planned.iter().any(|it| same(it, spec))
+    };
+    all.into_iter().filter(is_here).collect()
+}
+
+/// What is said of a node whose caches were written out, but perhaps for those of some engines.
+fn told(alias: &NodeAlias, refused: &[String]) -> String {
+    if refused.is_empty() {
+        return format!("`{alias}` has flushed");
+    }
+    format!("`{alias}` has flushed, but not everything: {}", refused.join("; "))
+}
+
+/// The end of a log at some time, to read only what follows.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct LogMark {
+    log: PathBuf,
+    /// Device, inode, bytes; none if there was no log.
+    at: Option<(u64, u64, u64)>,
+}
+
+/// Notes where the logs end.
+fn mark_all(nodes: &[LocalNode]) -> Result<Value, StepError> {
+    let mut marks: BTreeMap<String, LogMark> = BTreeMap::new();
+    for node in nodes {
+        let Some(log) = &node.log else { continue };
+        let at = logs::LogPosition::of(log).map_err(|error| {
+            let text = format!("look at the log `{}`: {error}", log.display());
+            StepError::new(Code::FactUnknown, text)
+        })?;
+        let at = at.map(|position| (position.file.0, position.file.1, position.bytes));
+        marks.insert(node.spec.alias.to_string(), LogMark { log: log.clone(), at });
+    }
+    serde_json::to_value(marks)
+        .map_err(|error| StepError::new(Code::Internal, format!("log marks: {error}")))
+}
+
+/// The log of a node, and where its part since the mark begins. A process may log elsewhere than before: the whole
+/// of the new file is its own then.
+fn place_of(node: &LocalNode, marks: &Value) -> Option<(PathBuf, Option<logs::LogPosition>)> {
+    let mark: LogMark =
+        serde_json::from_value(marks.get(node.spec.alias.as_str())?.clone()).ok()?;
+    let log = node.log.clone().unwrap_or_else(|| mark.log.clone());
+    let since = mark.at.filter(|_| log == mark.log && !mutant_active("marker-of-this-life"));
+    let since =
+        since.map(|(device, inode, bytes)| logs::LogPosition { file: (device, inode), bytes });
+    Some((log, since))
+}
+
+/// Looks for the start marker behind a mark. It stands in for a readiness flag that cannot be read. Data and compute
+/// nodes answer before their startup script has run, and write it afterwards.
+fn marked(markers: &logs::LogFollower, node: &LocalNode, marks: &Value) -> Observed<bool> {
+    if node.spec.role == NodeRole::DdbAgent {
+        return Observed::Unknown(
+            "it is not looked for in the logs of DolphinDB agents".to_owned(),
+        );
+    }
+    let Some((log, since)) = place_of(node, marks) else {
+        return Observed::Unknown("its log was not marked".to_owned());
+    };
+    if node.process.as_ref().is_some_and(|process| logs::is_elsewhere(&log, process)) {
+        return Observed::Unknown(format!("it does not write to `{}`", log.display()));
+    }
+    let found = logs::marker_since(&log, since)
+        .map(|found| found || (is_another(&log, since) && has_written(markers, node, &log)));
+    match found {
+        Ok(found) => Observed::Known(found),
+        Err(error) => Observed::Unknown(format!("`{}`: {error}", log.display())),
+    }
+}
+
+/// Tells whether a log is not the file any more that was marked: a full one is renamed, perhaps days after the start.
+fn is_another(log: &Path, since: Option<logs::LogPosition>) -> bool {
+    let now = logs::LogPosition::of(log).ok().flatten();
+    now.zip(since).is_none_or(|(now, then)| now.file != then.file || now.bytes < then.bytes)
+}
+
+/// Tells whether the process of a node has written its marker, to this log or to one that was renamed since.
+fn has_written(markers: &logs::LogFollower, node: &LocalNode, log: &Path) -> bool {
+    let look = |process| markers.look(&node.spec.alias, process, log);
+    node.process.as_ref().map(look) == Some(Observed::Known(true))
+}
+
+fn asked(outcome: Result<(), CommandError>) -> StartRequestOutcome {
+    match outcome {
+        Ok(()) => StartRequestOutcome::Taken,
+        Err(error) if error.outcome_unknown() => StartRequestOutcome::Unknown(error.to_string()),
+        Err(error) => StartRequestOutcome::NotTaken(error.to_string()),
+    }
+}
+
+fn names(nodes: &[NodeSpec]) -> Vec<NodeAlias> {
+    nodes.iter().map(|spec| spec.alias.clone()).collect()
+}
+
+impl NodeControl for ProbedNodes {
+    fn inspected(&self, package: &Path, version: &DdbVersion) -> Option<Inspection> {
+        self.0.0.host_cache.packages.inspected(package, version)
+    }
+
+    fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>> {
+        Box::pin(self.all_here(ctx))
+    }
+
+    fn guard<'a>(
+        &'a self,
+        ctx: &'a Context,
+        gone: &'a [NodeAlias],
+    ) -> Boxed<'a, Result<StepSummary, StepError>> {
+        Box::pin(self.evaluated(ctx, gone))
+    }
+
+    fn chunks_counted<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, bool> {
+        Box::pin(self.0.0.scanner.wait(ctx.remaining() / 2))
+    }
+
+    fn obstacles<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>> {
+        Box::pin(self.against_a_start(ctx))
+    }
+
+    fn sources<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>> {
+        Box::pin(self.all_sources())
+    }
+
+    fn flush<'a>(
+        &'a self,
+        ctx: &'a Context,
+        nodes: &'a [NodeSpec],
+    ) -> Boxed<'a, Result<StepSummary, StepError>> {
+        Box::pin(self.flushed(ctx, nodes))
+    }
+
+    fn ask_start<'a>(
+        &'a self,
+        _: &'a Context,
+        nodes: &'a [NodeSpec],
+    ) -> Boxed<'a, StartRequestOutcome> {
+        Box::pin(async move { asked(self.0.start_data_nodes(&names(nodes)).await) })
+    }
+
+    fn memory<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>> {
+        Box::pin(self.in_memory())
+    }
+
+    fn chunks<'a>(&'a self, _: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>> {
+        Box::pin(self.own_chunks())
+    }
+
+    fn restarts_are_off<'a>(&'a self, controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
+        Box::pin(self.0.restarts_are_off(controllers))
+    }
+
+    fn copies_chunks<'a>(&'a self, _: &'a Context) -> Boxed<'a, bool> {
+        Box::pin(self.0.copies_chunks())
+    }
+
+    fn live_settings<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<LiveSettings, String>> {
+        Box::pin(self.0.live_settings())
+    }
+
+    fn mark_logs<'a>(
+        &'a self,
+        _: &'a Context,
+        nodes: &'a [LocalNode],
+    ) -> Boxed<'a, Result<Value, StepError>> {
+        let nodes = nodes.to_vec();
+        Box::pin(off_thread(move || mark_all(&nodes)))
+    }
+
+    fn runs_script<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
+        let (node, marks) = (node.clone(), marks.clone());
+        Box::pin(off_thread(move || {
+            let place = place_of(&node, &marks);
+            place.is_some_and(|(log, since)| logs::runs_script(&log, since).unwrap_or(false))
+        }))
+    }
+
+    fn has_written<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
+        let (node, marks) = (node.clone(), marks.clone());
+        Box::pin(off_thread(move || {
+            let place = place_of(&node, &marks);
+            place.is_none_or(|(log, since)| logs::has_grown(&log, since).unwrap_or(true))
+        }))
+    }
+
+    fn look<'a>(
+        &'a self,
+        _: &'a Context,
+        node: &'a LocalNode,
+        marks: &'a Value,
+    ) -> Boxed<'a, NodeSelfReport> {
+        Box::pin(self.looked(node, marks))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+    use crate::host::{config_files::NodeAddress, logs::LogFollower};
+
+    #[test]
+    fn only_a_marker_behind_the_mark_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("controller.log");
+        let line = "2026-11-22 10:00:00.000000 <INFO> :Job scheduler initialization completed.\n";
+        std::fs::write(&log, line).unwrap();
+        let node = |alias: &str, role| LocalNode {
+            spec: NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(role),
+            process: None,
+            log: Some(log.clone()),
+        };
+        let (controller, data) = (node("c1", NodeRole::Controller), node("n1", NodeRole::DataNode));
+        let agent = node("a1", NodeRole::DdbAgent);
+        let marks = mark_all(&[controller.clone(), data.clone(), agent.clone()]).unwrap();
+        let marked = |node: &LocalNode, marks: &Value| marked(&LogFollower::default(), node, marks);
+        assert_eq!(marked(&controller, &marks), Observed::Known(false), "written before");
+        assert_eq!(marked(&data, &marks), Observed::Known(false), "its startup script runs");
+        assert!(matches!(marked(&agent, &marks), Observed::Unknown(_)));
+        let mut file = std::fs::OpenOptions::new().append(true).open(&log).unwrap();
+        file.write_all(line.as_bytes()).unwrap();
+        assert_eq!(marked(&controller, &marks), Observed::Known(true));
+        assert!(matches!(marked(&controller, &Value::Null), Observed::Unknown(_)));
+        // Another file than the one that was marked.
+        let moved = LocalNode { log: Some(dir.path().join("other.log")), ..controller };
+        assert_eq!(marked(&moved, &marks), Observed::Known(false));
+        std::fs::write(dir.path().join("other.log"), line).unwrap();
+        assert_eq!(marked(&moved, &marks), Observed::Known(true));
+    }
+
+    /// As with `-stdoutLog 1`, or a log that is a link to `/dev/null`.
+    #[test]
+    fn a_log_that_nobody_writes_to_says_nothing_about_a_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let process = crate::process::identify(std::process::id()).unwrap();
+        let node = |log: &str| LocalNode {
+            spec: NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller),
+            process: process.clone(),
+            log: Some(dir.path().join(log)),
+        };
+        std::os::unix::fs::symlink("/dev/null", dir.path().join("null.log")).unwrap();
+        std::fs::write(dir.path().join("old.log"), "begin\n").unwrap();
+        let (null, old) = (node("null.log"), node("old.log"));
+        let look = |node: &LocalNode| {
+            let marks = mark_all(std::slice::from_ref(node)).unwrap();
+            marked(&LogFollower::default(), node, &marks)
+        };
+        let why = look(&null);
+        assert!(why.why_unknown().is_some_and(|why| why.contains("does not write to")), "{why:?}");
+        assert_eq!(look(&old), Observed::Known(false), "it may have begun a moment ago");
+    }
+
+    /// A host was halted for days, and its controller has filled its log meanwhile.
+    #[test]
+    fn a_marker_is_found_in_a_log_that_was_renamed_since() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("controller.log");
+        std::fs::write(&log, "begin\n").unwrap();
+        let mut controller = LocalNode {
+            spec: NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller),
+            process: None,
+            log: Some(log.clone()),
+        };
+        let marks = mark_all(std::slice::from_ref(&controller)).unwrap();
+        let now = jiff::Zoned::now().strftime("%Y-%m-%d %H:%M:%S%.6f").to_string();
+        let line = format!("begin\n{now} <INFO> :Job scheduler initialization completed.\n");
+        std::fs::write(&log, line).unwrap();
+        std::fs::rename(&log, dir.path().join("20260202000controller.log")).unwrap();
+        std::fs::write(&log, "much later\n").unwrap();
+        assert_eq!(marked(&LogFollower::default(), &controller, &marks), Observed::Known(false));
+        controller.process = crate::process::identify(std::process::id()).unwrap();
+        assert_eq!(marked(&LogFollower::default(), &controller, &marks), Observed::Known(true));
+    }
+
+    #[test]
+    fn a_node_that_is_down_stays_its_hosts_own_whatever_it_is_called() {
+        let spec = |site: &str| NodeAddress::parse(site).unwrap().spec(NodeRole::DataNode);
+        let all = ["db1:8902:n1", "db1.corp:8903:n2", "db2:8902:n3"].map(spec).to_vec();
+        let here = |planned: &[NodeSpec]| {
+            let (all, own) = (all.clone(), all[..1].to_vec());
+            let digest = Observed::Known(String::new());
+            own_or_planned(Topology { all, own, digest, strangers: Vec::new() }, planned)
+        };
+        assert_eq!(here(&all[..2]), all[..2]);
+        assert_eq!(here(&[spec("db1:8902:n3")]), all[..1], "it has moved to another host");
+    }
+}

@@ -1,0 +1,373 @@
+//! How a node runs, captured before it is stopped, so that it can be started in the same way.
+
+use std::{ffi::CString, fs, io, path::Path, sync::mpsc, thread, time::Duration};
+
+use grayfin_types::{
+    host::{NodeSpec, ProcessIdentity},
+    ids::NodeRole,
+};
+use nix::unistd::{Gid, Uid, User, getgrouplist};
+use serde::{Deserialize, Serialize};
+
+use crate::process::{
+    self, Error, Owner,
+    launch::{self, Program},
+};
+
+/// Variables that tell a process about its own start; they would lie to another one.
+const NOT_INHERITED: [&str; 12] = [
+    "_",
+    "INVOCATION_ID",
+    "JOURNAL_STREAM",
+    "LISTEN_FDNAMES",
+    "LISTEN_FDS",
+    "LISTEN_PID",
+    "MAINPID",
+    "NOTIFY_SOCKET",
+    "OLDPWD",
+    "PWD",
+    "SHLVL",
+    "SYSTEMD_EXEC_PID",
+];
+
+/// All that is needed to start a node again as it ran. The environment is stored apart, because it may hold secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaunchSpec {
+    /// The node.
+    pub spec: NodeSpec,
+    /// The boot in which the process was seen; a pid means nothing in another one.
+    pub boot_id: String,
+    /// Its process; none if it did not run.
+    pub identity: Option<ProcessIdentity>,
+    /// Its systemd unit; empty if it has none.
+    pub unit: String,
+    /// As whom it runs.
+    pub owner: Owner,
+    /// File mode mask.
+    pub umask: u32,
+    /// Limits by name: soft and hard, none for unlimited.
+    pub limits: Vec<(String, Option<u64>, Option<u64>)>,
+    /// Its control groups, as `/proc/PID/cgroup` had them.
+    pub cgroup: String,
+}
+
+impl LaunchSpec {
+    /// Reads how a running process runs.
+    pub fn of(
+        spec: &NodeSpec,
+        identity: &ProcessIdentity,
+        unit: &str,
+        boot_id: &str,
+    ) -> Result<Self, Error> {
+        let pid = identity.pid;
+        let line = |name: &'static str| {
+            process::status_line(pid, name)
+                .map_err(Error::at("read", process::path_of(pid, "status")))
+                .map(Option::unwrap_or_default)
+        };
+        let number = |text: &str| text.split_ascii_whitespace().next().and_then(|n| n.parse().ok());
+        let groups = line("Groups")?.split_ascii_whitespace().flat_map(str::parse).collect();
+        if unit.is_empty() && matches!(spec.role, NodeRole::Controller | NodeRole::DdbAgent) {
+            // It is kept by itself; without it we would start the node in another way.
+            process::environment(pid)
+                .map_err(Error::at("read", process::path_of(pid, "environ")))?;
+        }
+        let limits = process::path_of(pid, "limits");
+        let limits = fs::read_to_string(&limits).map_err(Error::at("read", limits))?;
+        Ok(Self {
+            spec: spec.clone(),
+            boot_id: boot_id.to_owned(),
+            identity: Some(identity.clone()),
+            unit: unit.to_owned(),
+            owner: Owner {
+                uid: number(&line("Uid")?).unwrap_or(0),
+                gid: number(&line("Gid")?).unwrap_or(0),
+                groups,
+            },
+            umask: u32::from_str_radix(&line("Umask")?, 8).unwrap_or(0o022),
+            limits: parse_limits(&limits),
+            cgroup: process::cgroups_of(pid).unwrap_or_default(),
+        })
+    }
+
+    /// What is assumed for a node that did not run.
+    pub fn assumed(spec: &NodeSpec, owner: Owner, boot_id: &str) -> Self {
+        Self {
+            spec: spec.clone(),
+            boot_id: boot_id.to_owned(),
+            identity: None,
+            unit: String::new(),
+            owner,
+            umask: 0o022,
+            limits: Vec::new(),
+            cgroup: String::new(),
+        }
+    }
+
+    /// Reads the environment of the node's process, without what belongs to its own start.
+    pub fn environment(&self) -> Vec<(String, String)> {
+        let all = self.identity.as_ref().and_then(|i| process::environment(i.pid).ok());
+        all.unwrap_or_default().into_iter().filter(|(name, _)| is_inherited(name)).collect()
+    }
+
+    /// The program that starts a node in the same way.
+    pub fn program(
+        &self,
+        arguments: &[String],
+        folder: &Path,
+        environment: Vec<(String, String)>,
+        path: &str,
+    ) -> Program {
+        let mut program = Program::new(arguments, folder);
+        program.environment = environment;
+        program.owner = Some(self.owner.clone());
+        program.umask = Some(self.umask);
+        program.limits.clone_from(&self.limits);
+        program.joins = process::joins(&self.cgroup);
+        dedup_search_paths(&mut program.environment);
+        account_environment(program, self.owner.uid).with("PATH", path)
+    }
+}
+
+/// Adds what a login would set and is not there: `ps`-based scripts need `USER`.
+pub fn account_environment(mut program: Program, uid: u32) -> Program {
+    let account = Account::of(uid);
+    let (name, home, shell) = account.map_or_else(
+        || (uid.to_string(), "/".to_owned(), "/bin/sh".to_owned()),
+        |it| (it.name, it.home, it.shell),
+    );
+    for (name, value) in [("USER", &name), ("LOGNAME", &name), ("HOME", &home), ("SHELL", &shell)] {
+        if !program.environment.iter().any(|(n, _)| n == name) {
+            program = program.with(name, value);
+        }
+    }
+    program
+}
+
+/// Finds a user's name.
+pub fn user_name(uid: u32) -> Option<String> {
+    Account::of(uid).map(|account| account.name)
+}
+
+fn is_inherited(name: &str) -> bool {
+    !NOT_INHERITED.contains(&name) && !name.starts_with("GRAYFIN_") && !name.starts_with("WATCHDOG")
+}
+
+/// The start scripts put their folder in front of the search path each time; after some upgrades it
+/// would be there many times.
+fn dedup_search_paths(environment: &mut [(String, String)]) {
+    for (name, value) in environment {
+        if name == "LD_LIBRARY_PATH" {
+            let mut seen: Vec<&str> = Vec::new();
+            for part in value.split(':') {
+                if !seen.contains(&part) {
+                    seen.push(part);
+                }
+            }
+            *value = seen.join(":");
+        }
+    }
+}
+
+/// How many files a process may open, and how many it may allow itself; none for no limit.
+pub(crate) fn open_files(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
+    let text = fs::read_to_string(process::path_of(pid, "limits")).ok()?;
+    let line = text.lines().find(|line| line.starts_with("Max open files"))?;
+    parse_limits(line).pop().map(|(_, soft, hard)| (soft, hard))
+}
+
+fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
+    let value = |word: &str| -> Option<Option<u64>> {
+        if word == "unlimited" { Some(None) } else { word.parse().ok().map(Some) }
+    };
+    text.lines()
+        .filter_map(|line| {
+            // The name has words, the columns are as wide as they like: the name ends before the
+            // first value.
+            let words: Vec<&str> = line.split_ascii_whitespace().collect();
+            let at = words.iter().position(|word| value(word).is_some())?;
+            let name = words.get(..at)?.join(" ");
+            launch::resource(&name)?;
+            Some((name, value(words.get(at)?)?, value(words.get(at + 1)?)?))
+        })
+        .collect()
+}
+
+// ----
+// Accounts of this host: those in its own files, and those of a directory (LDAP, SSSD), which only glibc knows.
+
+const ACCOUNTS: &str = "/etc/passwd";
+const GROUPS: &str = "/etc/group";
+
+/// For one answer: the directory may be down.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Account {
+    pub(super) name: String,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+    home: String,
+    shell: String,
+    /// It is in a directory, not in this host's files.
+    is_remote: bool,
+}
+
+impl Account {
+    pub(super) fn named(name: &str) -> Result<Self, Error> {
+        let asked = name.to_owned();
+        let found = local(|it| it.name == name).or_else(|| remote(move || User::from_name(&asked)));
+        found.ok_or_else(|| {
+            let why = "neither /etc/passwd nor `getent passwd` has it";
+            Error::at("find the account", name)(io::Error::new(io::ErrorKind::NotFound, why))
+        })
+    }
+
+    pub(super) fn of(uid: u32) -> Option<Self> {
+        local(|it| it.uid == uid).or_else(|| remote(move || User::from_uid(Uid::from_raw(uid))))
+    }
+
+    /// Returns its supplementary groups. Without them a node could not use files that it has always used, so it is an
+    /// error where they are not known. A directory may add groups to an account of this host, too, as a login does. But
+    /// where it does not answer, such an account still has those that are written here: its nodes may be down.
+    pub(super) fn groups(&self) -> Result<Vec<u32>, Error> {
+        let (name, gid) = (CString::new(self.name.as_str()), Gid::from_raw(self.gid));
+        let told = name.ok().and_then(|name| in_time(move || getgrouplist(&name, gid)));
+        let told = told.map(|all| all.into_iter().map(Gid::as_raw).collect::<Vec<u32>>());
+        if self.is_remote {
+            return told.ok_or_else(|| {
+                let why = io::Error::other("the directory does not tell them");
+                Error::at("find the groups of", &self.name)(why)
+            });
+        }
+        let mut groups = groups_in(Path::new(GROUPS), &self.name)?;
+        if told.is_none() {
+            tracing::warn!(account = %self.name, "no answer whether a directory adds groups to it");
+        }
+        groups.extend(told.unwrap_or_default());
+        Ok(groups)
+    }
+
+    fn read(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.split(':').collect();
+        let [name, _, uid, gid, _, home, shell] = fields.as_slice() else { return None };
+        Some(Self {
+            name: (*name).to_owned(),
+            uid: uid.parse().ok()?,
+            gid: gid.parse().ok()?,
+            home: (*home).to_owned(),
+            shell: (*shell).to_owned(),
+            is_remote: false,
+        })
+    }
+}
+
+/// The groups that a file gives to an account.
+fn groups_in(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
+    let text = fs::read_to_string(file).map_err(Error::at("read", file))?;
+    let groups = text.lines().filter_map(|line| {
+        let mut fields = line.split(':').skip(2);
+        let group = fields.next()?.parse().ok()?;
+        fields.next()?.split(',').any(|member| member == name).then_some(group)
+    });
+    Ok(groups.collect())
+}
+
+fn local(is_wanted: impl Fn(&Account) -> bool) -> Option<Account> {
+    let text = fs::read_to_string(ACCOUNTS).unwrap_or_default();
+    text.lines().filter_map(Account::read).find(|it| is_wanted(it))
+}
+
+fn remote(find: impl FnOnce() -> nix::Result<Option<User>> + Send + 'static) -> Option<Account> {
+    let user = in_time(find)??;
+    Some(Account {
+        name: user.name,
+        uid: user.uid.as_raw(),
+        gid: user.gid.as_raw(),
+        home: user.dir.to_string_lossy().into_owned(),
+        shell: user.shell.to_string_lossy().into_owned(),
+        is_remote: true,
+    })
+}
+
+/// Returns what a directory answers; none if it fails, or does not answer in time. No program is started for this: it
+/// would have the account's name among its arguments, and stop scripts end whatever has `dolphindb` there.
+fn in_time<T: Send + 'static>(ask: impl FnOnce() -> nix::Result<T> + Send + 'static) -> Option<T> {
+    let (tell, told) = mpsc::sync_channel(1);
+    thread::spawn(move || tell.send(ask()));
+    told.recv_timeout(ANSWER_MAX).ok()?.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_are_read_as_the_kernel_writes_them() {
+        let text = "Limit                     Soft Limit           Hard Limit           Units     \n\
+            Max cpu time              unlimited            unlimited            seconds   \n\
+            Max open files            1024                 524288               files     \n\
+            Max nice priority         0                    0                    \n\
+            Max new thing             1                    2                    x\n";
+        assert_eq!(
+            parse_limits(text),
+            [
+                ("Max cpu time".to_owned(), None, None),
+                ("Max open files".to_owned(), Some(1024), Some(524_288)),
+                ("Max nice priority".to_owned(), Some(0), Some(0)),
+            ]
+        );
+        let own = fs::read_to_string("/proc/self/limits").unwrap();
+        assert!(parse_limits(&own).len() >= 14, "{own}");
+    }
+
+    #[test]
+    fn a_search_path_does_not_grow() {
+        let mut all = vec![("LD_LIBRARY_PATH".to_owned(), "/s:/s:/lib:/s:".to_owned())];
+        dedup_search_paths(&mut all);
+        assert_eq!(all[0].1, "/s:/lib:");
+        assert!(!is_inherited("GRAYFIN_HELPER") && !is_inherited("PWD") && is_inherited("TZ"));
+    }
+
+    /// Its name is unknown, and groups without members have no name either.
+    #[test]
+    #[ignore = "needs root: `cargo lab suite --part root` runs it"]
+    fn an_owner_without_an_account_is_in_no_other_group() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::os::unix::fs::chown(file.path(), Some(4321), Some(4321)).unwrap();
+        assert_eq!(Owner::of_file(file.path()).unwrap().groups, [4321]);
+    }
+
+    #[test]
+    fn the_environment_of_scripts_names_the_user() {
+        let program = account_environment(Program::new(&[], Path::new("/")), 0);
+        assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
+        let program = account_environment(program, u32::MAX);
+        assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
+    }
+
+    #[test]
+    fn an_account_that_only_glibc_knows_has_its_groups() {
+        let root = remote(|| User::from_name("root")).unwrap();
+        assert_eq!((root.uid, root.gid, root.is_remote), (0, 0, true));
+        assert!(root.groups().unwrap().contains(&0));
+        assert_eq!(remote(|| User::from_uid(Uid::from_raw(0))).unwrap().name, "root");
+        assert!(remote(|| User::from_name("nobody-has-this-name")).is_none());
+    }
+    /// Its own group is in no line of `/etc/group`: only glibc tells it, as it does those of a directory.
+    #[test]
+    fn an_account_of_this_host_has_the_groups_that_glibc_adds() {
+        let root = local(|it| it.uid == 0).unwrap();
+        assert!(!root.is_remote && root.groups().unwrap().contains(&0));
+    }
+
+    #[test]
+    fn groups_that_cannot_be_read_are_not_taken_for_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("group");
+        let error = groups_in(&file, "ddb").unwrap_err().to_string();
+        assert!(error.contains("group"), "{error}");
+        fs::write(&file, "ddb:x:7:\ndba:x:8:ann,ddb\nx:x:9:ddbx\n").unwrap();
+        assert_eq!(groups_in(&file, "ddb").unwrap(), [8]);
+    }
+}

@@ -1,0 +1,199 @@
+//! What the account of a node may do with a file: by its mode, and by its access list, which gives something to some
+//! users and groups beside its owner's.
+
+use std::{
+    fs::{self, Metadata},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use crate::process::{self, launch_spec::user_name};
+
+/// Where the kernel keeps it.
+const ATTRIBUTE: &str = "system.posix_acl_access";
+/// A list has some entries; it cannot be longer than this.
+const BYTES_MAX: usize = 64 << 10;
+/// The version of its form, in four bytes; then come entries of eight.
+const VERSION: [u8; 4] = [2, 0, 0, 0];
+
+/// Whom an entry is for.
+const OWNER: u16 = 0x01;
+const USER: u16 = 0x02;
+const OWN_GROUP: u16 = 0x04;
+const GROUP: u16 = 0x08;
+const MASK: u16 = 0x10;
+const OTHERS: u16 = 0x20;
+
+/// An access list, entry by entry: for whom, which rights, and the number of a named user or group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AccessList(Vec<(u16, u32, u32)>);
+
+impl AccessList {
+    /// Reads that of a file; most have none.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut [0_u8; 0][..]).ok()?;
+        let mut bytes = vec![0_u8; length.min(BYTES_MAX)];
+        let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut bytes[..]).ok()?;
+        Self::parse(bytes.get(..length)?)
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let entries = bytes.strip_prefix(&VERSION)?.chunks_exact(8);
+        let entry = |entry: &[u8]| {
+            let [a, b, c, d, e, f, g, h] = *entry else { return None };
+            let rights = u32::from(u16::from_le_bytes([c, d]));
+            Some((u16::from_le_bytes([a, b]), rights, u32::from_le_bytes([e, f, g, h])))
+        };
+        entries.map(entry).collect::<Option<Vec<_>>>().map(Self)
+    }
+
+    /// Judges as the kernel does: the owner first, then a named user, then all groups together, then others.
+    fn gives(&self, user: &User, file: &Metadata, wanted: u32) -> bool {
+        let has = |rights: u32| rights & wanted == wanted;
+        let of = |tag| self.0.iter().filter(move |(whom, ..)| *whom == tag);
+        let mask = of(MASK).next().map_or(u32::MAX, |(_, rights, _)| *rights);
+        if file.uid() == user.uid {
+            return of(OWNER).any(|(_, rights, _)| has(*rights));
+        }
+        if let Some((_, rights, _)) = of(USER).find(|(.., uid)| *uid == user.uid) {
+            return has(rights & mask);
+        }
+        let own = of(OWN_GROUP).map(|(_, rights, _)| (*rights, file.gid()));
+        let groups = own.chain(of(GROUP).map(|(_, rights, gid)| (*rights, *gid)));
+        let mut mine = groups.filter(|(_, gid)| user.groups.contains(gid)).peekable();
+        if mine.peek().is_some() {
+            return mine.any(|(rights, _)| has(rights & mask));
+        }
+        of(OTHERS).any(|(_, rights, _)| has(*rights))
+    }
+}
+
+/// Read, write, enter: a digit of a file's mode.
+pub(crate) const ENTER: u32 = 0o1;
+pub(crate) const WRITE: u32 = 0o2;
+pub(crate) const READ: u32 = 0o4;
+pub(crate) const READ_ENTER: u32 = 0o5;
+pub(crate) const READ_WRITE: u32 = 0o6;
+pub(crate) const ALL: u32 = 0o7;
+
+/// As whom a process works.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct User {
+    pub(crate) uid: u32,
+    pub(crate) groups: Vec<u32>,
+}
+
+impl User {
+    pub(crate) fn of(pid: u32) -> Option<Self> {
+        let status = fs::read_to_string(process::path_of(pid, "status")).ok()?;
+        let numbers = |name: &str| -> Vec<u32> {
+            let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+            line.split_ascii_whitespace().flat_map(str::parse).collect()
+        };
+        // Real, effective, saved, file system.
+        let uid = *numbers("Uid:").get(1)?;
+        let mut groups = numbers("Groups:");
+        groups.extend(numbers("Gid:").get(1));
+        Some(Self { uid, groups })
+    }
+
+    /// Tells whether a file or folder gives it these rights: by its access list, where it has one, or by its mode.
+    pub(crate) fn may_use(&self, path: &Path, file: &Metadata, wanted: u32) -> bool {
+        match AccessList::of(path) {
+            Some(list) => self.uid == 0 || list.gives(self, file, wanted),
+            None => self.may(file, wanted),
+        }
+    }
+
+    /// Its name, or its number.
+    pub(crate) fn name(&self) -> String {
+        name_of(self.uid)
+    }
+
+    /// Tells whether the file's mode gives it these rights. Access lists may give more.
+    pub(crate) fn may(&self, file: &Metadata, wanted: u32) -> bool {
+        let shift = match file {
+            file if file.uid() == self.uid => 6,
+            file if self.groups.contains(&file.gid()) => 3,
+            _ => 0,
+        };
+        self.uid == 0 || (file.mode() >> shift) & wanted == wanted
+    }
+}
+
+/// Returns what tells whether a process may read a file; one that is not there it may. The host agent reads as root
+/// what nodes name, and people see parts of it.
+pub fn readable_by(pid: u32) -> impl Fn(&Path) -> bool {
+    // Nothing is known of one that has ended: then everybody must be allowed to.
+    let user = User::of(pid).unwrap_or(User { uid: u32::MAX, groups: Vec::new() });
+    move |file| user.uid == 0 || barrier(&user, file, READ).is_none()
+}
+
+/// Finds what keeps a user from a file that is there: itself, or a folder on the way to it.
+pub(crate) fn barrier(user: &User, file: &Path, wanted: u32) -> Option<PathBuf> {
+    let real = file.canonicalize().ok()?;
+    let is_shut = |path: &Path, wanted| {
+        !fs::metadata(path)
+            .is_ok_and(|found| user.may(&found, wanted) || user.may_use(path, &found, wanted))
+    };
+    if is_shut(&real, wanted) {
+        return Some(file.to_path_buf());
+    }
+    real.ancestors().skip(1).find(|folder| is_shut(folder, ENTER)).map(Path::to_path_buf)
+}
+
+pub(crate) fn name_of(uid: u32) -> String {
+    user_name(uid).unwrap_or_else(|| format!("user {uid}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(entries: &[(u16, u16, u32)]) -> AccessList {
+        let mut bytes = VERSION.to_vec();
+        for (tag, rights, id) in entries {
+            bytes.extend(tag.to_le_bytes());
+            bytes.extend(rights.to_le_bytes());
+            bytes.extend(id.to_le_bytes());
+        }
+        AccessList::parse(&bytes).unwrap()
+    }
+
+    #[test]
+    fn a_list_is_judged_as_the_kernel_does() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let found = file.as_file().metadata().unwrap();
+        let (owner, group) = (found.uid(), found.gid());
+        let user = |uid: u32, groups: &[u32]| User { uid, groups: groups.to_vec() };
+        let list = list(&[
+            (OWNER, 4, u32::MAX),
+            (USER, 6, owner + 1),
+            (USER, 4, owner + 2),
+            (OWN_GROUP, 4, u32::MAX),
+            (GROUP, 7, group + 1),
+            (MASK, 6, u32::MAX),
+            (OTHERS, 2, u32::MAX),
+        ]);
+        for (uid, groups, wanted, given) in [
+            (owner, vec![], 2, false),
+            (owner + 1, vec![], 6, true),
+            (owner + 2, vec![group + 1], 2, false),
+            (owner + 3, vec![group], 2, false),
+            (owner + 3, vec![group, group + 1], 6, true),
+            (owner + 3, vec![group + 1], 7, false),
+            (owner + 3, vec![], 2, true),
+            (owner + 3, vec![], 4, false),
+        ] {
+            let given_now = list.gives(&user(uid, &groups), &found, wanted);
+            assert_eq!(given_now, given, "{} {groups:?} {wanted}", uid - owner);
+        }
+    }
+
+    #[test]
+    fn what_is_no_list_is_none() {
+        assert_eq!(AccessList::parse(b""), None);
+        assert_eq!(AccessList::parse(&[1, 0, 0, 0]), None);
+        assert_eq!(AccessList::of(Path::new("/proc/self/stat")), None);
+    }
+}

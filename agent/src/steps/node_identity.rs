@@ -1,0 +1,503 @@
+//! Whether a node that was started is the one that was stopped: the same name, address, home, data and Raft
+//! groups. One that came up on another folder answers like any other, and is new and empty. Scheduled jobs are
+//! compared with what else a node lists ([`crate::steps::join`]).
+//!
+//! A disk may be lost for good, or data be moved to another one on purpose. Nothing here can tell that from a volume
+//! that is not mounted, so an operator says so with an empty file ([`is_meant`]).
+
+use std::{
+    collections::BTreeMap,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::UNIX_EPOCH,
+};
+
+use grayfin_types::{
+    Code, NodeAlias, Token, cluster::RaftGroup, ids::NodeRole, plan::RecoveryPolicy,
+    rule::check_rule, text::millis,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    files::{PathExt, decode_path, encode_path},
+    host::state_folders::{BackupSource, CHUNKS, NodeSource, volumes},
+    step_context::{Backoff, Context, StepError},
+    steps::HostSteps,
+};
+
+/// What the nodes were like before they were stopped.
+const SAME: &str = "same";
+
+/// What an operator was told that may be meant so.
+const TOLD: &str = "told-groups";
+
+/// Partitions are dropped at any time, and the cluster's checks look at each chunk that is left. A node with less
+/// than one in so many of its chunks has lost them.
+const KEPT: u64 = 2;
+
+/// How long a leader is waited for that tells the Raft groups, and a volume that is not mounted: at most this part
+/// of the step's time.
+const SHARE: u32 = 4;
+
+/// Alias, address, home and volumes: they must be the same after a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct NodeIdentity {
+    alias: NodeAlias,
+    /// Address and port.
+    site: String,
+    /// Its home folder, encoded.
+    home: String,
+    /// Where it keeps chunks.
+    volumes: Vec<Volume>,
+}
+
+/// A volume of a data node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Volume {
+    /// The volume's folder, encoded as text: paths need not be UTF-8.
+    path: String,
+    /// The folder that holds the chunks. Whoever drops all databases leaves it; on a volume that is not mounted
+    /// a node makes a new one.
+    inode: Option<u64>,
+    /// When this folder was made, where that is known: new file systems number their folders alike, and give numbers
+    /// away again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    made_ms: Option<u64>,
+    /// There are some.
+    has_chunks: bool,
+}
+
+impl Volume {
+    /// Tells whether this is still the folder that holds the chunks.
+    fn is_still(&self, (inode, made_ms): (Option<u64>, Option<u64>)) -> bool {
+        let differs = self.made_ms.zip(made_ms).is_some_and(|(then, now)| then != now);
+        self.inode == inode && !differs
+    }
+}
+
+/// The nodes' identities before the stop, to compare after the start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct IdentitySnapshot {
+    nodes: Vec<NodeIdentity>,
+    /// None where this host may not know them: then there is nothing to compare.
+    groups: Option<Vec<RaftGroup>>,
+    /// How many chunks data nodes had.
+    #[serde(default)]
+    chunks: BTreeMap<NodeAlias, u64>,
+    /// Who stopped them also writes down when data and compute nodes are told to start ([`crate::steps::start`]). Older
+    /// host agents did not.
+    #[serde(default)]
+    notes_start: bool,
+}
+
+impl HostSteps {
+    /// Remembers what the nodes are like.
+    pub(super) async fn capture_same(&self, ctx: &Context) -> Result<(), StepError> {
+        if ctx.captured::<IdentitySnapshot>(SAME)?.is_none() {
+            let nodes = self.look_at_nodes(ctx).await?;
+            let live = ctx.with_deadline(self.nodes(ctx).live_settings(ctx)).await?;
+            let groups = live.ok().map(|live| live.groups);
+            let chunks = ctx.with_deadline(self.nodes(ctx).chunks(ctx)).await?;
+            ctx.capture(SAME, &IdentitySnapshot { nodes, groups, chunks, notes_start: true })?;
+        }
+        Ok(())
+    }
+
+    /// Tells whether it is written down in this lock when data and compute nodes are told to start.
+    pub(super) fn notes_start(&self, ctx: &Context) -> Result<bool, StepError> {
+        Ok(ctx.captured::<IdentitySnapshot>(SAME)?.is_some_and(|before| before.notes_start))
+    }
+
+    /// Waits for what the nodes had on disk when they were stopped. After a reboot a volume may be mounted late, or
+    /// not at all, and a node that starts without it begins with nothing.
+    pub(super) async fn data_are_there(&self, ctx: &Context) -> Result<(), StepError> {
+        let before = ctx.captured::<IdentitySnapshot>(SAME)?.unwrap_or_default().nodes;
+        // A backup has proven that these were there.
+        let mut parts = if self.is_backed_up(ctx)? { self.parts(ctx)? } else { Vec::new() };
+        parts.retain(|part| part.required && part.is_metadata());
+        let (looked_for, token) = (Arc::new((before, parts)), ctx.token());
+        let until = ctx.now() + ctx.remaining() / SHARE;
+        let mut pauses = Backoff::default();
+        loop {
+            let all = Arc::clone(&looked_for);
+            let looked = ctx.blocking(move |_| Ok(absent(&all.0, &all.1, token)));
+            let Some(gone) = looked.await? else { return Ok(()) };
+            if ctx.now() >= until {
+                let text = format!(
+                    "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
+                     started without them. Is its volume mounted? Mount it and retry. If it is lost for good, {}",
+                    gone.display(),
+                    if_lost(&gone, token)
+                );
+                return Err(StepError::new(Code::StartFailed, text));
+            }
+            pauses.pause(ctx).await?;
+        }
+    }
+
+    /// Fails with everything that is not as it was.
+    pub(super) async fn same_nodes(&self, ctx: &Context) -> Result<(), StepError> {
+        // A version that stopped them may have remembered nothing but where their metadata lay.
+        let before = ctx.captured::<IdentitySnapshot>(SAME)?.unwrap_or_default();
+        let token = ctx.token();
+        let mut differ = differences(&before.nodes, &self.look_at_nodes(ctx).await?, token);
+        differ.extend(moved(&self.parts(ctx)?, &self.select_parts(ctx).await?, token));
+        let or_meant = if differ.is_empty() {
+            String::new()
+        } else {
+            let mark = mark(token);
+            format!(
+                ". If a folder is meant to be another one, put an empty file `{mark}` into it, and retry"
+            )
+        };
+        let mut meant =
+            fewer(&before.chunks, &ctx.with_deadline(self.nodes(ctx).chunks(ctx)).await?);
+        // Meanwhile others have taken its place, if they were allowed to.
+        if !meant.is_empty()
+            && ctx.plan().policy.recovery == RecoveryPolicy::Allow
+            && ctx.with_deadline(self.nodes(ctx).copies_chunks(ctx)).await?
+        {
+            meant.clear();
+        }
+        if let Some(groups) = &before.groups {
+            let own: Vec<&NodeAlias> = before.nodes.iter().map(|node| &node.alias).collect();
+            meant.extend(left(&own, groups, &self.groups_now(ctx).await?));
+        }
+        differ.extend(self.not_yet_told(ctx, TOLD, meant)?);
+        if check_rule("same-node-again", differ.is_empty()) {
+            return Ok(());
+        }
+        let text = format!(
+            "{}. Its old state is untouched: find out what has changed, put that right, and retry{or_meant}",
+            differ.join("; ")
+        );
+        Err(StepError::new(Code::JoinFailed, text))
+    }
+
+    /// Returns what no operator was told of yet. Groups and data are changed by people, perhaps just now, and a job
+    /// that was running is gone for good: whoever retries after having been told means it. `about` is the key in the
+    /// step's journal.
+    pub(super) fn not_yet_told(
+        &self,
+        ctx: &Context,
+        about: &str,
+        found: Vec<String>,
+    ) -> Result<Vec<String>, StepError> {
+        let meant = format!("{about}-meant");
+        let is_last = |key: &str| {
+            let all = ctx.journalled::<Vec<String>>(ctx.step(), key);
+            all.map(|all| all.last() == Some(&found))
+        };
+        if found.is_empty() || is_last(&meant)? {
+            return Ok(Vec::new());
+        }
+        let told = is_last(about)?;
+        if told && ctx.is_ordered() {
+            ctx.journal(&meant, &found)?;
+            return Ok(Vec::new());
+        }
+        if !told {
+            ctx.journal(about, &found)?;
+        }
+        Ok(found)
+    }
+
+    async fn look_at_nodes(&self, ctx: &Context) -> Result<Vec<NodeIdentity>, StepError> {
+        let sources = ctx.with_deadline(self.nodes(ctx).sources(ctx)).await??;
+        ctx.blocking(move |_| Ok(sources.iter().map(node).collect())).await
+    }
+
+    /// They were known before, so they must be known again.
+    async fn groups_now(&self, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
+        let until = ctx.now() + ctx.remaining() / SHARE;
+        let mut pauses = Backoff::default();
+        loop {
+            match ctx.with_deadline(self.nodes(ctx).live_settings(ctx)).await? {
+                Ok(live) => return Ok(live.groups),
+                Err(why) if ctx.now() >= until => {
+                    let text = format!("in which Raft groups the nodes are now is unknown: {why}");
+                    return Err(StepError::new(Code::JoinFailed, text));
+                }
+                Err(_) => {
+                    pauses.pause(ctx).await?;
+                }
+            }
+        }
+    }
+}
+
+fn node(source: &NodeSource) -> NodeIdentity {
+    let mut all = volumes(source);
+    all.retain(|_| source.spec.role == NodeRole::DataNode);
+    let volumes = all.into_iter().map(|volume| {
+        let chunks = volume.join(CHUNKS);
+        let (inode, made_ms) = identity(&chunks);
+        Volume {
+            path: encode_path(&real(&volume)),
+            inode,
+            made_ms,
+            has_chunks: chunks.names().is_ok_and(|mut all| all.next().is_some()),
+        }
+    });
+    NodeIdentity {
+        alias: source.spec.alias.clone(),
+        site: format!("{}:{}", source.spec.address, source.spec.port),
+        home: encode_path(&real(&source.home)),
+        volumes: volumes.collect(),
+    }
+}
+
+/// Number of a folder, and when it was made.
+fn identity(folder: &Path) -> (Option<u64>, Option<u64>) {
+    let Ok(found) = folder.look_behind() else { return (None, None) };
+    let made = found.created().ok().and_then(|made| made.duration_since(UNIX_EPOCH).ok());
+    (Some(found.ino()), made.map(millis))
+}
+
+/// The empty file with which an operator says that a folder is meant to be another one. It counts for one lock.
+fn mark(token: Token) -> String {
+    format!(".grayfin-meant-{token}")
+}
+
+/// Tells whether an operator has put that file into a folder, or into one above it.
+fn is_meant(path: &Path, token: Token) -> bool {
+    let mark = mark(token);
+    path.ancestors().any(|folder| folder.join(&mark).is_there())
+}
+
+/// Says what leads on if data that [`absent`] misses are lost for good.
+fn if_lost(gone: &Path, token: Token) -> String {
+    if gone.ends_with(CHUNKS) {
+        let mark = mark(token);
+        return format!(
+            "mount another one there, put an empty file `{mark}` beside `{CHUNKS}`, and retry: the data node then \
+             starts without these data, and what has no replica on another host is lost"
+        );
+    }
+    let text = "mount another one there, put back what the backup has of it (`grayfin-agent backup restore`), and \
+        retry";
+    text.to_owned()
+}
+
+/// Finds a folder with data whose volume has gone since it was looked at. Somebody may have dropped the last database,
+/// or moved a controller's damaged metadata away, as the manual advises: it gets them from the leader.
+fn absent(nodes: &[NodeIdentity], parts: &[BackupSource], token: Token) -> Option<PathBuf> {
+    let is_empty =
+        |folder: &Path| folder.names().map_or(true, |mut entries| entries.next().is_none());
+    let lost = |volume: &Volume| {
+        let chunks = decode_path(&volume.path)?.join(CHUNKS);
+        let is_still = volume.is_still(identity(&chunks));
+        let is_lost = !is_still && is_empty(&chunks) && !is_meant(&chunks, token);
+        is_lost.then_some(chunks)
+    };
+    let volumes = nodes.iter().flat_map(|node| &node.volumes).filter(|volume| volume.has_chunks);
+    let is_gone = |path: &PathBuf| path.parent().is_some_and(is_empty);
+    volumes.filter_map(lost).chain(parts.iter().map(BackupSource::path).filter(is_gone)).next()
+}
+
+fn real(path: &Path) -> PathBuf {
+    path.real().unwrap_or_else(|_| path.to_path_buf())
+}
+
+/// Says how nodes differ from what they were.
+fn differences(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
+    let shown = |path: &str| decode_path(path).unwrap_or_default().display().to_string();
+    let meant = |path: &str| decode_path(path).is_some_and(|path| is_meant(&path, token));
+    let mut all = Vec::new();
+    for old in before {
+        let alias = &old.alias;
+        let Some(new) = now.iter().find(|new| new.alias == *alias) else {
+            all.push(format!("`{alias}` is not there any more"));
+            continue;
+        };
+        if new.site != old.site {
+            all.push(format!("`{alias}` is at {} now, not at {}", new.site, old.site));
+        }
+        if new.home != old.home && !meant(&new.home) {
+            let (new, old) = (shown(&new.home), shown(&old.home));
+            all.push(format!("`{alias}` has its home in `{new}` now, not in `{old}`"));
+        }
+        let still = |old: &Volume| {
+            let is_it =
+                |now: &Volume| now.path == old.path && old.is_still((now.inode, now.made_ms));
+            new.volumes.iter().any(is_it)
+        };
+        let lost = old.volumes.iter().enumerate().filter(|(at, volume)| {
+            // With its home, a node may have moved its volumes too.
+            let has_moved = || new.volumes.get(*at).is_some_and(|now| meant(&now.path));
+            volume.has_chunks && !still(volume) && !meant(&volume.path) && !has_moved()
+        });
+        all.extend(lost.map(|(_, volume)| {
+            let volume = shown(&volume.path);
+            format!(
+                "`{alias}` does not have its chunks in `{volume}` any more: is that volume mounted?"
+            )
+        }));
+    }
+    all
+}
+
+/// Nodes whose metadata lie elsewhere now.
+fn moved(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<String> {
+    let same_part = |old: &BackupSource| now.iter().find(|new| new.id == old.id);
+    let needed = before.iter().filter(|part| part.required && part.is_metadata());
+    let pairs = needed.filter_map(|old| Some((old, same_part(old)?)));
+    pairs
+        .filter(|(old, new)| {
+            real(&old.path()) != real(&new.path()) && !is_meant(&new.path(), token)
+        })
+        .map(|(old, new)| {
+            let (node, what) = (&old.node, &old.what);
+            let (then, now) = (old.path(), new.path());
+            format!(
+                "`{node}` has its {what} in `{}` now, not in `{}`",
+                now.display(),
+                then.display()
+            )
+        })
+        .collect()
+}
+
+/// Says which data nodes have lost their chunks.
+fn fewer(before: &BTreeMap<NodeAlias, u64>, now: &BTreeMap<NodeAlias, u64>) -> Vec<String> {
+    let both = before.iter().filter_map(|(alias, had)| Some((alias, had, now.get(alias)?)));
+    let lost = both.filter(|(_, had, has)| **has < had.div_ceil(KEPT));
+    lost.map(|(alias, had, has)| format!("`{alias}` has {has} chunks now, and had {had}")).collect()
+}
+
+/// Says which groups own nodes are not in any more.
+fn left(own: &[&NodeAlias], before: &[RaftGroup], now: &[RaftGroup]) -> Vec<String> {
+    let mut all = Vec::new();
+    for old in before {
+        let new = now.iter().find(|new| new.kind == old.kind && new.id == old.id);
+        let is_in = |alias: &NodeAlias| new.is_some_and(|group| group.members.contains(alias));
+        let gone = old.members.iter().filter(|alias| own.contains(alias) && !is_in(alias));
+        let (kind, id) = (&old.kind, &old.id);
+        all.extend(gone.map(|it| format!("`{it}` is not in the {kind} Raft group {id} any more")));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::config_files::NodeAddress;
+
+    const LOCK: Token = Token(5);
+
+    #[test]
+    fn another_home_address_or_an_empty_volume_is_another_node() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("v1/CHUNKS/db")).unwrap();
+        std::fs::create_dir_all(dir.path().join("v2/CHUNKS")).unwrap();
+        let source = |site: &str, home: &str| NodeSource {
+            spec: NodeAddress::parse(site).unwrap().spec(NodeRole::DataNode),
+            home: dir.path().join(home),
+            config: BTreeMap::from([(
+                "volumes".to_owned(),
+                format!("{0}/v1,{0}/v2", dir.path().display()),
+            )]),
+        };
+        let before = [node(&source("h:1:n1", "home"))];
+        let with_chunks = before[0].volumes.iter().filter(|it| it.has_chunks).count();
+        assert_eq!(with_chunks, 1, "an empty one proves nothing");
+        assert!(differences(&before, &before, LOCK).is_empty());
+        let moved = differences(&before, &[node(&source("h:2:n1", "other"))], LOCK);
+        assert_eq!(moved.len(), 2, "{moved:?}");
+        assert!(
+            moved[0].contains("h:2 now, not at h:1") && moved[1].contains("other"),
+            "{moved:?}"
+        );
+        let again = || differences(&before, &[node(&source("h:1:n1", "home"))], LOCK);
+        std::fs::remove_dir(dir.path().join("v1/CHUNKS/db")).unwrap();
+        assert!(again().is_empty(), "somebody has dropped it");
+        std::fs::rename(dir.path().join("v1"), dir.path().join("old")).unwrap();
+        std::fs::create_dir_all(dir.path().join("v1/CHUNKS/db")).unwrap();
+        let empty = again();
+        assert!(empty.len() == 1 && empty[0].contains("v1` any more"), "{empty:?}");
+        assert!(differences(&before, &[], LOCK)[0].contains("not there any more"));
+    }
+
+    #[test]
+    fn a_folder_that_an_operator_has_marked_is_meant_to_be_another_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (volume, other) = (dir.path().join("home/storage"), dir.path().join("other"));
+        std::fs::create_dir_all(volume.join("CHUNKS/db")).unwrap();
+        let source = |home: &str| NodeSource {
+            spec: NodeAddress::parse("h:1:n1").unwrap().spec(NodeRole::DataNode),
+            home: dir.path().join(home),
+            config: BTreeMap::new(),
+        };
+        let before = [node(&source("home"))];
+        assert_eq!(absent(&before, &[], LOCK), None);
+
+        // Its disk is lost, and an empty one mounted.
+        std::fs::rename(&volume, dir.path().join("lost")).unwrap();
+        std::fs::create_dir_all(volume.join("CHUNKS")).unwrap();
+        let gone = absent(&before, &[], LOCK).unwrap();
+        assert!(if_lost(&gone, LOCK).contains("`.grayfin-meant-5` beside `CHUNKS`"));
+        std::fs::write(volume.join(".grayfin-meant-4"), "").unwrap();
+        assert!(absent(&before, &[], LOCK).is_some(), "that was for an earlier upgrade");
+        let again = || differences(&before, &[node(&source("home"))], LOCK);
+        assert_eq!(again().len(), 1);
+        std::fs::write(volume.join(".grayfin-meant-5"), "").unwrap();
+        assert_eq!(absent(&before, &[], LOCK), None);
+        assert_eq!(again(), Vec::<String>::new());
+
+        // The home has moved to another disk.
+        std::fs::remove_file(volume.join(".grayfin-meant-5")).unwrap();
+        std::fs::create_dir(&other).unwrap();
+        let elsewhere = || differences(&before, &[node(&source("other"))], LOCK);
+        assert_eq!(elsewhere().len(), 2);
+        std::fs::write(other.join(".grayfin-meant-5"), "").unwrap();
+        assert_eq!(elsewhere(), Vec::<String>::new());
+    }
+
+    /// Two disks that were formatted on the same day, and changed places.
+    #[test]
+    fn a_folder_with_the_same_number_is_another_one_if_it_was_made_at_another_time() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("home/storage/CHUNKS/db")).unwrap();
+        let now = [node(&NodeSource {
+            spec: NodeAddress::parse("h:1:n1").unwrap().spec(NodeRole::DataNode),
+            home: dir.path().join("home"),
+            config: BTreeMap::new(),
+        })];
+        let mut before = now.clone();
+        assert_eq!(differences(&before, &now, LOCK), Vec::<String>::new());
+        before[0].volumes[0].made_ms = Some(1);
+        assert_eq!(differences(&before, &now, LOCK).len(), 1);
+        // As an earlier host agent has written it, or where the file system does not know.
+        before[0].volumes[0].made_ms = None;
+        assert_eq!(differences(&before, &now, LOCK), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_data_node_without_its_chunks_is_named_and_one_that_lost_a_partition_is_not() {
+        let has = |count| BTreeMap::from([("n1".parse().unwrap(), count)]);
+        assert_eq!(fewer(&has(40), &has(3)), ["`n1` has 3 chunks now, and had 40"]);
+        assert_eq!(fewer(&has(1), &has(0)).len(), 1);
+        for (had, has_now) in [(40, 38), (40, 20), (0, 0), (1, 1), (3, 90)] {
+            assert!(fewer(&has(had), &has(has_now)).is_empty(), "{had} {has_now}");
+        }
+        assert!(fewer(&has(40), &BTreeMap::new()).is_empty(), "it does not tell");
+    }
+
+    #[test]
+    fn a_node_that_left_its_raft_group_is_named() {
+        let group = |id: &str, members: &[&str]| RaftGroup {
+            kind: "streaming".into(),
+            id: id.into(),
+            members: members.iter().map(|it| it.parse().unwrap()).collect(),
+        };
+        let before = [group("2", &["n1", "n2", "n3"]), group("3", &["n2", "n3", "n4"])];
+        let own = ["n1".parse().unwrap()];
+        let own: Vec<&NodeAlias> = own.iter().collect();
+        // Others may come and go.
+        assert!(left(&own, &before, &[group("2", &["n1", "n5"])]).is_empty());
+        let gone = left(&own, &before, &[group("2", &["n2", "n3"])]);
+        assert_eq!(gone, ["`n1` is not in the streaming Raft group 2 any more"]);
+        assert_eq!(left(&own, &before, &[]).len(), 1);
+    }
+}

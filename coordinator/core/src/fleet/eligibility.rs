@@ -1,0 +1,547 @@
+//! What stands between a cluster of a campaign and its turn.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion,
+    fleet::{ClusterPlan, ClusterState, FleetPlan, Readiness, RolloutOptions, Strategy, WavePlan},
+    reason::{Reason, Responsible},
+    text::some,
+    windows::Span,
+};
+
+use crate::{
+    fleet::Waves,
+    gates::{Gate, proofs},
+    state::{Campaign, CampaignMember, CampaignStage, HostRun, State, fleet::CheckOutcome},
+    view::View,
+    windows::{
+        self, WindowFit, closed, fit, held_all, opens, partner_busy, shown_by, too_many_failed,
+        wave_name, with_margin,
+    },
+};
+
+/// A cluster whose host agents have been gone for so long is offline: nobody waits for it. Until then they
+/// may be on their way back.
+const AWAY_AFTER_MS: u64 = 300_000;
+
+/// Whether a cluster's host agents are connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reachability {
+    /// Every host agent is connected.
+    There,
+    /// One was there a moment ago, or may come.
+    Unsure,
+    /// One has been gone for a while, or the cluster has none any more.
+    Away,
+}
+
+/// Why a cluster of a campaign cannot start yet. [`CampaignView::describe`] words it on demand: decisions need no text,
+/// and there are hundreds of clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Blocker<'a> {
+    /// Some of its host agents are not connected.
+    Away,
+    /// Its last check found this, and the next one is not due.
+    Found(&'a Reason),
+    /// This keeps every cluster from beginning.
+    All(&'a Reason),
+    /// Every cluster is checked first.
+    Checks,
+    /// This wave comes first.
+    Wave(usize),
+    /// A person has to approve its wave.
+    Approval,
+    /// It has a rollout that is not the campaign's.
+    Busy,
+    /// This partner is being upgraded, or has a host that may be down.
+    Partner(&'a ClusterId),
+    /// No window is open in which its next host fits.
+    Closed,
+}
+
+/// A campaign, with the state and view that decide which clusters are eligible.
+pub(crate) struct CampaignView<'a> {
+    pub(super) state: &'a State,
+    pub(super) view: &'a View,
+    pub(super) campaign: &'a Campaign,
+    pub(super) now_ms: u64,
+    /// Clusters with an unfinished rollout.
+    pub(super) busy: BTreeSet<&'a ClusterId>,
+    /// Clusters with a host agent that is not connected.
+    missing: BTreeMap<&'a ClusterId, Reachability>,
+    /// What keeps every cluster from beginning.
+    against_all: Option<Reason>,
+}
+
+impl<'a> CampaignView<'a> {
+    pub(crate) fn new(
+        state: &'a State,
+        view: &'a View,
+        campaign: &'a Campaign,
+        now_ms: u64,
+    ) -> Self {
+        let busy = state.unfinished().map(|rollout| &rollout.cluster).collect();
+        let missing = missing(state, view, now_ms);
+        let against_all = held_all(campaign).or_else(|| too_many_failed(campaign));
+        Self { state, view, campaign, now_ms, busy, missing, against_all }
+    }
+
+    pub(crate) const fn wall_ms(&self) -> u64 {
+        self.view.fleet.wall_ms
+    }
+
+    pub(super) fn reach(&self, cluster: &ClusterId) -> Reachability {
+        if self.view.fleet.since_ms.is_none() {
+            return Reachability::Unsure;
+        }
+        if self.state.hosts_of(cluster).next().is_none() {
+            return Reachability::Away;
+        }
+        self.missing.get(cluster).copied().unwrap_or(Reachability::There)
+    }
+
+    /// Tells whether a cluster went offline between two of its hosts. Its rollout goes on by itself when the host
+    /// agents are back, and until then nobody waits for it. What has become of a host that is in turn is not
+    /// known, so that such a cluster counts as under way.
+    pub(super) fn is_cut_off(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
+        let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
+        let Some(rollout) = rollout.filter(|_| member.state == ClusterState::Running) else {
+            return false;
+        };
+        let unseen = |why: &Reason| {
+            matches!(why.code, Code::AgentMissing | Code::FactStale | Code::FactUnknown)
+        };
+        // When a command is applied the state alone has to do.
+        let bare = self.view.fleet.since_ms.is_none();
+        rollout.waiting.iter().any(unseen)
+            && !rollout.hosts.iter().any(HostRun::in_turn)
+            && (bare || self.reach(cluster) == Reachability::Away)
+    }
+
+    /// Returns the partner that is being upgraded, or was left with a host that may be down.
+    fn busy_partner(&self, cluster: &ClusterId) -> Option<&'a ClusterId> {
+        let mut partners = self.state.fleet.partners(cluster);
+        partners.find(|it| self.busy.contains(it) || self.state.left_broken(it).is_some())
+    }
+
+    /// How many more clusters of a wave may begin now.
+    pub(super) fn room(&self, wave: usize) -> usize {
+        let at_once = self.campaign.planned(wave).map_or(1, |planned| planned.at_once);
+        let under_way = self.campaign.of_wave(wave).filter(|(cluster, it)| {
+            it.state == ClusterState::Running && !self.is_cut_off(cluster, it)
+        });
+        usize::try_from(at_once).unwrap_or(usize::MAX).saturating_sub(under_way.count())
+    }
+
+    /// Returns since when the clusters of a wave are watched, and for how long they have to be. One that came late
+    /// is watched as long as the others.
+    pub(super) fn soak(&self, wave: usize) -> (u64, u64) {
+        let campaign = self.campaign;
+        let soaking = campaign.of_wave(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
+        let ended = soaking.filter_map(|(_, it)| it.ended_ms);
+        let soak_ms = campaign.planned(wave).map_or(0, |planned| planned.soak_ms);
+        (ended.fold(campaign.stage_ms, u64::max), soak_ms)
+    }
+
+    /// Says what keeps every cluster of the campaign from beginning.
+    pub(super) const fn against_all(&self) -> Option<&Reason> {
+        self.against_all.as_ref()
+    }
+
+    /// Says why it is not a waiting cluster's turn; none if it is, as far as the others leave room.
+    pub(crate) fn against<'s>(
+        &'s self,
+        cluster: &ClusterId,
+        member: &'s CampaignMember,
+    ) -> Option<Blocker<'s>> {
+        if self.reach(cluster) != Reachability::There {
+            return Some(Blocker::Away);
+        }
+        let found = member.found.reason.as_ref().filter(|_| self.wall_ms() < member.again_ms);
+        if let Some(why) = found {
+            return Some(Blocker::Found(why));
+        }
+        if let Some(why) = self.against_all() {
+            return Some(Blocker::All(why));
+        }
+        match self.campaign.stage {
+            CampaignStage::Checking => return Some(Blocker::Checks),
+            CampaignStage::Wave { wave } | CampaignStage::Soaking { wave }
+                if wave < member.wave =>
+            {
+                return Some(Blocker::Wave(wave));
+            }
+            CampaignStage::Wave { .. } | CampaignStage::Soaking { .. } | CampaignStage::Over => {}
+        }
+        if !self.campaign.is_approved(member.wave) {
+            return Some(Blocker::Approval);
+        }
+        if self.busy.contains(cluster) {
+            return Some(Blocker::Busy);
+        }
+        if let Some(partner) = self.busy_partner(cluster) {
+            return Some(Blocker::Partner(partner));
+        }
+        if is_anytime(&self.campaign.terms) {
+            return None;
+        }
+        let opens = opens(self.state, self.view, cluster, next_host_ms(member));
+        (opens != Some(WindowFit::Now)).then_some(Blocker::Closed)
+    }
+
+    /// Puts into words what [`Self::against`] says, and until when it is so, where that is known.
+    pub(super) fn describe(
+        &self,
+        cluster: &ClusterId,
+        member: &CampaignMember,
+        hindrance: Blocker<'_>,
+    ) -> Option<(Reason, Option<u64>)> {
+        let name = cluster.as_str();
+        let to_come =
+            |text: &str| Reason::new(Code::TurnToCome, "", text, "its turn comes by itself");
+        let why = match hindrance {
+            Blocker::Away if self.state.hosts_of(cluster).next().is_none() => Reason::new(
+                Code::AgentMissing,
+                name,
+                "it has no host agents any more, and nobody waits for it",
+                format!("`grayfin fleet skip {name}` leaves it out"),
+            ),
+            Blocker::Away => Reason::new(
+                Code::AgentMissing,
+                name,
+                "not every host agent is connected: the cluster waits, and nobody waits for it",
+                "start its host agents; `grayfin hosts` names them",
+            ),
+            Blocker::Found(why) => return Some((why.clone(), Some(member.again_ms))),
+            Blocker::All(why) => why.clone(),
+            Blocker::Checks => to_come("every cluster is checked before the first wave begins"),
+            Blocker::Wave(first) => {
+                to_come(&format!("wave `{}` comes before it", wave_name(self.campaign, first)))
+            }
+            Blocker::Approval => {
+                let wave = wave_name(self.campaign, member.wave);
+                let text = format!("wave `{wave}` begins when a person has approved it");
+                Reason::new(Code::ApprovalMissing, wave, text, "`grayfin fleet approve`")
+            }
+            Blocker::Busy => Reason::new(
+                Code::ClusterBusy,
+                name,
+                "somebody upgrades it in a rollout of its own",
+                format!("`{}` says how far it is", shown_by(self.state, cluster)),
+            ),
+            Blocker::Partner(partner) => partner_busy(self.state, cluster, partner),
+            Blocker::Closed => {
+                return closed(self.state, self.view, cluster, next_host_ms(member));
+            }
+        };
+        Some((why, None))
+    }
+}
+
+/// Tells whether whoever asks for a campaign sets maintenance windows and freezes aside.
+fn is_anytime(terms: &RolloutOptions) -> bool {
+    terms.overrides.iter().any(|(gate, _)| gate == Gate::Window.name())
+}
+
+/// Returns how long a cluster's next host is predicted to take.
+fn next_host_ms(member: &CampaignMember) -> u64 {
+    member.found.hosts_ms.first().copied().unwrap_or_default()
+}
+
+/// Finds the clusters with a host agent that is not connected. It goes once through all hosts and through what is seen
+/// of them, which are in the same order: this is asked every second, and there are thousands.
+fn missing<'a>(
+    state: &'a State,
+    view: &View,
+    now_ms: u64,
+) -> BTreeMap<&'a ClusterId, Reachability> {
+    let mut missing = BTreeMap::new();
+    let Some(began_ms) = view.fleet.since_ms else { return missing };
+    let mut seen = view.hosts.iter().peekable();
+    for enrolment in state.hosts.values().filter(|it| it.gone.is_none()) {
+        while seen.next_if(|(host, _)| **host < enrolment.host).is_some() {}
+        let known = seen.next_if(|(host, _)| **host == enrolment.host).map(|(_, known)| known);
+        if known.is_some_and(|known| known.connection.is_some()) {
+            continue;
+        }
+        let lost_ms = known.and_then(|known| known.lost_ms);
+        let since_ms = lost_ms.unwrap_or(began_ms).max(began_ms);
+        let away = now_ms.saturating_sub(since_ms) >= AWAY_AFTER_MS;
+        for cluster in &enrolment.clusters {
+            let reach = missing.entry(cluster).or_insert(Reachability::Unsure);
+            if away {
+                *reach = Reachability::Away;
+            }
+        }
+    }
+    missing
+}
+
+// ----
+// When clusters would be done, with windows and freezes taken into account.
+
+/// What is known of a cluster before a campaign starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Candidate {
+    /// It was looked at.
+    Checked(CheckOutcome),
+    /// Some of its host agents are not connected.
+    Away,
+}
+
+/// The predicted start and end of a cluster's upgrade, in Unix milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PredictedTimes {
+    /// Its first host would go down; none if it never could.
+    begins_ms: Option<u64>,
+    /// Its last one would be done.
+    pub(super) ends_ms: Option<u64>,
+    /// Between two hosts it waits for another window.
+    is_split: bool,
+}
+
+/// Simulates the waves of a campaign. Clusters without predicted times are left out.
+pub(crate) struct ScheduleForecast<'a> {
+    state: &'a State,
+    view: &'a View,
+    /// Windows and freezes are set aside.
+    anytime: bool,
+    pub(super) times: BTreeMap<&'a ClusterId, PredictedTimes>,
+}
+
+impl<'a> ScheduleForecast<'a> {
+    /// Plays `waves`, each with its clusters and their hosts' times, from `now_ms` on.
+    pub(crate) fn new<'h>(
+        state: &'a State,
+        view: &'a View,
+        (strategy, terms): (&Strategy, &RolloutOptions),
+        clusters: impl Iterator<Item = (&'a ClusterId, usize, &'h [u64])> + Clone,
+        now_ms: u64,
+    ) -> Self {
+        let anytime = is_anytime(terms);
+        let mut outlook = Self { state, view, anytime, times: BTreeMap::new() };
+        let mut begins_ms = now_ms;
+        for (number, wave) in strategy.waves.iter().enumerate() {
+            let at_once = usize::try_from(wave.at_once).unwrap_or(usize::MAX);
+            let of_wave =
+                clusters.clone().filter(|(_, of, hosts)| *of == number && !hosts.is_empty());
+            // As many lanes as clusters at once; each takes the next cluster when it is free.
+            let mut lanes = vec![begins_ms; at_once.min(of_wave.clone().count())];
+            for (cluster, _, hosts) in of_wave {
+                let Some(lane) = lanes.iter_mut().min() else { continue };
+                let times = outlook.of_cluster(cluster, hosts, *lane);
+                // One that never fits keeps nobody waiting here: a person has to decide about it.
+                *lane = times.ends_ms.unwrap_or(*lane);
+                outlook.times.insert(cluster, times);
+            }
+            if let Some(end) = lanes.into_iter().max() {
+                begins_ms = end.saturating_add(wave.soak_ms);
+            }
+        }
+        outlook
+    }
+
+    fn of_cluster(&self, cluster: &ClusterId, hosts: &[u64], from_ms: u64) -> PredictedTimes {
+        let partners = self.state.fleet.partners(cluster);
+        let theirs = partners.filter_map(|it| self.times.get(it)?.ends_ms);
+        let mut now_ms = theirs.fold(from_ms, u64::max);
+        let bounded = !self.anytime && self.state.fleet.is_bounded(cluster);
+        let known = self.view.fleet.openings.get(cluster).filter(|_| bounded);
+        let spans: Vec<Span> = match known {
+            Some(openings) => openings.iter().map(|opening| opening.span).collect(),
+            None if bounded => Vec::new(),
+            None => vec![Span { from_ms: 0, until_ms: u64::MAX }],
+        };
+        // The host that is in turn is finished, whatever its window says.
+        let rollout = self.state.active(cluster);
+        let mut in_turn = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::in_turn));
+        let (mut begins_ms, mut is_split) = (None, false);
+        for host_ms in hosts {
+            let fits = if std::mem::take(&mut in_turn) {
+                WindowFit::Now
+            } else {
+                fit(spans.iter().copied(), now_ms, with_margin(*host_ms))
+            };
+            is_split |= fits != WindowFit::Now && begins_ms.is_some();
+            match fits {
+                WindowFit::Now => {}
+                WindowFit::From(at_ms) => now_ms = at_ms,
+                WindowFit::Never => return PredictedTimes { begins_ms, ends_ms: None, is_split },
+            }
+            begins_ms.get_or_insert(now_ms);
+            now_ms = now_ms.saturating_add(*host_ms);
+        }
+        PredictedTimes { begins_ms, ends_ms: Some(now_ms), is_split }
+    }
+
+    /// Tells whether a cluster's windows do not suffice even if it begins at once. One that comes late in a long
+    /// campaign has windows that are not known yet.
+    fn never_ends(&self, cluster: &ClusterId, hosts: &[u64], now_ms: u64) -> bool {
+        // Partners that come first are no fault of its windows either.
+        let alone = Self { times: BTreeMap::new(), ..*self };
+        self.view.fleet.openings.contains_key(cluster)
+            && alone.of_cluster(cluster, hosts, now_ms).ends_ms.is_none()
+    }
+
+    /// Returns the freeze that begins before a cluster is done.
+    fn freeze_before_end(&self, cluster: &ClusterId, now_ms: u64) -> Option<u64> {
+        if self.anytime {
+            return None;
+        }
+        let ends_ms = self.times.get(cluster)?.ends_ms.unwrap_or(u64::MAX);
+        let mut coming = self.state.fleet.freezes_of(cluster);
+        coming.find(|it| now_ms < it.from_ms && it.from_ms < ends_ms).map(|freeze| freeze.id)
+    }
+}
+
+/// Says what a campaign would do.
+pub fn plan(
+    state: &State,
+    view: &View,
+    (name, strategy): (&str, &Strategy),
+    (target, terms): (&DdbVersion, &RolloutOptions),
+    candidates: &BTreeMap<ClusterId, Candidate>,
+) -> FleetPlan {
+    let Waves { of, left_out } = crate::fleet::waves(state, strategy);
+    let now_ms = view.fleet.wall_ms;
+    let hosts_ms = |cluster: &ClusterId| match candidates.get(cluster) {
+        Some(Candidate::Checked(found)) if !found.done => found.hosts_ms.as_slice(),
+        Some(Candidate::Checked(_) | Candidate::Away) | None => &[],
+    };
+    let clusters = of.iter().map(|(cluster, wave)| (cluster, *wave, hosts_ms(cluster)));
+    let outlook = ScheduleForecast::new(state, view, (strategy, terms), clusters, now_ms);
+    let line = |cluster: &ClusterId| {
+        let times = outlook.times.get(cluster);
+        let hosts = hosts_ms(cluster);
+        let takes_ms = hosts.iter().copied().fold(0, u64::saturating_add);
+        let (readiness, text) = readiness(target, candidates.get(cluster));
+        let found = match candidates.get(cluster) {
+            Some(Candidate::Checked(found)) => found.reason.clone(),
+            Some(Candidate::Away) | None => None,
+        };
+        let never = readiness == Readiness::Ready && outlook.never_ends(cluster, hosts, now_ms);
+        let (readiness, text, reason) = if never {
+            let why = windows::never(state, cluster);
+            (Readiness::Blocked, why.evidence.clone(), Some(why))
+        } else if times.is_some_and(|times| times.is_split) {
+            let text =
+                format!("{text}; it needs more than one window, and runs both versions in between");
+            (readiness, text, found)
+        } else {
+            (readiness, text, found)
+        };
+        let blocked = readiness == Readiness::Blocked;
+        let away = (readiness == Readiness::Away).then_some(Responsible::HostAdmin);
+        ClusterPlan {
+            cluster: cluster.clone(),
+            hosts: hosts.len(),
+            readiness,
+            text,
+            code: reason.as_ref().map(|reason| reason.code),
+            // What blocks does not clear by itself, whatever else the code is used for.
+            who: reason
+                .as_ref()
+                .map(|reason| reason.code.who())
+                .map(|it| if it == Responsible::Itself && blocked { Responsible::You } else { it })
+                .or(away),
+            remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
+            takes_ms: (!hosts.is_empty()).then_some(takes_ms),
+            begins_ms: times.and_then(|times| times.begins_ms),
+            ends_ms: times.and_then(|times| times.ends_ms),
+            not_before_freeze: outlook.freeze_before_end(cluster, now_ms),
+        }
+    };
+    let mut waves = Vec::new();
+    for (number, wave) in strategy.waves.iter().enumerate() {
+        let clusters = of.iter().filter(|(_, of)| **of == number);
+        let clusters: Vec<ClusterPlan> = clusters.map(|(cluster, _)| line(cluster)).collect();
+        waves.push(WavePlan {
+            name: wave.name.clone(),
+            at_once: wave.at_once,
+            soak_ms: wave.soak_ms,
+            approval: wave.approval,
+            tolerate: wave.tolerate,
+            begins_ms: clusters.iter().filter_map(|it| it.begins_ms).min(),
+            ends_ms: clusters.iter().filter_map(|it| it.ends_ms).max(),
+            clusters,
+        });
+    }
+    let all = || waves.iter().flat_map(|wave| &wave.clusters);
+    let never = all().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
+    let against = match state.fleet.active() {
+        Some(active) => Some(format!(
+            "campaign `{}` to {} is under way: `grayfin fleet status`",
+            active.id, active.target
+        )),
+        None if of.is_empty() => Some("no wave selects a cluster that has host agents".to_owned()),
+        None => None,
+    };
+    let proven = proofs::unasked(state, view, of.keys(), target);
+    FleetPlan {
+        at_ms: now_ms,
+        target: target.clone(),
+        strategy: name.to_owned(),
+        ready: against.is_none(),
+        text: against.unwrap_or_else(|| text(all()) + &strange_partners(state, of.keys())),
+        ends_ms: all().filter_map(|it| it.ends_ms).max().filter(|_| !never),
+        waves,
+        proven_on: proven
+            .filter(|_| terms.accept_compat_risk.is_none())
+            .map(|it| it.cluster.clone()),
+        left_out,
+    }
+}
+
+/// Names partners that have no hosts. Such a cluster may have been renamed, and is not protected then.
+fn strange_partners<'a>(state: &'a State, clusters: impl Iterator<Item = &'a ClusterId>) -> String {
+    let partners = clusters.flat_map(|cluster| state.fleet.partners(cluster));
+    let strange = partners.filter(|partner| state.hosts_of(partner).next().is_none());
+    let strange: BTreeSet<String> = strange.map(|partner| format!("`{partner}`")).collect();
+    if strange.is_empty() {
+        return String::new();
+    }
+    let names = strange.into_iter().collect::<Vec<_>>().join(", ");
+    format!("; no host of {names} has joined: is the name in `never_with` right?")
+}
+
+fn readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Readiness, String) {
+    let found = match candidate {
+        None => return (Readiness::Unknown, "not looked at".to_owned()),
+        Some(Candidate::Away) => {
+            let text = "not every host agent is connected: it waits, and nobody waits for it";
+            return (Readiness::Away, text.to_owned());
+        }
+        Some(Candidate::Checked(found)) => found,
+    };
+    if found.done {
+        return (Readiness::Done, format!("every node runs {target}"));
+    }
+    let Some(reason) = &found.reason else { return (Readiness::Ready, "ready".to_owned()) };
+    let readiness = if found.blocked { Readiness::Blocked } else { Readiness::Waits };
+    (readiness, format!("{}: {}", reason.subject, reason.evidence))
+}
+
+fn text<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone) -> String {
+    let many = |readiness| clusters.clone().filter(|it| it.readiness == readiness).count();
+    let parts = [
+        (many(Readiness::Ready), "ready"),
+        (many(Readiness::Done), "done already"),
+        (many(Readiness::Waits), "not ready yet"),
+        (many(Readiness::Blocked), "to be fixed first"),
+        (many(Readiness::Away), "away"),
+        (many(Readiness::Unknown), "not looked at"),
+    ];
+    let parts: Vec<String> = parts
+        .into_iter()
+        .filter(|(many, _)| *many > 0)
+        .map(|(many, what)| format!("{many} {what}"))
+        .collect();
+    let frozen = clusters.clone().filter(|it| it.not_before_freeze.is_some()).count();
+    let frozen = if frozen == 0 {
+        String::new()
+    } else {
+        format!("; {} cannot be done before the freeze", some(frozen, "cluster"))
+    };
+    format!("{}: {}{frozen}", some(clusters.clone().count(), "cluster"), parts.join(", "))
+}

@@ -1,0 +1,305 @@
+//! The gates of S4: what must stay alive while a host is down. They have no override, save the one
+//! about new partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, DdbVersion, HostId, NodeAlias,
+    cluster::{ClusterNode, DataNodeShortage, LaggingMember, Outage, Placement, ReplicaLoss},
+    host::HostFacts,
+    ids::NodeRole,
+    known_problems::{ReleaseNote, controller_outlives_sigterm},
+    reason::{Observed, Reason},
+};
+
+use crate::gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict};
+
+pub(super) fn leader_clear(input: &GateInput<'_>) -> GateResult {
+    input.leader().map(|_| GateVerdict::default())
+}
+
+/// Returns the hosts that would go down, each with its nodes. What is unknown of one is waited for.
+fn going_down<'a>(
+    input: &GateInput<'a>,
+    verdict: &mut GateVerdict,
+) -> Vec<(&'a HostId, BTreeSet<NodeAlias>)> {
+    let mut known = Vec::new();
+    for host in input.to_go_down() {
+        match input.nodes_of(host) {
+            Ok(own) => known.push((host, own)),
+            Err(why) => verdict.wait(why),
+        }
+    }
+    known
+}
+
+/// DolphinDB's controllers alive now, minus this host's, are a majority of all configured.
+pub(super) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
+    let (all, alive) = (input.controllers()?, input.alive()?);
+    let dead: Vec<String> =
+        all.iter().filter(|c| !alive.contains(*c)).map(|c| format!("`{c}`")).collect();
+    let mut verdict = GateVerdict::default();
+    for (host, own) in going_down(input, &mut verdict) {
+        let left = Outage { up: &alive, gone: &own }.controllers(&all);
+        if left.enough {
+            continue;
+        }
+        let (stay, needed) = (left.stay, (left.of / 2).saturating_add(1));
+        let silent = if dead.is_empty() {
+            "all are up now".to_owned()
+        } else {
+            format!("not up now: {}", dead.join(", "))
+        };
+        let evidence = format!(
+            "with `{host}` down, {stay} of {} DolphinDB controllers would be up, and {needed} are needed ({silent})",
+            all.len()
+        );
+        let structural = all.iter().filter(|c| !own.contains(*c)).count() < needed;
+        let remedy = if structural {
+            "a rolling upgrade needs DolphinDB controllers on at least three hosts: add some, or plan an outage"
+        } else {
+            "start the DolphinDB controllers that do not answer; this has no override"
+        };
+        let why = Reason::new(Code::QuorumAtRisk, host.to_string(), evidence, remedy);
+        if structural { verdict.block(why) } else { verdict.block_at_start(input, why) }
+    }
+    Ok(verdict)
+}
+
+/// Every streaming and MVCC Raft group keeps a majority of its configured members.
+pub(super) fn raft_groups(input: &GateInput<'_>) -> GateResult {
+    let groups = input.known(&input.cluster_facts()?.raft_groups, "the list of Raft groups")?;
+    let alive = input.alive()?;
+    let mut verdict = GateVerdict::default();
+    for (host, own) in going_down(input, &mut verdict) {
+        for group in groups {
+            let left = Outage { up: &alive, gone: &own }.raft_group(group);
+            if !left.enough {
+                let why = Reason::new(
+                    Code::GroupAtRisk,
+                    format!("{} group {}", group.kind, group.id),
+                    format!(
+                        "with `{host}` down, {} of its {} members would be up; a majority is needed",
+                        left.stay, left.of
+                    ),
+                    "start the members that are down, or move members to other hosts; this has no override",
+                );
+                verdict.block_at_start(input, why);
+            }
+        }
+    }
+    Ok(verdict)
+}
+
+/// Every running member of a Raft group of data nodes has what its leader had when it was asked. Where DolphinDB does not
+/// tell that, the plan says so.
+pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
+    let facts = input.cluster_facts()?;
+    let groups = input.known(&facts.raft_groups, "the list of Raft groups")?;
+    let alive = input.alive()?;
+    let mut verdict = GateVerdict::default();
+    for one in facts.group_progress.iter().flatten() {
+        let group = groups.iter().find(|group| (&group.kind, &group.id) == (&one.kind, &one.id));
+        let members = group.map_or(&[][..], |group| &group.members);
+        if members.iter().filter(|member| alive.contains(*member)).count() <= members.len() / 2 {
+            // It can have no leader, and that is said where a majority is asked for.
+            continue;
+        }
+        let name = format!("{} group {}", one.kind, one.id);
+        let mut wait = |evidence: String| {
+            let remedy = "it catches up by itself; if this stays, see the node's log. `--override groups-caught-up=REASON` does not wait: then writes to the group's tables can stop while a host is down";
+            verdict.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
+        };
+        if one.leader == Observed::Known(None) {
+            wait("it has no leader now".to_owned());
+            continue;
+        }
+        for member in one.apart.iter().filter(|member| alive.contains(*member)) {
+            wait(format!("`{member}` runs, and does not say that it follows the group's leader"));
+        }
+        for LaggingMember { node, table, has, needs } in one.behind.known().into_iter().flatten() {
+            wait(match has {
+                Some(has) => format!(
+                    "`{node}` has the group's log up to {has} in table `{table}`; the leader had {needs} when it was asked"
+                ),
+                None => format!("`{node}` does not have table `{table}` yet"),
+            });
+        }
+    }
+    Ok(verdict)
+}
+
+/// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host of which nothing runs
+/// takes none away: it may even have the one that is missing, and only its upgrade may bring that back.
+pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
+    let (chunks, alive) = (input.chunks()?, input.alive()?);
+    let placed = chunks.placed();
+    if placed != chunks.total {
+        return Err(input.unknown(
+            "the placement of the chunks",
+            &format!("{} chunks were counted, {placed} were placed", chunks.total),
+        ));
+    }
+    let mut verdict = GateVerdict::default();
+    let runs = |(host, own): &(&HostId, BTreeSet<NodeAlias>)| {
+        let ended = input.without_process(host);
+        own.is_empty() || own.iter().any(|node| !ended.contains_key(node))
+    };
+    let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
+        going_down(input, &mut verdict).into_iter().filter(runs).unzip();
+    for (host, loss) in hosts.into_iter().zip(chunks.without(|n| alive.contains(n), &nodes)) {
+        let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data nodes that are down; this has no override".to_owned();
+        if may_end(input, host, &alive, &loss) {
+            remedy.push_str(&format!(
+                ". If those of `{host}` cannot start before it is upgraded, end its other nodes too: then this check passes for it, and `{}` says how it is upgraded next",
+                Gate::NodesUp.name()
+            ));
+        }
+        for placement in loss.lost {
+            let on: Vec<_> = placement.current_on.iter().map(|n| format!("`{n}`")).collect();
+            let on = if on.is_empty() { "no node".to_owned() } else { on.join(", ") };
+            let why = Reason::new(
+                Code::ReplicaAtRisk,
+                placement.example.clone(),
+                format!(
+                    "{} chunk(s) like this one have current replicas on {on} only: with `{host}` down, no live node would have one",
+                    placement.chunks
+                ),
+                remedy.clone(),
+            );
+            verdict.block_at_start(input, why);
+        }
+        verdict.more(loss.more);
+        if let Some(group) = loss.unsure {
+            let why = format!(
+                "{} chunk(s) like `{}` had current replicas at {} address(es) when they were counted; with `{host}` down, and the nodes that went down since, there may be none",
+                group.chunks, group.example, group.addresses
+            );
+            verdict.wait(input.unknown("where some chunks lie", &why));
+        }
+    }
+    Ok(verdict)
+}
+
+/// Tells whether a person may end what still runs on a host whose data nodes have ended. Whatever would be lost with it
+/// must be gone already, and the other hosts must keep their majorities. While a host agent stops nodes itself, nobody
+/// else does.
+fn may_end(
+    input: &GateInput<'_>,
+    host: &HostId,
+    alive: &BTreeSet<NodeAlias>,
+    loss: &ReplicaLoss<'_>,
+) -> bool {
+    let is_gone = |lost: &&Placement| !lost.current_on.iter().any(|node| alive.contains(node));
+    matches!(input.moment, GatePhase::Start | GatePhase::Grant)
+        && input.has_ended_data_nodes(host)
+        && loss.more == 0
+        && loss.unsure.is_none()
+        && loss.lost.iter().all(is_gone)
+        && Gate::ControllerQuorum.evaluate(input).passes()
+        && Gate::RaftGroups.evaluate(input).passes()
+}
+
+/// Tells whether some chunks have no current replica on a running node.
+pub(crate) fn copies_are_down(input: &GateInput<'_>) -> bool {
+    let (Ok(chunks), Ok(alive)) = (input.chunks(), input.alive()) else { return false };
+    let is_up = |node: &NodeAlias| alive.contains(node);
+    let mut others = chunks.others.iter().flat_map(|others| &others.groups);
+    chunks.placements.iter().any(|placement| !placement.current_on.iter().any(is_up))
+        || others.any(|group| group.replicas == 0)
+}
+
+/// Says what is at stake when a host is upgraded that may have the only current replicas of some chunks.
+pub(crate) fn at_stake(input: &GateInput<'_>, host: &HostId) -> String {
+    format!(
+        "Some chunks have no current copy on a running node, and `{host}` may have the only one. Once {} has started there, there is no way back",
+        input.target
+    )
+}
+
+/// Enough data nodes stay for new partitions: as many as the replication factor, on as many hosts
+/// where replicas must lie on different ones.
+pub(super) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
+    let facts = input.cluster_facts()?;
+    let factor = *input.known(&facts.replication_factor, "dfsReplicationFactor")?;
+    let level = *input.known(&facts.reliability_level, "dfsReplicaReliabilityLevel")?;
+    let (nodes, alive) = (input.nodes()?, input.alive()?);
+    let owners: BTreeMap<NodeAlias, HostId> = input.hosts_of_nodes();
+    let place = |node: &ClusterNode| {
+        let host = owners.get(&node.spec.alias).map(ToString::to_string);
+        host.unwrap_or_else(|| node.spec.address.clone())
+    };
+    let mut verdict = GateVerdict::default();
+    for host in input.to_go_down() {
+        let own = input.nodes_of(host)?;
+        let outage = Outage { up: &alive, gone: &own };
+        for DataNodeShortage { stay, what, zone, needed } in
+            outage.partitions(facts, nodes, (factor, level), place)
+        {
+            let why = Reason::new(
+                Code::PartitionCapacity,
+                host.to_string(),
+                format!(
+                    "{stay} {what} would stay{zone} while `{host}` is down; a new partition needs {needed} (dfsReplicationFactor)"
+                ),
+                "new partitions cannot be made meanwhile, and writes to existing ones may fail too: `--override partition-capacity=REASON` accepts that",
+            );
+            verdict.block_at_start(input, why);
+        }
+    }
+    Ok(verdict)
+}
+
+// ----
+// Controllers that do not end when they are told to, by the vendor's release notes.
+
+/// Says why a DolphinDB controller of a cluster with several goes on running after SIGTERM; none if it ends.
+/// Where `lanCluster` is unknown, either value counts.
+fn outlives(version: &DdbVersion, lan_cluster: Option<bool>) -> Option<&'static ReleaseNote> {
+    let with = |lan: bool| {
+        let get = |key: &str| (key == "lanCluster").then(|| u8::from(lan).to_string());
+        controller_outlives_sigterm(version, &get)
+    };
+    lan_cluster.map_or_else(|| with(true).or_else(|| with(false)), with)
+}
+
+/// Returns a host's controllers that may not end on SIGTERM, with the reason.
+fn deaf(facts: &HostFacts) -> impl Iterator<Item = (&NodeAlias, String)> {
+    let controllers = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
+    controllers.filter_map(|node| {
+        let version = node.version.known()?;
+        let effect = &outlives(version, node.lan_cluster)?.effect;
+        let why = format!(
+            "a controller of {version} does not end on SIGTERM; the release notes say: {effect}"
+        );
+        Some((&node.spec.alias, why))
+    })
+}
+
+/// Names every controller that has to be killed, unless an operator allowed that.
+pub(super) fn controllers_end(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    if input.policy.allow_kill {
+        return Ok(verdict);
+    }
+    for host in input.hosts {
+        // Without facts, `facts-fresh` holds.
+        for (alias, why) in input.host_facts(host).ok().into_iter().flat_map(deaf) {
+            verdict.block(Reason::new(
+                Code::StopFailed,
+                alias.to_string(),
+                why,
+                "`--override controllers-end=REASON` allows SIGKILL for exactly the controllers named here; the others keep their replicas of its metadata",
+            ));
+        }
+    }
+    Ok(verdict)
+}
+
+/// Returns the controllers of a host that an operator allowed to be killed with that override.
+pub(crate) fn may_kill(input: &GateInput<'_>, host: &HostId) -> Vec<NodeAlias> {
+    let gate = Gate::ControllersEnd.name();
+    let seen = input.view.facts(host, input.cluster);
+    let facts = seen.filter(|_| input.overrides.iter().any(|one| one.gate == gate));
+    facts.into_iter().flat_map(|seen| deaf(&seen.value)).map(|(alias, _)| alias.clone()).collect()
+}

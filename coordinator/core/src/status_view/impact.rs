@@ -1,0 +1,138 @@
+//! What somebody who is woken wants to know: does the database serve, and can it wait until the morning?
+
+use grayfin_types::{host::ProcessState, rollout::RolloutState, text::count};
+use serde::Serialize;
+
+use crate::{
+    State, View,
+    gates::{Gate, GateInput, GatePhase},
+    state::{CanaryPhase, Rollout},
+    status_view::lists,
+};
+
+/// So many nodes are named.
+const NAMED_MAX: usize = 6;
+
+/// Whether the database is available and how urgent action is, in sentences for whoever is on call.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct ImpactSummary {
+    /// Whether the database serves, and how that is known.
+    pub serves: String,
+    /// Somebody has to look now. So it is where nobody knows whether it serves.
+    pub urgent: bool,
+    /// The same in words.
+    pub urgency: String,
+}
+
+impl ImpactSummary {
+    fn urgent(serves: String) -> Self {
+        let urgency = "It cannot wait: call whoever is responsible for DolphinDB now.".to_owned();
+        Self { serves, urgent: true, urgency }
+    }
+}
+
+/// Judges the cluster of a rollout.
+pub fn of(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> ImpactSummary {
+    let lost = lists::canary_of(rollout, Some(view)).lost;
+    if lost > 0 {
+        return ImpactSummary::urgent(format!(
+            "Test rows that were acknowledged are missing: {}.",
+            count(lost)
+        ));
+    }
+    let input = GateInput::of_rollout(state, view, rollout, GatePhase::Permit, None, now_ms);
+    // Nobody looks at the cluster as a whole after the end.
+    let seen =
+        if rollout.state.is_final() { by_hosts(&input) } else { by_cluster(&input, rollout) };
+    let (serves, down) = match seen {
+        Ok(seen) => seen,
+        Err(why) => return ImpactSummary::urgent(why),
+    };
+    let careful = if down {
+        ", but stop nothing else: a second host that fails may stop the database"
+    } else {
+        ""
+    };
+    let urgency = if rollout.state == RolloutState::Succeeded {
+        "Nothing is to be done.".to_owned()
+    } else if rollout.state.is_final() || rollout.state == RolloutState::Halted {
+        format!("It can wait until the morning{careful}. Grayfin stops nothing more.")
+    } else {
+        format!("It can wait until the morning{careful}.")
+    };
+    ImpactSummary { serves, urgent: false, urgency }
+}
+
+/// Judges all clusters that are being upgraded: one that cannot wait speaks for them.
+pub fn of_all(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
+    let lost = state.rollouts.values().filter(|rollout| rollout.has_open_loss());
+    for rollout in lost.chain(state.unfinished()) {
+        let one = of(state, view, rollout, now_ms);
+        if one.urgent {
+            return ImpactSummary { serves: format!("{}: {}", rollout.cluster, one.serves), ..one };
+        }
+    }
+    let serves = match state.unfinished().count() {
+        0 => "No cluster is being upgraded now.",
+        _ => "Each cluster that is being upgraded serves.",
+    };
+    let urgency = "It can wait until the morning.".to_owned();
+    ImpactSummary { serves: serves.to_owned(), urgent: false, urgency }
+}
+
+/// A description and whether nodes are down, if the database is available; otherwise why it may not be.
+type Availability = Result<(String, bool), String>;
+
+fn by_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availability {
+    let unknown = |why: &str| format!("Whether the database serves is not known: {why}.");
+    let nodes = input.nodes().map_err(|why| unknown(&why.evidence))?;
+    let doubt = |why: &str| format!("The database may not serve: {why}.");
+    input.leader().map_err(|why| doubt(&why.evidence))?;
+    let alive = input.alive().unwrap_or_default();
+    let down = nodes.iter().map(|node| &node.spec.alias).filter(|alias| !alive.contains(*alias));
+    let down: Vec<&str> = down.map(|alias| alias.as_str()).collect();
+    // The last scan may be old. Where chunks lay then, they still do, unless they were copied.
+    let chunks = input.view.clusters.get(input.cluster).and_then(|seen| seen.chunks.as_ref());
+    if let Some(Ok((1.., example))) =
+        chunks.map(|it| it.facts.short_of(1, |node| alive.contains(node)))
+    {
+        return Err(doubt(&format!("no node that is up has a current copy of {example}")));
+    }
+    if let Some(problem) = lists::canary_of(rollout, Some(input.view)).problem {
+        return Err(doubt(&format!("test writes fail: {problem}")));
+    }
+    let proof = if matches!(rollout.canary.phase, CanaryPhase::Writing { .. }) {
+        if let Some(why) = Gate::Canary.evaluate(input).reasons().first() {
+            return Err(doubt(&format!("test writes do not arrive: {}", why.evidence)));
+        }
+        "test writes go on"
+    } else {
+        "its controllers have a leader (no test rows are being written)"
+    };
+    Ok((format!("The database serves: {proof}. {}", nodes_down(&down)), !down.is_empty()))
+}
+
+fn by_hosts(input: &GateInput<'_>) -> Availability {
+    let mut down = Vec::new();
+    for enrolment in input.state.hosts_of(input.cluster).filter(|it| it.gone.is_none()) {
+        let facts = input.host_facts(&enrolment.host).map_err(|why| {
+            format!("Whether all nodes run is not known: {}: {}.", why.subject, why.evidence)
+        })?;
+        let ended = facts.nodes.iter().filter(|it| !matches!(it.process, ProcessState::Running(_)));
+        down.extend(ended.map(|node| node.spec.alias.as_str()));
+    }
+    if down.is_empty() {
+        return Ok((nodes_down(&down), false));
+    }
+    Err(format!("{} Nobody checks any more whether the database serves.", nodes_down(&down)))
+}
+
+fn nodes_down(down: &[&str]) -> String {
+    match down.split_at_checked(NAMED_MAX) {
+        _ if down.is_empty() => "Every node is up.".to_owned(),
+        Some((named, more @ [_, ..])) => {
+            format!("Down: {} and {} more.", named.join(", "), more.len())
+        }
+        Some(_) | None => format!("Down: {}.", down.join(", ")),
+    }
+}

@@ -1,0 +1,418 @@
+//! What `status`, `hosts`, `lock show` and `preflight` print.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    Code, RolloutId,
+    host::{NodeFacts, Problem, ProcessState},
+    plan::{HostPlan, PlanResponse},
+    reason::{Decision, Finding, Observed, Reason, Responsible},
+    rollout::{
+        CanaryStatus, Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus,
+    },
+    status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
+    text::some,
+};
+
+use crate::{
+    State, View, data_loss,
+    decide::{decide, same},
+    forecast::Forecast,
+    gates::Gate,
+    state::{HostRun, LockStage, Rollout},
+    status_view::{self, hosts::explain, together},
+    view::cluster::{Topology, join_there},
+};
+
+// ----
+// What `status`, `hosts` and `lock show` print.
+
+/// A rollout's status. `live` is what a leader sees now, with the present time: it adds what is newer than
+/// the log. Without it the status is marked as stale.
+pub fn rollout(state: &State, rollout: &Rollout, live: Option<(&View, u64)>) -> RolloutStatus {
+    one(rollout, live.map(|(view, _)| view), &waits_now(state, live))
+}
+
+/// All rollouts, newest first; `live` as in [`rollout`].
+pub fn list(state: &State, live: Option<(&View, u64)>) -> Vec<RolloutStatus> {
+    let now = waits_now(state, live);
+    let mut all: Vec<&Rollout> = state.rollouts.values().collect();
+    all.sort_by(|a, b| (b.started_ms, &b.id).cmp(&(a.started_ms, &a.id)));
+    all.into_iter().map(|r| one(r, live.map(|(view, _)| view), &now)).collect()
+}
+
+/// The same with what is going on, in words. `wall_ms` is the present time by the wall clock.
+pub fn in_words(
+    state: &State,
+    of: &Rollout,
+    live: Option<(&View, u64)>,
+    wall_ms: u64,
+) -> RolloutStatus {
+    let mut status = rollout(state, of, live);
+    status.situation = Some(status_view::of(state, of, &status, live, wall_ms));
+    status
+}
+
+/// All rollouts, newest first, each with what is going on. Of those that have ended it is said without their
+/// hosts, for there may be many.
+pub fn list_in_words(
+    state: &State,
+    live: Option<(&View, u64)>,
+    wall_ms: u64,
+) -> Vec<RolloutStatus> {
+    let mut all = list(state, live);
+    for status in &mut all {
+        let Some(of) = state.rollouts.get(&status.id) else { continue };
+        let mut now = status_view::of(state, of, status, live, wall_ms);
+        if of.state.is_final() {
+            now.hosts.clear();
+        }
+        status.situation = Some(now);
+    }
+    all
+}
+
+/// Why things stand as they do with a rollout, and what is going on, in words. `wall_ms` is the present time by the
+/// wall clock.
+pub fn explained(
+    state: &State,
+    view: &View,
+    id: &RolloutId,
+    now_ms: u64,
+    wall_ms: u64,
+) -> Option<Explanation> {
+    let mut explained = explain(state, view, id, now_ms)?;
+    let live = Some((view, now_ms));
+    explained.situation = in_words(state, state.rollouts.get(id)?, live, wall_ms).situation;
+    Some(explained)
+}
+
+/// What each rollout waits for as a leader sees it now.
+fn waits_now(state: &State, live: Option<(&View, u64)>) -> BTreeMap<RolloutId, Vec<Reason>> {
+    live.map(|(view, now_ms)| decide(state, view, now_ms).waiting).unwrap_or_default()
+}
+
+/// What the canary has found, with what its writer said last.
+pub(super) fn canary_of(rollout: &Rollout, view: Option<&View>) -> CanaryStatus {
+    let live = view
+        .and_then(|v| v.canaries.get(&rollout.id))
+        .filter(|seen| seen.value.epoch == rollout.canary.epoch)
+        .map(|seen| &seen.value.status);
+    let mut canary = rollout.canary_status(live);
+    // While rows are read again, what was missing still counts.
+    if let Some(loss) = rollout.loss.as_ref().filter(|loss| loss.rows > canary.lost) {
+        (canary.lost, canary.lost_examples) = (loss.rows, loss.examples.clone());
+    }
+    canary
+}
+
+fn one(
+    rollout: &Rollout,
+    view: Option<&View>,
+    now: &BTreeMap<RolloutId, Vec<Reason>>,
+) -> RolloutStatus {
+    RolloutStatus {
+        id: rollout.id.clone(),
+        cluster: rollout.cluster.clone(),
+        target: rollout.plan.target.clone(),
+        plan_hash: rollout.plan.hash.clone(),
+        state: rollout.state,
+        hosts: rollout
+            .hosts
+            .iter()
+            .map(|run| HostStatus {
+                host: run.host.clone(),
+                phase: shown_phase(rollout, run),
+                sequence: run.sequence().cloned(),
+                started_ms: run.started_ms,
+                ended_ms: run.ended_ms,
+                backup: run.backup.clone(),
+                units_down: run.units_down.clone(),
+                vouches: run.vouches.clone(),
+            })
+            .collect(),
+        waiting: waiting(rollout, now),
+        waiting_since_ms: rollout.waiting_since_ms,
+        canary: canary_of(rollout, view),
+        data_loss: rollout.data_loss(),
+        leader_changes: rollout.leader_changes,
+        last_seq: rollout.last_seq,
+        by: rollout.by.clone(),
+        turn: rollout.plan.turn.clone(),
+        started_ms: rollout.started_ms,
+        ended_ms: rollout.ended_ms,
+        stale: view.is_none(),
+        situation: None,
+    }
+}
+
+/// An abort closes the lock of a host that is up, whatever its checks have said.
+fn shown_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
+    let failed = run.phase() == HostPhase::Done && data_loss::check_failed(rollout, run);
+    if failed { HostPhase::Failed } else { run.phase() }
+}
+
+/// What a rollout waits for. The log has the evidence of the moment when the wait began; as long as it is
+/// the same wait, what is seen `now` says how far it is.
+fn waiting(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
+    let stops: Vec<Reason> =
+        data_loss::unacknowledged(rollout).into_iter().chain(rollout.halted.clone()).collect();
+    if !stops.is_empty() {
+        return stops;
+    }
+    let newer = now.get(&rollout.id).filter(|newer| same(newer, &rollout.waiting));
+    newer.unwrap_or(&rollout.waiting).clone()
+}
+
+/// All hosts. The first one of a cluster also says on which of its machines no host agent has joined.
+pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
+    let mut lines = enrolled(state, view, now_ms);
+    for cluster in state.clusters() {
+        let topology = Topology::read(state, view, &cluster);
+        let without = topology.without_agent();
+        let first =
+            lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
+        if let Some(first) = first.filter(|_| topology.unheard.is_empty() && !without.is_empty()) {
+            first.problems.push(Problem {
+                code: Code::NodeUnclaimed,
+                subject: cluster.to_string(),
+                detail: format!("some of its servers have not joined: {}", join_there(&without)),
+            });
+        }
+    }
+    for loss in state.rollouts.values().filter_map(data_loss::unacknowledged) {
+        let serves =
+            |line: &&mut HostLine| line.clusters.iter().any(|it| it.as_str() == loss.subject);
+        if let Some(first) = lines.iter_mut().find(serves) {
+            let (code, subject, detail) = (loss.code, loss.subject, loss.evidence);
+            first.problems.insert(0, Problem { code, subject, detail });
+        }
+    }
+    lines
+}
+
+/// All hosts, each by itself.
+pub fn enrolled(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
+    state
+        .hosts
+        .values()
+        .map(|enrolment| {
+            let seen = view.hosts.get(&enrolment.host);
+            let facts: Vec<_> = seen.map(|h| h.facts.values().collect()).unwrap_or_default();
+            let mut problems: Vec<_> =
+                facts.iter().flat_map(|f| f.value.problems.iter().cloned()).collect();
+            let mut notes = facts.iter().flat_map(|f| &f.value.notes);
+            problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
+            let own = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
+            if let Some(why) = &enrolment.stale_ledger {
+                problems.push(own(Code::StaleLedger, why.clone()));
+            }
+            if let Some(gone) = &enrolment.gone {
+                let why = format!("`{}` declared it dead: {}", gone.by, gone.reason);
+                problems.push(own(Code::PoweredOff, why));
+            }
+            HostLine {
+                host: enrolment.host.clone(),
+                clusters: enrolment.clusters.iter().cloned().collect(),
+                connected: seen.is_some_and(|h| h.connection.is_some()),
+                agent_version: enrolment.agent_version.clone(),
+                boot_id: view.boot_id(&enrolment.host).map(str::to_owned),
+                facts_age_ms: facts.iter().map(|f| now_ms.saturating_sub(f.at_ms)).max(),
+                nodes: facts.iter().flat_map(|f| f.value.nodes.iter().map(node_line)).collect(),
+                open_lock: enrolment
+                    .clusters
+                    .iter()
+                    .find_map(|cluster| view.open_lock(&enrolment.host, cluster)),
+                problems,
+            }
+        })
+        .collect()
+}
+
+/// Tells whether a node has a process, if that is known.
+pub const fn runs(node: &NodeFacts) -> Option<bool> {
+    match node.process {
+        ProcessState::Running(_) => Some(true),
+        ProcessState::Absent => Some(false),
+        ProcessState::Unknown(_) => None,
+    }
+}
+
+fn node_line(node: &NodeFacts) -> (String, String, String, String) {
+    let process = runs(node).map_or("unknown", |runs| if runs { "up" } else { "down" });
+    let version = match &node.version {
+        Observed::Known(version) => version.to_string(),
+        Observed::Unknown(why) => why.clone(),
+    };
+    (node.spec.alias.to_string(), node.spec.role.to_string(), process.to_owned(), version)
+}
+
+/// The lock of every cluster, and those that were broken and are not closed yet.
+pub fn holds(state: &State) -> Vec<LockStatus> {
+    let broken = state.broken.iter().map(|broken| LockStatus {
+        cluster: broken.cluster.clone(),
+        token: broken.token,
+        host: Some(broken.host.clone()),
+        rollout: Some(broken.rollout.clone()),
+        state: "broken".to_owned(),
+        promised: Vec::new(),
+        awaited: Vec::new(),
+        debts: Vec::new(),
+    });
+    state
+        .clusters()
+        .into_iter()
+        .map(|cluster| {
+            let held = state.locks.get(&cluster);
+            let of = |promised: bool| {
+                let promises = held.into_iter().flat_map(|held| &held.promises);
+                let alike = promises.filter(|it| it.promised == promised);
+                let mut hosts: Vec<_> = alike.map(|it| it.host.clone()).collect();
+                hosts.dedup();
+                hosts
+            };
+            let asks = held.is_some_and(|held| held.stage == LockStage::Asking);
+            LockStatus {
+                token: held.map_or(state.last_token, |held| held.token),
+                host: held.map(|held| held.host.clone()),
+                rollout: held.map(|held| held.rollout.clone()),
+                state: held.map_or("none", |held| held.stage.word()).to_owned(),
+                promised: of(true),
+                awaited: if asks { of(false) } else { Vec::new() },
+                debts: state.to_be_restored(&cluster),
+                cluster,
+            }
+        })
+        .chain(broken)
+        .collect()
+}
+
+// ----
+// What a preflight comes to, in words: a line for each check, and how long a rollout would take.
+
+/// Says what an answer comes to.
+pub(crate) fn preflight_of(state: &State, answer: &PlanResponse) -> Preflight {
+    let mut preflight = bare_preflight(answer);
+    let Some(plan) =
+        answer.plan.as_ref().filter(|_| preflight.outcome != PreflightOutcome::NothingToDo)
+    else {
+        return preflight;
+    };
+    let forecast = Forecast::new(state, plan, None);
+    let todo: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
+    let alone = |host: &&HostPlan| HostTime { host: host.host.clone(), ms: forecast.host_ms(host) };
+    preflight.hosts = todo.iter().map(alone).collect();
+    let mut time = forecast.sum(todo.iter().copied(), 0);
+    if todo.len() > 1 {
+        // The host that is prepared first is watched before the others are prepared.
+        time.ms = time.ms.saturating_add(plan.policy.stage_watch_ms);
+    }
+    preflight.time = Some(time);
+    preflight
+}
+
+/// Says as much as an answer itself tells: all but how long it would take.
+pub fn bare_preflight(answer: &PlanResponse) -> Preflight {
+    let checks = checks(&answer.findings);
+    let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
+    let is_done = answer.plan.is_some() && hosts.clone().all(|host| host.already_done);
+    let many = |result| checks.iter().filter(|check| check.result == result).count();
+    let (blocks, waits) = (many(CheckResult::Block), many(CheckResult::Wait));
+    let (outcome, text) = match &answer.plan {
+        Some(plan) if is_done => {
+            let nodes = hosts.map(|host| host.nodes.len()).sum();
+            let text = format!("Nothing to do: all {} run {}", some(nodes, "node"), plan.target);
+            (PreflightOutcome::NothingToDo, text)
+        }
+        _ if answer.ready && waits == 0 => {
+            (PreflightOutcome::Ready, "Ready: a rollout can start now".to_owned())
+        }
+        _ if answer.ready => {
+            let text =
+                "Ready: a rollout can start now; it stops no host until the waiting checks pass";
+            (PreflightOutcome::Ready, text.to_owned())
+        }
+        _ if blocks > 0 => {
+            let verb = if blocks == 1 { "blocks" } else { "block" };
+            (
+                PreflightOutcome::Block,
+                format!("Not ready: {} {verb} the rollout", some(blocks, "check")),
+            )
+        }
+        _ => {
+            let verb = if waits == 1 { "waits" } else { "wait" };
+            let text = format!("Not yet: {} {verb}, and may pass by itself", some(waits, "check"));
+            (PreflightOutcome::Wait, text)
+        }
+    };
+    Preflight { outcome, text, checks, time: None, hosts: Vec::new(), notes: Vec::new() }
+}
+
+/// Puts what the gates said into words, those that block or wait first.
+pub fn checks(findings: &[Finding]) -> Vec<Check> {
+    let mut checks: Vec<Check> = findings
+        .iter()
+        .enumerate()
+        .map(|(at, finding)| {
+            let before = findings.get(..at).unwrap_or_default();
+            let same = |other: &&Finding| {
+                !other.decision.passes() && other.decision.reasons() == finding.decision.reasons()
+            };
+            check(finding, before.iter().find(same))
+        })
+        .collect();
+    checks.sort_by_key(|check| check.result);
+    checks
+}
+
+/// Makes one line; `same` is an earlier check that says the same.
+fn check(finding: &Finding, same: Option<&Finding>) -> Check {
+    let reasons = finding.decision.reasons();
+    let first = reasons.first();
+    let result = match (&finding.decision, &finding.overridden) {
+        (Decision::Pass, _) => CheckResult::Pass,
+        (_, Some(_)) => CheckResult::SetAside,
+        (Decision::Wait { .. }, None) => CheckResult::Wait,
+        (Decision::Block { .. }, None) => CheckResult::Block,
+    };
+    let seen = match (same.filter(|_| first.is_some()), &finding.overridden) {
+        (_, Some(why)) if first.is_some() => format!("reason: {why}; {}", together_of(reasons)),
+        (Some(same), _) => format!("the same as {}", same.gate),
+        (None, _) if finding.note.is_some() && first.is_none() => {
+            finding.note.clone().unwrap_or_default()
+        }
+        (None, _) if first.is_none() => {
+            Gate::named(&finding.gate).map_or("nothing speaks against it", Gate::proves).to_owned()
+        }
+        (None, _) => together_of(reasons),
+    };
+    let stands = matches!(result, CheckResult::Block | CheckResult::Wait);
+    let first = first.filter(|_| stands);
+    let remedy = first.filter(|_| same.is_none()).map(|first| first.remedy.clone());
+    Check {
+        name: finding.gate.clone(),
+        result,
+        seen,
+        code: first.map(|first| first.code),
+        who: first.map(|first| match result {
+            CheckResult::Wait => first.code.who(),
+            // What stops does not clear by itself, whatever else the code is used for.
+            CheckResult::Block | CheckResult::SetAside | CheckResult::Pass | CheckResult::Other => {
+                Some(first.code.who())
+                    .filter(|it| *it != Responsible::Itself)
+                    .unwrap_or(Responsible::You)
+            }
+        }),
+        remedy: remedy.unwrap_or_default(),
+    }
+}
+
+/// Writes the reasons of a check in one line: those like the first one, and how many others there are.
+fn together_of(reasons: &[Reason]) -> String {
+    let Some(first) = reasons.first() else { return String::new() };
+    let (alike, others): (Vec<&Reason>, Vec<&Reason>) =
+        reasons.iter().partition(|reason| reason.evidence == first.evidence);
+    let more =
+        if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+    format!("{}{more}", together(&alike))
+}

@@ -1,0 +1,660 @@
+//! What is going on with a rollout, in words: the one model that every view draws.
+//!
+//! [`of`] makes it from the state, the view and the time. [`bare`] makes as much of it as a
+//! [`RolloutStatus`] tells: for a coordinator that does not lead, and for readers of an older one.
+
+pub mod hosts;
+pub mod impact;
+pub mod lists;
+
+use grayfin_types::{
+    Code,
+    host_sequence::{SequenceState, Step},
+    plan::HostPlan,
+    reason::{Reason, Responsible},
+    rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
+    text::{count, duration, some, time},
+    vouch::VouchedFact,
+};
+
+use crate::{
+    data_loss,
+    forecast::Forecast,
+    gates::{self, Gate, GateInput, GatePhase},
+    locks, notices,
+    operator_actions::{self, RolloutAction},
+    state::{CanaryPhase, HostRun, Rollout, State},
+    turns,
+    view::View,
+    vouching,
+    windows::is_for_later,
+};
+
+pub use hosts::doing;
+pub(crate) use hosts::goes_back;
+
+/// Says what is going on. `live` is what a leader sees now, with the present time of the view's clock;
+/// `wall_ms` is the same moment by the wall clock.
+pub fn of(
+    state: &State,
+    rollout: &Rollout,
+    status: &RolloutStatus,
+    live: Option<(&View, u64)>,
+    wall_ms: u64,
+) -> StatusView {
+    let mut now = bare(status, wall_ms);
+    now.actions = actions_of(state, rollout);
+    hosts::by_staging(rollout, &mut now.hosts);
+    hosts::by_check(rollout, &mut now.hosts);
+    if rollout.state == RolloutState::Staging {
+        let (ready, all) = hosts::prepared(rollout);
+        now.now = preparing(ready, all);
+    }
+    let Some((view, now_ms)) = live else { return now };
+    let seen = LeadersView { state, view, rollout, now_ms, wall_ms };
+    let mut reasons = status.waiting.clone();
+    hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
+    now.waits =
+        waits_of(&reasons, |reason, alike| seen.progress(reason, alike), |code| seen.who(code));
+    seen.postpone(&mut now.waits);
+    now.standing = standing(status, &now.waits);
+    if rollout.state.is_final() {
+        return now;
+    }
+    now.actions.splice(..0, vouch_actions(state, view, rollout, now_ms));
+    hosts::enrich(&seen, &mut now.hosts);
+    if let Some(writes) = seen.writes(&status.canary) {
+        now.canary = format!("{writes}; {}", now.canary);
+    }
+    if let Some((since_ms, limit_ms)) = seen.present_step() {
+        now.since_ms = Some(since_ms);
+        now.limit_ms = limit_ms;
+    }
+    now.leader = seen.leader().map(|(alias, _)| alias);
+    // Nobody knows when a person acts, or how long it is until a window opens. An abort ends the rollout before.
+    let goes_on = matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits)
+        && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
+        && !now.waits.iter().any(|wait| is_for_later(wait.code));
+    if goes_on && rollout.plan.turn.is_none() {
+        seen.forecast(&mut now);
+    }
+    now
+}
+
+/// Says as much as a status tells. `wall_ms` is the present time.
+pub fn bare(status: &RolloutStatus, wall_ms: u64) -> StatusView {
+    let waits = waits_in(status.state, &status.waiting);
+    let standing = standing(status, &waits);
+    // It says since when something is waited for, and not since when the host in turn is at its step.
+    let stands = standing == RolloutHealth::Halted || in_turn(status).is_none();
+    StatusView {
+        at_ms: wall_ms,
+        standing,
+        now: lost(status) + &headline(status) + &units_down(status) + &vouched(status),
+        since_ms: status.waiting_since_ms.filter(|_| stands),
+        limit_ms: None,
+        left: None,
+        hosts: status.hosts.iter().map(|run| hosts::bare(run, status)).collect(),
+        leader: None,
+        canary: canary(&status.canary),
+        waits,
+        actions: Vec::new(),
+        unsent: Vec::new(),
+    }
+}
+
+/// Puts reasons into words, a line for each kind.
+pub fn waits(reasons: &[Reason]) -> Vec<Wait> {
+    waits_of(reasons, |_, _| None, Code::who)
+}
+
+/// The same for what a rollout waits for. What stopped it does not clear by itself, whatever else its code is used for.
+fn waits_in(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
+    let stopped =
+        matches!(state, RolloutState::Halted | RolloutState::Incomplete | RolloutState::Failed);
+    let clears = |code: Code| if stopped { a_person(code.who()) } else { code.who() };
+    waits_of(reasons, |_, _| None, clears)
+}
+
+const fn a_person(who: Responsible) -> Responsible {
+    if matches!(who, Responsible::Itself) { Responsible::You } else { who }
+}
+
+/// The same for an explanation, which names neither hosts nor the canary.
+pub fn of_reasons(
+    state: RolloutState,
+    reasons: &[Reason],
+    actions: Vec<OperatorAction>,
+    wall_ms: u64,
+) -> StatusView {
+    let standing = if state == RolloutState::Halted {
+        RolloutHealth::Halted
+    } else if state.is_final() {
+        RolloutHealth::Ended
+    } else if reasons.is_empty() {
+        RolloutHealth::Works
+    } else {
+        RolloutHealth::Waits
+    };
+    StatusView {
+        at_ms: wall_ms,
+        standing,
+        now: state.to_string(),
+        since_ms: None,
+        limit_ms: None,
+        left: None,
+        hosts: Vec::new(),
+        leader: None,
+        canary: String::new(),
+        waits: waits_in(state, reasons),
+        actions,
+        unsent: Vec::new(),
+    }
+}
+
+fn standing(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
+    let works =
+        |run: &HostStatus| matches!(run.phase, HostPhase::Working { .. } | HostPhase::Closing);
+    let busy = in_turn(status).is_some_and(|(_, run)| works(run));
+    if status.state.is_final() {
+        RolloutHealth::Ended
+    } else if status.state == RolloutState::Halted && !busy {
+        RolloutHealth::Halted
+    } else if waits.iter().any(|wait| wait.who != Responsible::Itself) {
+        RolloutHealth::NeedsPerson
+    } else if waits.is_empty() {
+        RolloutHealth::Works
+    } else {
+        RolloutHealth::Waits
+    }
+}
+
+/// The host whose turn is now, and its place in the order.
+fn in_turn(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
+    let fails = |run: &HostStatus| run.phase == HostPhase::Failed && run.ended_ms.is_none();
+    let run =
+        status.hosts.iter().find(|run| hosts::group(run) == HostGroup::InTurn || fails(run))?;
+    let ended = |run: &&HostStatus| matches!(run.phase, HostPhase::Done | HostPhase::Skipped);
+    Some((status.hosts.iter().filter(ended).count().saturating_add(1), run))
+}
+
+/// Says what happens now.
+fn headline(status: &RolloutStatus) -> String {
+    if let Some(run) = status.hosts.first().filter(|_| status.turn.is_some()) {
+        return turns::headline(status.state, run.phase, run.sequence.as_ref());
+    }
+    let (all, target) = (status.hosts.len(), &status.target);
+    let done = status.hosts.iter().filter(|run| run.phase == HostPhase::Done).count();
+    let turn = in_turn(status);
+    match status.state {
+        RolloutState::Staging => {
+            let ready = |run: &&HostStatus| run.phase != HostPhase::Waiting;
+            preparing(status.hosts.iter().filter(ready).count(), all)
+        }
+        RolloutState::Running | RolloutState::Paused => match turn {
+            Some((place, run)) => {
+                let pauses = status.state == RolloutState::Paused;
+                let then = if pauses { "; then it pauses" } else { "" };
+                let deed = deed(run, status.state);
+                format!("{deed} {}, host {place} of {all}{then}", run.host)
+            }
+            None if status.state == RolloutState::Paused => {
+                format!("paused, {done} of {} done", some(all, "host"))
+            }
+            None if !status.waiting.is_empty() => {
+                format!("waiting before the next host, {done} of {} done", some(all, "host"))
+            }
+            None => "choosing the next host".to_owned(),
+        },
+        RolloutState::Halted => match turn {
+            Some((_, run)) => format!("halted, {}", hosts::halted(run)),
+            None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
+                "halted while preparing the hosts".to_owned()
+            }
+            None => "halted".to_owned(),
+        },
+        RolloutState::Aborting => turn.map_or_else(
+            || "aborting".to_owned(),
+            |(_, run)| format!("aborting, bringing {} up first", run.host),
+        ),
+        RolloutState::Verifying => format!("checking that every node runs {target}"),
+        RolloutState::Succeeded => format!("done, every node runs {target}"),
+        RolloutState::Incomplete => {
+            format!("done, every node runs {target} except on hosts that were left out")
+        }
+        RolloutState::Aborted => format!("aborted, {done} of {} done", some(all, "host")),
+        RolloutState::Failed => "failed".to_owned(),
+    }
+}
+
+/// Lost rows stand before all else.
+fn lost(status: &RolloutStatus) -> String {
+    status.data_loss.iter().map(|loss| format!("{}; ", data_loss::summary(loss))).collect()
+}
+
+fn vouched(status: &RolloutStatus) -> String {
+    let hosts = status.hosts.iter().filter(|run| !run.vouches.is_empty());
+    notices::vouched(hosts.map(|run| &run.host).filter(|_| status.state.is_final()))
+}
+
+fn units_down(status: &RolloutStatus) -> String {
+    notices::units_down(status.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())))
+}
+
+fn preparing(ready: usize, all: usize) -> String {
+    format!("preparing the hosts, {ready} of {all} ready")
+}
+
+fn deed(run: &HostStatus, state: RolloutState) -> &'static str {
+    if goes_back(run.phase, run.sequence.as_ref(), state) {
+        return "undoing the upgrade of";
+    }
+    match run.phase {
+        HostPhase::Granting => "about to upgrade",
+        HostPhase::Recovering => "checking the cluster after",
+        HostPhase::Closing => "finishing",
+        HostPhase::Working { .. }
+        | HostPhase::Waiting
+        | HostPhase::Staged
+        | HostPhase::Done
+        | HostPhase::Skipped
+        | HostPhase::Failed => "upgrading",
+    }
+}
+
+/// Says what the canary found.
+pub fn canary(canary: &CanaryStatus) -> String {
+    if canary.state == "off" {
+        return "off, so nobody checks that writes go on".to_owned();
+    }
+    let read = canary.verified.saturating_add(canary.lost);
+    let rows = |it: &&EngineRows| match read {
+        0 => it.acknowledged > 0,
+        _ => it.verified > 0 || it.lost > 0,
+    };
+    let engines: Vec<&str> =
+        canary.engines.iter().filter(rows).map(|it| it.engine.as_str()).collect();
+    // Where there is nothing but OLAP, nobody has to think of engines.
+    let place = match engines.iter().any(|engine| *engine != "OLAP") {
+        true => format!(" in {}", engines.join(" and ")),
+        false => String::new(),
+    };
+    let mut text = match (read, canary.acknowledged) {
+        (0, 0) => "no row written yet".to_owned(),
+        // They are read back after each host.
+        (0, written) => format!("{} rows written{place}, to be read back", count(written)),
+        (read, _) => {
+            format!("{} lost of {} rows read back{place}", count(canary.lost), count(read))
+        }
+    };
+    if canary.longest_gap_ms > 0 {
+        text.push_str(&format!(", longest gap {}", duration(canary.longest_gap_ms)));
+    }
+    if canary.duplicates > 0 {
+        text.push_str(&format!(", {} found twice", count(canary.duplicates)));
+    }
+    if let Some(problem) = &canary.problem {
+        text = format!("cannot write: {problem}; {text}");
+    }
+    // What keeps the whole canary from writing was said already.
+    for engine in canary.engines.iter().filter(|_| canary.problem.is_none()) {
+        if let Some(problem) = &engine.problem {
+            text.push_str(&format!("; none in {}: {problem}", engine.engine));
+        }
+    }
+    if !canary.lost_examples.is_empty() {
+        text.push_str(&format!("; missing: {}", canary.lost_examples.join(", ")));
+    }
+    match canary.state.as_str() {
+        "resting" => text.push_str("; it rests until the first host begins"),
+        "idle" => text.push_str("; slowed down while the rollout waits"),
+        _ => {}
+    }
+    text
+}
+
+/// What a leader sees of a rollout that has not ended.
+struct LeadersView<'a> {
+    state: &'a State,
+    view: &'a View,
+    rollout: &'a Rollout,
+    now_ms: u64,
+    wall_ms: u64,
+}
+
+impl LeadersView<'_> {
+    /// Returns a moment of the view's clock by the wall clock.
+    fn wall(&self, at_ms: u64) -> u64 {
+        self.wall_ms.saturating_sub(self.now_ms.saturating_sub(at_ms))
+    }
+
+    fn input(&self) -> GateInput<'_> {
+        GateInput::of_rollout(
+            self.state,
+            self.view,
+            self.rollout,
+            GatePhase::Grant,
+            None,
+            self.now_ms,
+        )
+    }
+
+    /// The leading DolphinDB controller and its host.
+    fn leader(&self) -> Option<(String, grayfin_types::HostId)> {
+        let input = self.input();
+        let alias = input.leader().ok()?;
+        Some((alias.to_string(), input.topology().host_of(alias)?.clone()))
+    }
+
+    /// Says whether rows still arrive: whoever has to decide about a halted rollout wants to know that first. A canary
+    /// that cannot write says so itself.
+    fn writes(&self, canary: &CanaryStatus) -> Option<String> {
+        let is_halted = self.rollout.state == RolloutState::Halted;
+        if !is_halted || canary.acknowledged == 0 || canary.problem.is_some() {
+            return None;
+        }
+        let found = Gate::Canary.evaluate(&self.input());
+        let why = match found.reasons().first() {
+            // Nobody moves it while the rollout is halted.
+            _ if !matches!(self.rollout.canary.phase, CanaryPhase::Writing { .. }) => {
+                "the canary does not write now"
+            }
+            Some(why) => why.evidence.as_str(),
+            None => return Some("writes go on".to_owned()),
+        };
+        Some(format!("not known whether writes go on: {why}"))
+    }
+
+    /// Says how far a wait is that takes a known time.
+    fn progress(&self, reason: &Reason, alike: usize) -> Option<Progress> {
+        if self.rollout.halted.is_some() || self.rollout.plan.turn.is_some() {
+            // It was waited for in vain, and is not any more; or there is no upgrade to speak of.
+            return None;
+        }
+        let policy = &self.rollout.plan.policy;
+        let (done, total) = if reason.code == Code::Soaking {
+            let soak = self.view.soaks.get(&self.rollout.id)?;
+            (soak.soaked_ms().unwrap_or(0), policy.soak_ms)
+        } else if reason.code == Code::NotCaughtUp {
+            let (times, needed_ms) = gates::settling(&self.input()).ok()?;
+            // Otherwise some of them lack more than time.
+            (times.iter().copied().min().filter(|_| times.len() >= alike)?, needed_ms)
+        } else if reason.code == Code::StagingWatched {
+            let since_ms = self.view.staged.get(&self.rollout.id)?.at_ms;
+            (self.now_ms.saturating_sub(since_ms), policy.stage_watch_ms)
+        } else {
+            return None;
+        };
+        Some(Progress { done: done.min(total), total, unit: "ms".to_owned() })
+    }
+
+    /// While the agent of a halted rollout's host is at work, nobody has to decide anything.
+    fn postpone(&self, waits: &mut [Wait]) {
+        let Some(halted) = &self.rollout.halted else { return };
+        let busy = |run: &&HostRun| run.in_turn() && operator_actions::is_busy(run);
+        let Some(run) = self.rollout.hosts.iter().find(busy) else { return };
+        for wait in waits.iter_mut().filter(|wait| wait.code == halted.code) {
+            wait.who = Responsible::Itself;
+            wait.remedy =
+                format!("when the work on {} has ended, you decide what comes next", run.host);
+        }
+    }
+
+    /// Says who can clear a kind of reason, as seen now.
+    fn who(&self, code: Code) -> Responsible {
+        if self.rollout.halted.as_ref().is_some_and(|why| why.code == code) {
+            return a_person(code.who());
+        }
+        let away = || {
+            let missing =
+                self.state.lock_of(&self.rollout.id).map(|held| locks::missing(self.state, held));
+            missing.into_iter().flatten().any(|(host, _)| !self.view.is_connected(&host))
+        };
+        if code == Code::PromiseMissing && away() { Responsible::HostAdmin } else { code.who() }
+    }
+
+    /// Since when the present step has lasted, and after how long the rollout halts over it.
+    fn present_step(&self) -> Option<(u64, Option<u64>)> {
+        let (id, policy) = (&self.rollout.id, &self.rollout.plan.policy);
+        if self.rollout.state == RolloutState::Verifying {
+            let since_ms = self.view.stages.get(id)?.at_ms;
+            return Some((self.wall(since_ms), Some(policy.recover_timeout_ms)));
+        }
+        let run = self.rollout.host_in_turn()?;
+        if self.rollout.state == RolloutState::Halted && !operator_actions::is_busy(run) {
+            return None;
+        }
+        if run.phase() == HostPhase::Recovering {
+            let soak = self.view.soaks.get(id)?;
+            let limit_ms = (!run.must_soak()).then_some(policy.recover_timeout_ms);
+            return Some((self.wall(soak.began_ms), limit_ms));
+        }
+        let since_ms = self.view.turns.get(id)?.since_ms?;
+        // Its agent says for how long it goes on trying.
+        let is_stuck = self.view.trouble_of(run, self.now_ms).is_some() || run.must_soak();
+        let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
+            let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
+            let undo = goes_back(run.phase(), run.sequence(), self.rollout.state);
+            Some(self.rollout.plan.step_limit_ms(step, undo, nodes))
+        } else {
+            None
+        };
+        Some((self.wall(since_ms), limit_ms))
+    }
+
+    /// Adds how long each host, and all of it, still takes. Nobody knows for how long a rollout will be paused.
+    fn forecast(&self, now: &mut StatusView) {
+        let plan = &self.rollout.plan;
+        let pauses = self.rollout.state == RolloutState::Paused;
+        let forecast = Forecast::new(self.state, plan, Some(self.rollout));
+        let mut open: Vec<&HostPlan> = Vec::new();
+        let mut passed_ms = 0;
+        for line in &mut now.hosts {
+            let Some(host) = plan.host(&line.host) else { continue };
+            let all_ms = forecast.host_ms(host);
+            match line.group {
+                HostGroup::ToCome if pauses || host.already_done => continue,
+                HostGroup::ToCome => line.left_ms = Some(all_ms),
+                HostGroup::InTurn => {
+                    let own_ms = line.started_ms.map_or(0, |at| self.wall_ms.saturating_sub(at));
+                    let left_ms = all_ms.saturating_sub(own_ms);
+                    if left_ms == 0 {
+                        // It takes longer than any estimate: nobody knows how long.
+                        return;
+                    }
+                    passed_ms = own_ms;
+                    line.left_ms = Some(left_ms);
+                }
+                HostGroup::Done | HostGroup::LeftOut | HostGroup::Failed | HostGroup::Other => {
+                    continue;
+                }
+            }
+            open.push(host);
+        }
+        if !open.is_empty() && !pauses {
+            now.left = Some(forecast.sum(open, passed_ms));
+        }
+    }
+}
+
+// ----
+// What stands in the way, a line for each kind.
+
+/// So many are named; beyond, it is said how many more there are.
+const NAMES_MAX: usize = 4;
+
+/// Puts reasons into words: those with the same code share a line. `progress` says how far something is that
+/// takes a known time; it is told how many reasons are alike. `who` says who can clear a kind.
+fn waits_of(
+    reasons: &[Reason],
+    progress: impl Fn(&Reason, usize) -> Option<Progress>,
+    who: impl Fn(Code) -> Responsible,
+) -> Vec<Wait> {
+    let mut waits: Vec<Wait> = Vec::new();
+    for reason in reasons {
+        if waits.iter().any(|wait| wait.code == reason.code) {
+            continue;
+        }
+        let alike: Vec<&Reason> =
+            reasons.iter().filter(|other| other.code == reason.code).collect();
+        let progress = progress(reason, alike.len());
+        let text = progress.as_ref().and_then(|so_far| timed(reason, so_far));
+        waits.push(Wait {
+            code: reason.code,
+            text: text.unwrap_or_else(|| together(&alike)),
+            progress,
+            who: who(reason.code),
+            remedy: reason.remedy.clone(),
+        });
+    }
+    // Somebody who has to act wants to know that first.
+    waits.sort_by_key(|wait| wait.who == Responsible::Itself);
+    waits
+}
+
+/// Writes reasons that are alike in one line: what is the same is said once.
+pub fn together(alike: &[&Reason]) -> String {
+    let Some((first, others)) = alike.split_first() else { return String::new() };
+    if first.subject.is_empty() {
+        return first.evidence.clone();
+    }
+    if others.iter().all(|other| other.evidence == first.evidence) {
+        return format!("{}: {}", names(alike), first.evidence);
+    }
+    format!("{}: {} (also {})", first.subject, first.evidence, names(others))
+}
+
+fn names(reasons: &[&Reason]) -> String {
+    let mut names: Vec<&str> = reasons.iter().map(|reason| reason.subject.as_str()).collect();
+    names.dedup();
+    let more = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    names.join(", ") + &more
+}
+
+/// Says how much of a known time has passed.
+fn timed(reason: &Reason, so_far: &Progress) -> Option<String> {
+    let passed = time(so_far.done, so_far.total);
+    let host = &reason.subject;
+    if reason.code == Code::NotCaughtUp {
+        Some(format!("Waiting for a stable DolphinDB leader: {passed}"))
+    } else if reason.code == Code::Soaking {
+        Some(format!("Checking {host} after its upgrade: healthy for {passed}"))
+    } else if reason.code == Code::StagingWatched {
+        Some(format!("Watching {host} before the other hosts are prepared: {passed}"))
+    } else {
+        None
+    }
+}
+
+// ----
+// What an operator may do now, and what it does.
+
+/// Lists the commands that are accepted now, the most likely one first.
+fn actions_of(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
+    let verbs = operator_actions::possible(state, rollout);
+    if verbs.is_empty() && rollout.has_open_loss() {
+        let effect = "when you know what became of the rows: let maintenance go on".to_owned();
+        return vec![OperatorAction { command: data_loss::command(&rollout.id), effect }];
+    }
+    let lent = rollout.hosts.iter().any(HostRun::is_lent);
+    let is_over = rollout.plan.turn.is_some() && verbs.is_empty() && !lent;
+    if rollout.state == RolloutState::Succeeded || is_over {
+        return Vec::new();
+    }
+    let forgotten = state.lock_of(&rollout.id).is_some_and(|held| held.forgotten);
+    let commands = operator_actions::commands(state, rollout);
+    if forgotten || lent || verbs.is_empty() {
+        let effect = if forgotten {
+            "break the lock: the new agent of its host does not know it"
+        } else if lent {
+            "only if the tool is gone: wait for the nodes, and end the turn"
+        } else {
+            "start again; finished hosts are skipped"
+        };
+        let action = |command| OperatorAction { command, effect: effect.to_owned() };
+        return commands.into_iter().map(action).collect();
+    }
+    let effects = verbs.into_iter().map(|verb| effect(verb, rollout));
+    let both = commands.into_iter().zip(effects);
+    both.map(|(command, effect)| OperatorAction { command, effect }).collect()
+}
+
+/// Lists what an operator can vouch for, where a host has halted the rollout.
+pub(super) fn vouch_actions(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+    now_ms: u64,
+) -> Vec<OperatorAction> {
+    let is_halted = rollout.state == RolloutState::Halted;
+    let run = rollout.host_in_turn().filter(|run| is_halted && !operator_actions::is_busy(run));
+    let Some(run) = run else { return Vec::new() };
+    let action = |(fact, _): (VouchedFact, String)| OperatorAction {
+        command: fact.command(&rollout.id, &run.host),
+        effect: format!("go on, if you have checked it with `{}`", fact.query()),
+    };
+    vouching::open(state, view, rollout, now_ms).into_iter().map(action).collect()
+}
+
+fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
+    let run = rollout.host_in_turn();
+    let host = run.map(|run| run.host.as_str()).unwrap_or_default();
+    match verb {
+        RolloutAction::Watch => "see its progress".to_owned(),
+        RolloutAction::Pause if run.is_some() => {
+            format!("finish {host}, then stop until you resume")
+        }
+        RolloutAction::Pause => "start no host until you resume".to_owned(),
+        RolloutAction::Resume if rollout.state == RolloutState::Halted => {
+            "check again, and go on".to_owned()
+        }
+        RolloutAction::Resume => "go on".to_owned(),
+        RolloutAction::Retry if rollout.plan.turn.is_some() => format!("look at {host} again"),
+        RolloutAction::Abort if rollout.plan.turn.is_some() => {
+            "end the turn when the cluster is healthy".to_owned()
+        }
+        RolloutAction::Retry if run.is_none() => "prepare the host again".to_owned(),
+        RolloutAction::Retry if run.is_some_and(operator_actions::is_as_before) => {
+            format!("upgrade {host} again from the beginning")
+        }
+        RolloutAction::Retry if run.is_some_and(operator_actions::cannot_go_back) => {
+            format!("finish the upgrade of {host}")
+        }
+        RolloutAction::Retry => format!("try {host} again from where it failed"),
+        RolloutAction::Skip if run.is_some() => {
+            format!("leave {host} out; it keeps the old version")
+        }
+        RolloutAction::Skip => "leave the host out; it keeps the old version".to_owned(),
+        RolloutAction::RollbackHost => format!("bring {host} back to the old version"),
+        RolloutAction::Abort => run.map_or_else(
+            || "end the rollout; no host is down".to_owned(),
+            |run| abort(run, rollout),
+        ),
+    }
+}
+
+/// Says what an abort does to the host in turn.
+fn abort(run: &HostRun, rollout: &Rollout) -> String {
+    let (host, target) = (&run.host, &rollout.plan.target);
+    let forward = operator_actions::started_new(run)
+        || matches!(run.phase(), HostPhase::Working { step: Step::Start | Step::Join });
+    match run.sequence() {
+        Some(SequenceState::Up) => format!("end the rollout; {host} stays on {target}"),
+        _ if operator_actions::cannot_go_back(run) => {
+            format!("bring {host} back, if its metadata is as in the backup again")
+        }
+        _ if forward => format!("start {host} with {target}, then end the rollout"),
+        Some(
+            SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Failed { .. },
+        ) => {
+            format!("bring {host} back to the old version, then end the rollout")
+        }
+        Some(
+            SequenceState::Refused { .. } | SequenceState::Undone { .. } | SequenceState::Closed,
+        )
+        | None => format!("end the rollout; {host} keeps the old version"),
+    }
+}

@@ -1,0 +1,585 @@
+//! What every call to a coordinator passes: who may call, how many at once, and how errors are said.
+
+use std::{
+    convert::Infallible, future::Future, net::SocketAddr, pin::Pin, sync::Arc, time::Duration,
+};
+
+use grayfin_coordinator_core::{Response as Applied, State, requests::ID_REUSED};
+use grayfin_proto::{
+    certificates::{self, Identity},
+    client::ConnectError,
+    documents,
+    server::{CallSlot, ConcurrencyLimits},
+    v1::{ControlAnswer, Document},
+};
+use grayfin_types::{Code, Generation, HostId, RolloutId};
+use hyper::body::{Body as Frames, Bytes, Frame};
+use serde::de::DeserializeOwned;
+use tonic::{
+    Request, Response, Status,
+    body::Body,
+    codegen::{BoxFuture, Context, Poll, Service, http},
+    metadata::{Ascii, MetadataMap, MetadataValue},
+    server::NamedService,
+};
+
+use crate::raft::{Store, StoreRefusal};
+
+/// A read waits up to 2 s for the confirmation of the lead.
+pub(crate) const READ_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) async fn bounded<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<Response<T>, Status> {
+    match tokio::time::timeout(limit, work).await {
+        Ok(outcome) => outcome.map(Response::new),
+        Err(_) => Err(status_with(
+            Code::NoQuorum,
+            tonic::Code::DeadlineExceeded,
+            "no answer in time: the outcome is unknown; the same request may be sent again",
+        )),
+    }
+}
+
+pub(crate) fn read<T: DeserializeOwned>(
+    what: &'static str,
+    found: Option<&Document>,
+) -> Result<T, Status> {
+    documents::read_request(what, found).map_err(|e| bad_request(&format!("{e}{}", cause(&e))))
+}
+
+fn cause(error: &dyn std::error::Error) -> String {
+    error.source().map(|source| format!(": {source}")).unwrap_or_default()
+}
+
+pub(crate) fn control_answer(applied: Applied) -> ControlAnswer {
+    let refused =
+        |code: Code, why: String| ControlAnswer { accepted: false, code: code.to_string(), why };
+    match applied {
+        Applied::Done => ControlAnswer { accepted: true, code: String::new(), why: String::new() },
+        Applied::Ignored { why } => refused(Code::WrongState, why),
+        Applied::Refused { code, why } => refused(code, why),
+        Applied::Enrolled { .. }
+        | Applied::Started { .. }
+        | Applied::Allotted { .. }
+        | Applied::Committed { .. }
+        | Applied::Go { .. } => refused(Code::BadRequest, ID_REUSED.to_owned()),
+    }
+}
+
+/// The longest id of a request.
+const REQUEST_ID_MAX: usize = 128;
+
+/// The longest reason of an operator that is stored.
+const REASON_MAX: usize = 4_096;
+
+/// Checks the id of a request that changes something: a repeat must be known as one.
+pub(crate) fn check_request_id(id: &str) -> Result<(), Status> {
+    if id.is_empty() || id.len() > REQUEST_ID_MAX {
+        let why = format!("each request needs an ID of its own, with 1 to {REQUEST_ID_MAX} bytes");
+        return Err(bad_request(&why));
+    }
+    Ok(())
+}
+
+/// Checks the reason that an operator gives.
+pub(crate) fn check_reason(reason: &str) -> Result<(), Status> {
+    if reason.len() > REASON_MAX {
+        let why = format!("a reason has {REASON_MAX} bytes at most");
+        return Err(bad_request(&why));
+    }
+    Ok(())
+}
+
+/// Makes an id that people can type. `apply` refuses one that is taken.
+pub(crate) fn new_id(state: &State) -> RolloutId {
+    loop {
+        let random = uuid::Uuid::new_v4().simple().to_string();
+        let short = random.get(..8).unwrap_or(&random);
+        let id = RolloutId::new(short).expect("hex digits are a valid id");
+        if !state.rollouts.contains_key(&id) {
+            return id;
+        }
+    }
+}
+
+// ----
+// Who calls, proven by the certificate, and what that role may do.
+
+/// Returns who calls.
+pub fn identity<T>(request: &Request<T>) -> Result<Identity, Status> {
+    certificates::of_peer(request)
+        .map_err(|e| status_with(Code::BadIdentity, tonic::Code::Unauthenticated, &e.to_string()))
+}
+
+fn not_allowed(who: &Identity, what: &str) -> Status {
+    let why = format!("`{who}` may not {what}: use a certificate of another role");
+    status_with(Code::NotAllowed, tonic::Code::PermissionDenied, &why)
+}
+
+/// Somebody who may change things.
+#[derive(Debug, Clone)]
+pub struct Operator {
+    /// The name in the certificate.
+    pub name: String,
+    /// Serial number of the certificate that was used.
+    pub certificate: String,
+}
+
+/// Returns the operator who calls. The certificate that was used is logged.
+pub fn operator<T>(request: &Request<T>) -> Result<Operator, Status> {
+    match identity(request)? {
+        Identity::Operator(name) => {
+            let certificate = certificates::serial_of_peer(request);
+            tracing::info!(route = route(request), by = name, certificate, "an operator calls");
+            Ok(Operator { name, certificate })
+        }
+        other @ (Identity::Viewer(_) | Identity::HostAgent { .. } | Identity::Coordinator(_)) => {
+            Err(not_allowed(&other, "change anything"))
+        }
+    }
+}
+
+/// Tells whether an operator calls, where a viewer may as well. Nothing is logged.
+pub fn is_operator<T>(request: &Request<T>) -> bool {
+    matches!(identity(request), Ok(Identity::Operator(_)))
+}
+
+/// Returns the name of somebody who may look.
+pub fn viewer<T>(request: &Request<T>) -> Result<String, Status> {
+    match identity(request)? {
+        Identity::Operator(name) | Identity::Viewer(name) => Ok(name),
+        other @ (Identity::HostAgent { .. } | Identity::Coordinator(_)) => {
+            Err(not_allowed(&other, "call the operators' service"))
+        }
+    }
+}
+
+/// Lets host agents and coordinators fetch packages.
+pub fn fetcher<T>(request: &Request<T>, state: &State) -> Result<(), Status> {
+    match identity(request)? {
+        Identity::HostAgent { .. } => enrolled(request, state).map(drop),
+        Identity::Coordinator(_) => Ok(()),
+        other @ (Identity::Operator(_) | Identity::Viewer(_)) => {
+            Err(not_allowed(&other, "fetch packages"))
+        }
+    }
+}
+
+/// Returns the id of another coordinator.
+pub fn coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
+    match identity(request)? {
+        Identity::Coordinator(id) => Ok(id),
+        other @ (Identity::Operator(_) | Identity::Viewer(_) | Identity::HostAgent { .. }) => {
+            let why =
+                format!("`{other}` is not a coordinator, and only coordinators may call this");
+            Err(status_with(Code::NotAllowed, tonic::Code::PermissionDenied, &why))
+        }
+    }
+}
+
+/// Returns the host and generation of a host agent whose certificate counts: no newer one was issued, and the
+/// host has not left. A session is refused in words of its own.
+pub fn enrolled<T>(request: &Request<T>, state: &State) -> Result<(HostId, Generation), Status> {
+    let (host, generation) = host_agent(request)?;
+    if state.is_spent(&host, generation) {
+        let why =
+            format!("`{host}` has left, or has a newer certificate: this one is no longer valid");
+        return Err(status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why));
+    }
+    Ok((host, generation))
+}
+
+/// Returns the host and generation of a host agent.
+pub fn host_agent<T>(request: &Request<T>) -> Result<(HostId, Generation), Status> {
+    match identity(request)? {
+        Identity::HostAgent { host, generation } => Ok((host, generation)),
+        other @ (Identity::Operator(_) | Identity::Viewer(_) | Identity::Coordinator(_)) => {
+            Err(not_allowed(&other, "speak as a host agent"))
+        }
+    }
+}
+
+// ----
+// What stands before each service: who may call it, and how many calls of one client are under way at once. Both are
+// decided before anything of a request is read: some services take messages of many megabytes. Whoever is refused,
+// here or by the call itself, is in the log.
+
+/// Sessions of one host agent, and other calls to the same service. It has one, and now and then a second one
+/// that has just begun.
+const OF_HOST_AGENT: usize = 16;
+
+/// Calls of anybody to another service.
+const OF_ANYBODY: usize = 256;
+
+/// The one call of people that a diverged coordinator answers.
+const GROUP_STATUS: &str = "/grayfin.v1.Operator/Coordinators";
+
+/// Says that a coordinator is diverged, and what to type.
+pub(crate) fn diverged_words(id: u64) -> String {
+    format!(
+        "coordinator {id} lacks the state that was restored before it was added: `grayfin coordinator status` names the repair"
+    )
+}
+
+/// Middleware that authorizes each gRPC call and limits concurrent calls.
+#[derive(Debug, Clone)]
+pub(crate) struct AuthLayer<S> {
+    service: S,
+    may: fn(&Request<()>) -> Result<(), Status>,
+    max: usize,
+    under_way: Arc<ConcurrencyLimits>,
+    /// The large messages that arrive now, where they are counted.
+    large: Option<Arc<ConcurrencyLimits>>,
+    /// What people are answered from, where they may call.
+    store: Option<Arc<dyn Store>>,
+}
+
+impl<S> AuthLayer<S> {
+    /// Lets in whoever has a certificate: each call looks at the role.
+    pub(crate) fn of_anybody(service: S, store: &Arc<dyn Store>) -> Self {
+        Self { store: Some(Arc::clone(store)), ..Self::before(service, OF_ANYBODY, |_| Ok(())) }
+    }
+
+    /// Lets operators and viewers in.
+    pub(crate) fn of_people(service: S, store: &Arc<dyn Store>) -> Self {
+        Self { may: |it| viewer(it).map(drop), ..Self::of_anybody(service, store) }
+    }
+
+    /// Lets other coordinators in.
+    pub(crate) fn of_coordinators(service: S) -> Self {
+        Self::before(service, OF_ANYBODY, |it| coordinator(it).map(drop))
+    }
+
+    /// Lets host agents in.
+    pub(crate) fn of_host_agents(service: S) -> Self {
+        let calls = Self::before(service, OF_HOST_AGENT, |it| host_agent(it).map(drop));
+        Self { large: Some(Arc::default()), ..calls }
+    }
+
+    fn before(service: S, max: usize, may: fn(&Request<()>) -> Result<(), Status>) -> Self {
+        Self { service, may, max, under_way: Arc::default(), large: None, store: None }
+    }
+
+    /// Takes a place for a call, if its caller may make it and has not too many already.
+    fn admit(&self, request: &Request<()>) -> Result<Arc<CallSlot>, Status> {
+        (self.may)(request)?;
+        if let Some(store) = self.store.as_deref().filter(|store| store.is_diverged())
+            && viewer(request).is_ok()
+            && route(request) != GROUP_STATUS
+        {
+            // It would answer from a wrong state, and does not know all revoked certificates. With this code the command
+            // line tries the next coordinator.
+            let why = diverged_words(store.id());
+            return Err(status_with(Code::NoQuorum, tonic::Code::Unavailable, &why));
+        }
+        let who = identity(request)?.to_string();
+        let place = self.under_way.take(&who, self.max);
+        let why = || format!("`{who}` has {} calls under way: try again", self.max);
+        place.map(Arc::new).ok_or_else(|| Status::unavailable(why()))
+    }
+}
+
+impl<S> Service<http::Request<Body>> for AuthLayer<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<http::Response<Body>, Infallible>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let (mut parts, body) = request.into_parts();
+        parts.extensions.insert(Route(parts.uri.path().to_owned()));
+        let asked =
+            Request::from_parts(MetadataMap::new(), std::mem::take(&mut parts.extensions), ());
+        let (call, admitted) = (Call::of(&asked), self.admit(&asked));
+        let (_, extensions, ()) = asked.into_parts();
+        parts.extensions = extensions;
+        let place = match admitted {
+            Ok(place) => place,
+            Err(refused) => {
+                call.refused(&refused);
+                return Box::pin(async move { Ok(refused.into_http::<Body>()) });
+            }
+        };
+        parts.extensions.insert(Arc::clone(&place));
+        let body = match &self.large {
+            Some(large) => Body::new(LimitedBody::new(body, &call.who, large)),
+            None => body,
+        };
+        let answering = self.service.call(http::Request::from_parts(parts, body));
+        Box::pin(async move {
+            let answer = answering.await?;
+            // Until here it was under way. A stream that goes on keeps the place by itself.
+            drop(place);
+            Ok(call.judged(answer))
+        })
+    }
+}
+
+impl<S: NamedService> NamedService for AuthLayer<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+/// Returns what keeps a call counted, for one that goes on with its stream.
+pub(crate) fn place_of<T>(request: &Request<T>) -> Option<Arc<CallSlot>> {
+    request.extensions().get().cloned()
+}
+
+/// The path of a call: several services have a `Plan`.
+#[derive(Debug, Clone)]
+struct Route(String);
+
+/// Returns the path of a call, such as `/grayfin.v1.Fleet/Plan`.
+fn route<T>(request: &Request<T>) -> &str {
+    request.extensions().get::<Route>().map_or("", |route| route.0.as_str())
+}
+
+/// Who calls what, for the log.
+struct Call {
+    route: String,
+    who: String,
+    from: Option<SocketAddr>,
+}
+
+impl Call {
+    fn of(request: &Request<()>) -> Self {
+        let who = identity(request).map_or_else(|_| "nobody".to_owned(), |it| it.to_string());
+        Self { route: route(request).to_owned(), who, from: request.remote_addr() }
+    }
+
+    fn refused(&self, status: &Status) {
+        let Self { route, who, from } = self;
+        tracing::warn!(route, who, ?from, why = status.message(), "call refused");
+    }
+
+    /// Looks at the answer of a service. A request that was too large is refused in words that say what to do.
+    fn judged(&self, answer: http::Response<Body>) -> http::Response<Body> {
+        let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
+        // Nobody else says this: the request was not read.
+        if status.code() == tonic::Code::OutOfRange {
+            let status = too_large(&status);
+            self.refused(&status);
+            return status.into_http::<Body>();
+        }
+        if is_refusal(&status) {
+            self.refused(&status);
+        }
+        answer
+    }
+}
+
+/// Keeps the numbers: how many bytes it has, and how many it may have.
+fn too_large(status: &Status) -> Status {
+    let said = status.message();
+    let numbers = said.split_once("too large: ").map_or(said, |(_, numbers)| numbers);
+    let why = format!(
+        "the request is too large: {numbers}; name less in one request, and give shorter reasons"
+    );
+    bad_request(&why)
+}
+
+// ----
+// Large messages on their way in. Each takes up to 64 MiB of memory until it is there: however many calls somebody
+// has, only a few of them bring one at the same time.
+
+/// A message with more bytes is a large one.
+const LARGE: usize = 1 << 20;
+
+/// So many of one sender. A host agent brings one at a time; those of its sessions that broke off are gone within
+/// seconds.
+const AT_ONCE: usize = 4;
+
+/// In front of each message: whether it is compressed, and its length.
+const HEAD: usize = 5;
+
+/// So much fits into the buffer that a stream begins with.
+const SHORT: usize = 128;
+
+/// A request body that counts large messages against the caller's limit.
+pub(crate) struct LimitedBody {
+    body: Body,
+    who: String,
+    large: Arc<ConcurrencyLimits>,
+    /// What has come of the next message's head.
+    head: Vec<u8>,
+    /// What is still to come of this message.
+    left: usize,
+    place: Option<CallSlot>,
+    /// What came behind a head that was handed on alone.
+    held: Bytes,
+}
+
+impl LimitedBody {
+    /// Counts the large messages in a body together with all others of the same sender.
+    pub(crate) fn new(body: Body, who: &str, large: &Arc<ConcurrencyLimits>) -> Self {
+        let (who, large) = (who.to_owned(), Arc::clone(large));
+        Self { body, who, large, head: Vec::new(), left: 0, place: None, held: Bytes::new() }
+    }
+
+    /// Reads where messages begin. False if a large one begins, and its sender brings too many already.
+    fn takes(&mut self, mut data: &[u8]) -> bool {
+        while !data.is_empty() {
+            let wanted = if self.left == 0 { HEAD - self.head.len() } else { self.left };
+            let (part, rest) = data.split_at(wanted.min(data.len()));
+            data = rest;
+            if self.left > 0 {
+                self.left -= part.len();
+                continue;
+            }
+            self.head.extend_from_slice(part);
+            let &[_, a, b, c, d] = self.head.as_slice() else { continue };
+            self.head.clear();
+            self.left = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
+            // Nobody asks for more before the last message was read.
+            self.place = None;
+            if self.left > LARGE {
+                self.place = self.large.take(&self.who, AT_ONCE);
+                if self.place.is_none() {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+}
+
+impl Frames for LimitedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if !self.held.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.held)))));
+        }
+        let mut polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(data) = frame.data_mut()
+        {
+            let begins = self.left == 0 && self.head.is_empty();
+            if !self.takes(data) {
+                let why =
+                    format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
+                return Poll::Ready(Some(Err(Status::unavailable(why))));
+            }
+            // Tonic makes room for a whole message behind what it has of it, and keeps that for as long as the session.
+            if begins && data.len() > SHORT {
+                self.held = data.split_off(HEAD);
+            }
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.held.is_empty() && self.body.is_end_stream()
+    }
+}
+
+// ----
+// Errors of calls that did not happen, as gRPC statuses.
+//
+// Refusals of a request that was understood are values in its answer, not statuses. A status
+// carries its error code in the metadata entry `grayfin-code`, and the leader's address, where it
+// is known and another coordinator leads, in `grayfin-leader`; nobody needs to read its text.
+
+/// The metadata entry with the error code.
+pub const CODE: &str = "grayfin-code";
+
+/// The metadata entry with the leader's address.
+pub const LEADER: &str = "grayfin-leader";
+
+/// The metadata entry of an answer that may be old.
+pub const STALE: &str = "grayfin-stale";
+
+/// Makes a status with an error code.
+pub fn status_with(code: Code, kind: tonic::Code, message: &str) -> Status {
+    let mut status = Status::new(kind, format!("{code}: {message}"));
+    status.metadata_mut().insert(CODE, MetadataValue::from_static(code.as_str()));
+    status
+}
+
+/// Refuses a request that makes no sense.
+pub(crate) fn bad_request(why: &str) -> Status {
+    status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
+}
+
+/// Says why a coordinator gave no answer, or what it answered.
+pub(crate) fn status_words(status: &Status) -> String {
+    ConnectError::find(status).map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+/// Tells whether a status carries this error code.
+pub(crate) fn has_code(status: &Status, code: Code) -> bool {
+    status.metadata().get(CODE).is_some_and(|found| found.as_bytes() == code.as_str().as_bytes())
+}
+
+/// Tells whether a caller was refused for who it is, or because there are too many: that is logged.
+pub(crate) fn is_refusal(status: &Status) -> bool {
+    matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unauthenticated)
+        || [Code::CoordinatorRefused, Code::TooManyHosts].iter().any(|code| has_code(status, *code))
+}
+
+/// Makes the status for a command or read that the store did not answer.
+pub fn refused(refused: &StoreRefusal) -> Status {
+    let kind = match refused {
+        StoreRefusal::NotLeader { .. } | StoreRefusal::Group(_) => tonic::Code::FailedPrecondition,
+        StoreRefusal::NoQuorum => tonic::Code::Unavailable,
+        StoreRefusal::Stopped(_) => tonic::Code::Internal,
+    };
+    let mut status = Status::new(kind, refused.to_string());
+    status.metadata_mut().insert(CODE, MetadataValue::from_static(refused.code().as_str()));
+    if let StoreRefusal::NotLeader { leader: Some((_, address)) } = refused
+        && let Ok(address) = MetadataValue::<Ascii>::try_from(address.as_str())
+    {
+        status.metadata_mut().insert(LEADER, address);
+    }
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_too_large_is_refused_with_its_size_the_limit_and_what_to_do() {
+        let said = "Error, decoded message length too large: found 7 bytes, the limit is: 5 bytes";
+        let status = too_large(&Status::out_of_range(said));
+        assert_eq!(
+            status.message(),
+            "GF0703: the request is too large: found 7 bytes, the limit is: 5 bytes; name less in one request, and give shorter reasons"
+        );
+        assert!(has_code(&status, Code::BadRequest));
+    }
+
+    fn head(length: usize) -> Vec<u8> {
+        let length = u32::try_from(length).unwrap();
+        [&[0][..], &length.to_be_bytes()[..]].concat()
+    }
+
+    #[test]
+    fn one_sender_brings_a_few_large_messages_at_a_time_and_small_ones_always() {
+        let large = Arc::default();
+        let body = |who| LimitedBody::new(Body::empty(), who, &large);
+        let mut all: Vec<LimitedBody> = (0..AT_ONCE).map(|_| body("db1")).collect();
+        assert!(all.iter_mut().all(|one| one.takes(&head(LARGE + 1))));
+        assert!(!body("db1").takes(&head(LARGE + 1)));
+        assert!(body("db2").takes(&head(LARGE + 1)));
+        assert!(body("db1").takes(&[head(2), vec![7, 7], head(0), head(LARGE)].concat()));
+        // The first one is there, and a small one follows: its head comes in two parts.
+        let first = all.first_mut().unwrap();
+        assert!(first.takes(&vec![7; LARGE]) && first.takes(&[7, 0, 0]));
+        assert!(!body("db1").takes(&head(LARGE + 1)), "it may not have been read yet");
+        assert!(first.takes(&[0, 0, 1, 7]));
+        assert!(body("db1").takes(&head(LARGE + 1)));
+    }
+}

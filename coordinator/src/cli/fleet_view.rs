@@ -1,0 +1,451 @@
+//! Many clusters: what a campaign would do, where it stands, and when hosts may be taken down.
+
+use std::collections::BTreeMap;
+
+use grayfin_language::translate;
+use grayfin_types::{
+    ClusterId, Code,
+    fleet::{
+        CampaignState, CampaignStatus, ClusterPlan, ClusterState, ClusterStatus, FleetPlan,
+        Readiness, WavePlan,
+    },
+    reason::Responsible,
+    text::{about, duration, some},
+};
+use jiff::tz::TimeZone;
+
+use crate::cli::{
+    output::WIDTH,
+    text::{TableRow, Text, Tone, day},
+};
+use crate::event_text::{cluster_word, rank, wave_word};
+
+/// So many clusters have a row each; of more, those that are alike share one.
+const ROWS_MAX: usize = 12;
+
+/// So many names are written out.
+const NAMES_MAX: usize = 6;
+
+/// Writes names, and how many more there are.
+pub(super) fn names(clusters: &[&ClusterId]) -> String {
+    let shown = if clusters.len() > NAMES_MAX { NAMES_MAX - 1 } else { clusters.len() };
+    let mut out: Vec<String> = clusters.iter().take(shown).map(ToString::to_string).collect();
+    if clusters.len() > shown {
+        out.push(translate(&format!("{} more", clusters.len() - shown)).into_owned());
+    }
+    out.join(", ")
+}
+
+/// Clusters that share a row.
+#[derive(Debug, Clone)]
+struct ClusterGroup<'a, K> {
+    key: K,
+    clusters: Vec<&'a ClusterId>,
+}
+
+/// Puts clusters together that have the same key, in the order in which the first of each came.
+fn alike<'a, K: PartialEq>(
+    clusters: impl Iterator<Item = (&'a ClusterId, K)>,
+) -> Vec<ClusterGroup<'a, K>> {
+    let mut groups: Vec<ClusterGroup<'a, K>> = Vec::new();
+    for (cluster, key) in clusters {
+        match groups.iter_mut().find(|group| group.key == key) {
+            Some(group) => group.clusters.push(cluster),
+            None => groups.push(ClusterGroup { key, clusters: vec![cluster] }),
+        }
+    }
+    groups
+}
+
+impl<K> ClusterGroup<'_, K> {
+    /// What stands in the first column.
+    fn label(&self) -> String {
+        match self.clusters.as_slice() {
+            [one] => one.to_string(),
+            many => some(many.len(), "cluster"),
+        }
+    }
+
+    /// Puts the names before what is said of several.
+    fn named(&self, text: &str) -> String {
+        if self.clusters.len() < 2 {
+            text.to_owned()
+        } else {
+            format!("{}: {text}", names(&self.clusters))
+        }
+    }
+}
+
+/// Writes a text with its code.
+fn coded(text: &str, code: Option<Code>) -> String {
+    code.map_or_else(|| text.to_owned(), |code| format!("{text} ({code})"))
+}
+
+/// Makes the row below, which says who clears something and how; `before` columns stay empty.
+fn remedy(before: usize, who: Responsible, remedy: &str) -> Option<TableRow> {
+    let mut cells = vec![String::new(); before];
+    cells.push(format!("{}: {remedy}", who.describe()));
+    (who != Responsible::Itself && !remedy.is_empty()).then(|| TableRow::of(Tone::Plain, cells))
+}
+
+// ----
+// What a campaign would do.
+
+/// Draws a plan: wave by wave, each with its clusters.
+pub(crate) fn plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Text {
+    let mut out = Text::default();
+    let tone = if plan.ready { Tone::Title } else { Tone::Bad };
+    out.paragraph(tone, "", &plan.text, width);
+    let strategy = match plan.strategy.as_str() {
+        "" => "one cluster first, then the others".to_owned(),
+        name => format!("strategy {name}"),
+    };
+    let ends = match plan.ends_ms {
+        Some(ends_ms) => format!("done about {}, within all windows", day(ends_ms, zone)),
+        None => "when all are done cannot be told".to_owned(),
+    };
+    out.paragraph(Tone::Plain, "", &format!("to {}, {strategy}; {ends}", plan.target), width);
+    for wave in &plan.waves {
+        out.gap();
+        out.paragraph(Tone::Title, "", &terms(wave), width);
+        clusters(&mut out, wave, zone, width);
+    }
+    frozen(&mut out, plan, width);
+    if !plan.left_out.is_empty() {
+        let left_out: Vec<&ClusterId> = plan.left_out.iter().collect();
+        out.gap();
+        out.paragraph(Tone::Wait, "in no wave, left as they are: ", &names(&left_out), width);
+    }
+    out
+}
+
+/// Says how a wave is done.
+fn terms(wave: &WavePlan) -> String {
+    let mut text = format!("wave {}: {}", wave.name, some(wave.clusters.len(), "cluster"));
+    if wave.clusters.len() > 1 {
+        let at_once = if wave.at_once == 1 { "one".to_owned() } else { wave.at_once.to_string() };
+        text.push_str(&format!(", {at_once} at a time"));
+    }
+    if wave.tolerate > 0 {
+        text.push_str(&format!(", {} may fail", wave.tolerate));
+    }
+    if wave.soak_ms > 0 {
+        text.push_str(&format!(", watched for {} afterwards", duration(wave.soak_ms)));
+    }
+    if wave.approval {
+        text.push_str("; it waits for `grayfin fleet approve`");
+    }
+    text
+}
+
+/// What clusters have in common that share a row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct PlanRow<'a> {
+    readiness: Readiness,
+    text: &'a str,
+    code: Option<Code>,
+    who: Option<Responsible>,
+    remedy: &'a str,
+    /// Only where each cluster has a row.
+    own: Option<&'a ClusterId>,
+}
+
+impl<'a> PlanRow<'a> {
+    fn of(cluster: &'a ClusterPlan, apart: bool) -> Self {
+        Self {
+            readiness: cluster.readiness,
+            text: &cluster.text,
+            code: cluster.code,
+            who: cluster.who,
+            remedy: &cluster.remedy,
+            own: apart.then_some(&cluster.cluster),
+        }
+    }
+}
+
+fn clusters(out: &mut Text, wave: &WavePlan, zone: &TimeZone, width: usize) {
+    let apart = wave.clusters.len() <= ROWS_MAX;
+    let mut groups = alike(wave.clusters.iter().map(|it| (&it.cluster, PlanRow::of(it, apart))));
+    // Whoever has to do something reads it first, where there is much to read.
+    groups.sort_by_key(|group| !apart && group.key.readiness != Readiness::Blocked);
+    let hidden = groups.split_off(groups.len().min(ROWS_MAX));
+    let plans: BTreeMap<&ClusterId, &ClusterPlan> =
+        wave.clusters.iter().map(|it| (&it.cluster, it)).collect();
+    let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "BEGINS", "DONE", "PREFLIGHT"])];
+    for group in &groups {
+        let of = || group.clusters.iter().filter_map(|it| plans.get(it));
+        let time = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| day(ms, zone));
+        let begins = time(of().filter_map(|it| it.begins_ms).min());
+        let never = of().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
+        let done = time(of().filter_map(|it| it.ends_ms).max().filter(|_| !never));
+        rows.push(TableRow::new(
+            readiness_tone(group.key.readiness),
+            [&group.label(), &begins, &done, &said(group)],
+        ));
+        rows.extend(group.key.who.and_then(|who| remedy(3, who, group.key.remedy)));
+    }
+    out.table(&rows, 3, width);
+    let hidden: Vec<&ClusterId> = hidden.into_iter().flat_map(|group| group.clusters).collect();
+    if !hidden.is_empty() {
+        let text = format!("{}; `--json` says what each waits for", names(&hidden));
+        out.paragraph(Tone::Wait, &format!("not ready, {}: ", hidden.len()), &text, width);
+    }
+}
+
+fn said(group: &ClusterGroup<'_, PlanRow<'_>>) -> String {
+    let text = coded(group.key.text, group.key.code);
+    match group.key.readiness {
+        Readiness::Ready | Readiness::Done => text,
+        Readiness::Waits
+        | Readiness::Blocked
+        | Readiness::Away
+        | Readiness::Unknown
+        | Readiness::Other => group.named(&text),
+    }
+}
+
+const fn readiness_tone(readiness: Readiness) -> Tone {
+    match readiness {
+        Readiness::Ready | Readiness::Other => Tone::Plain,
+        Readiness::Done => Tone::Good,
+        Readiness::Waits | Readiness::Away | Readiness::Unknown => Tone::Wait,
+        Readiness::Blocked => Tone::Bad,
+    }
+}
+
+/// Names what cannot be done before a freeze.
+fn frozen(out: &mut Text, plan: &FleetPlan, width: usize) {
+    let all = plan.waves.iter().flat_map(|wave| &wave.clusters);
+    let late = all.filter_map(|it| Some((&it.cluster, it.not_before_freeze?)));
+    for group in alike(late) {
+        out.gap();
+        let label = format!("not done before freeze {}: ", group.key);
+        out.paragraph_of_names(Tone::Wait, &label, &names(&group.clusters), width);
+    }
+}
+
+// ----
+// What became of a campaign: how long clusters took, and who did what.
+
+/// Draws a report.
+pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> Text {
+    let mut out = Text::default();
+    let title = format!("campaign {} to {}: {}", status.id, status.target, status.text);
+    out.paragraph(Tone::Title, "", &title, width);
+    let ended_ms = status.ended_ms.unwrap_or(status.at_ms);
+    let until = if status.ended_ms.is_some() { "to" } else { "until now," };
+    let text = format!(
+        "{} {until} {}: {}",
+        day(status.started_ms, zone),
+        day(ended_ms, zone),
+        duration(ended_ms.saturating_sub(status.started_ms))
+    );
+    out.line(Tone::Plain, text);
+    out.gap();
+    let all = || status.waves.iter().flat_map(|wave| &wave.clusters);
+    let head = ["WAVE", "CLUSTER", "STATE", "STARTED", "TOOK", "PREDICTED"];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
+    for (wave, cluster) in
+        status.waves.iter().flat_map(|wave| wave.clusters.iter().map(move |it| (wave, it)))
+    {
+        let cells: [&str; 6] = [
+            &wave.name,
+            cluster.cluster.as_str(),
+            cluster_word(cluster.state),
+            &cluster.started_ms.map_or_else(String::new, |ms| day(ms, zone)),
+            &cluster.took_ms.map_or_else(String::new, duration),
+            &cluster.predicted_ms.map_or_else(String::new, about),
+        ];
+        rows.push(TableRow::new(Tone::Plain, cells));
+    }
+    out.table(&rows, 1, width);
+    out.gap();
+    prediction(&mut out, all(), width);
+    for cluster in all().filter(|it| !is_well(it)) {
+        let text = coded(&cluster.text, cluster.code);
+        out.paragraph_behind_name(Tone::Wait, cluster.cluster.as_str(), &text, width);
+    }
+    acts(&mut out, status, zone, width);
+    out
+}
+
+const fn is_well(cluster: &ClusterStatus) -> bool {
+    matches!(cluster.state, ClusterState::Succeeded | ClusterState::Soaking)
+}
+
+/// Holds what was predicted against what it took, where both are known.
+fn prediction<'a>(out: &mut Text, clusters: impl Iterator<Item = &'a ClusterStatus>, width: usize) {
+    let done = clusters.filter(|it| is_well(it));
+    let both: Vec<(u64, u64)> =
+        done.filter_map(|it| Some((it.took_ms?, it.predicted_ms?))).collect();
+    if both.is_empty() {
+        return;
+    }
+    let sum = |part: fn(&(u64, u64)) -> u64| both.iter().map(part).fold(0, u64::saturating_add);
+    let (took_ms, predicted_ms) = (sum(|it| it.0), sum(|it| it.1));
+    let text = format!(
+        "Hosts took {} together; {} was predicted.",
+        duration(took_ms),
+        about(predicted_ms)
+    );
+    out.paragraph(Tone::Plain, "", &text, width);
+}
+
+fn acts(out: &mut Text, status: &CampaignStatus, zone: &TimeZone, width: usize) {
+    if status.acts.is_empty() {
+        return;
+    }
+    out.gap();
+    let mut rows = vec![TableRow::new(Tone::Title, ["WHEN", "WHO", "DID", "WHY"])];
+    for act in &status.acts {
+        let at = day(act.at_ms, zone);
+        rows.push(TableRow::new(Tone::Plain, [&at, &act.by, &act.what, &act.reason]));
+    }
+    out.table(&rows, 3, width);
+}
+
+// ----
+// Where a campaign stands.
+
+/// Width, row limit and time zone of the fleet's screens.
+#[derive(Debug, Clone)]
+pub(crate) struct FleetLayout {
+    /// Columns of the terminal.
+    pub(crate) width: usize,
+    /// So many rows for clusters in the same state; the others share one.
+    pub(crate) rows_each: usize,
+    /// How long ago the answer came.
+    pub(crate) later_ms: u64,
+    /// Of the times shown.
+    pub(crate) zone: TimeZone,
+}
+
+/// Where there are many clusters, so many in the same state have a row of their own.
+pub(crate) const ROWS_EACH: usize = 4;
+
+/// Stands for what is said in the first line.
+const SAME: &str = "for the same reason";
+
+/// Draws a campaign: first what happens now or why nothing does, then each wave.
+pub(crate) fn campaign(status: &CampaignStatus, frame: &FleetLayout) -> Text {
+    let (mut out, width) = (Text::default(), frame.width.min(WIDTH));
+    out.paragraph(campaign_tone(status.state), "", &coded(&status.text, status.code), width);
+    if let Some(who) = status.who.filter(|_| !status.remedy.is_empty()) {
+        out.paragraph(Tone::Plain, &format!("  {}: ", who.describe()), &status.remedy, width);
+    }
+    let now_ms = status.at_ms.saturating_add(frame.later_ms);
+    let took = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
+    let ends = status.ends_ms.filter(|_| !status.state.is_final());
+    let ends = ends.map_or_else(String::new, |ms| format!(", done about {}", day(ms, &frame.zone)));
+    let text = format!(
+        "campaign {} to {} by {}: {}{ends}",
+        status.id,
+        status.target,
+        status.by,
+        duration(took)
+    );
+    out.paragraph(Tone::Plain, "", &text, width);
+    out.gap();
+    let all = status.waves.iter().map(|wave| wave.clusters.len()).sum::<usize>();
+    let mut rows = vec![TableRow::new(Tone::Title, ["WAVE", "CLUSTER", "STATE", ""])];
+    for wave in &status.waves {
+        let word = wave_word(wave.state);
+        rows.push(TableRow::new(Tone::Title, [&wave.name, "", word, &wave.text]));
+        let clusters = wave.clusters.iter().map(|it| (&it.cluster, StatusRow::of(it, status)));
+        let groups = if all > ROWS_MAX {
+            // How many are done stands beside the wave.
+            let left = clusters.filter(|(_, key)| key.state != ClusterState::Succeeded);
+            together(alike(left), frame.rows_each)
+        } else {
+            clusters.map(|(cluster, key)| ClusterGroup { key, clusters: vec![cluster] }).collect()
+        };
+        rows.extend(groups.iter().flat_map(drawn));
+    }
+    out.table(&rows, 3, width);
+    out
+}
+
+/// What clusters have in common that share a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct StatusRow<'a> {
+    state: ClusterState,
+    text: &'a str,
+    code: Option<Code>,
+    remedy: &'a str,
+    /// Who has to do something about these clusters alone.
+    needs: Option<Responsible>,
+}
+
+impl<'a> StatusRow<'a> {
+    fn of(cluster: &'a ClusterStatus, status: &CampaignStatus) -> Self {
+        let failed = matches!(cluster.state, ClusterState::Halted | ClusterState::Failed);
+        // What keeps all of them is said once, above.
+        let own = failed || cluster.code != status.code;
+        let needs = match cluster.who.filter(|_| own) {
+            Some(Responsible::Itself) if failed => Some(Responsible::You),
+            Some(Responsible::Itself) | None => None,
+            who => who,
+        };
+        let said = !cluster.remedy.is_empty() && status.remedy.contains(&cluster.remedy);
+        Self {
+            state: cluster.state,
+            text: if cluster.text == status.text { SAME } else { &cluster.text },
+            code: cluster.code,
+            remedy: if said { "" } else { &cluster.remedy },
+            needs,
+        }
+    }
+}
+
+/// Puts clusters together that are alike; what needs somebody comes first.
+fn together<'a>(
+    mut groups: Vec<ClusterGroup<'a, StatusRow<'a>>>,
+    rows_each: usize,
+) -> Vec<ClusterGroup<'a, StatusRow<'a>>> {
+    groups.sort_by_key(|group| (group.key.needs.is_none(), rank(group.key.state)));
+    let mut out: Vec<ClusterGroup<'a, StatusRow<'a>>> = Vec::new();
+    for group in groups {
+        let kind = |it: &ClusterGroup<'_, StatusRow<'_>>| (it.key.state, it.key.needs.is_some());
+        let same = |other: &ClusterGroup<'_, StatusRow<'_>>| kind(other) == kind(&group);
+        let rows = out.iter().filter(|other| same(other)).count();
+        match out.iter_mut().rfind(|other| same(other)) {
+            // They have in common that there was no room for each.
+            Some(last) if rows >= rows_each => {
+                last.clusters.extend(group.clusters);
+                (last.key.text, last.key.remedy) = ("", "");
+            }
+            Some(_) | None => out.push(group),
+        }
+    }
+    out
+}
+
+fn drawn(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
+    let StatusRow { state, text, code, remedy: way, needs } = group.key;
+    let text = match (text, needs) {
+        ("", _) => names(&group.clusters),
+        (_, Some(_)) => group.named(&coded(text, code)),
+        (_, None) if state == ClusterState::Running => group.named(text),
+        (_, None) => text.to_owned(),
+    };
+    let tone = match (needs, state) {
+        (Some(_), _) => Tone::Bad,
+        (None, ClusterState::Succeeded | ClusterState::Soaking) => Tone::Good,
+        (None, _) => Tone::Plain,
+    };
+    let mut rows = vec![TableRow::new(tone, ["", &group.label(), cluster_word(state), &text])];
+    rows.extend(needs.and_then(|who| remedy(3, who, way)));
+    rows
+}
+
+const fn campaign_tone(state: CampaignState) -> Tone {
+    match state {
+        CampaignState::Succeeded => Tone::Good,
+        CampaignState::Halted | CampaignState::Incomplete | CampaignState::Stopped => Tone::Bad,
+        CampaignState::Paused => Tone::Wait,
+        CampaignState::Checking | CampaignState::Running | CampaignState::Other => Tone::Title,
+    }
+}
+
+#[cfg(test)]
+mod tests;

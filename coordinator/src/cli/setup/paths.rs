@@ -1,0 +1,612 @@
+//! Where a coordinator keeps its things, and who may read them.
+
+use std::{
+    collections::BTreeSet,
+    env, fs, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use grayfin_coordinator_core::State;
+use grayfin_proto::{certificates, client, command_line, service::Service};
+use grayfin_types::{
+    HostId,
+    text::{some, typed},
+};
+
+use crate::{
+    cli::{
+        client::{SERVICE, UnixAccount, write_whole},
+        output::{Error, Exit, Output},
+        setup::own_agent,
+    },
+    config::Config,
+    raft::{FILE_NAME, recover},
+};
+
+/// Nothing of ours is named so on a host: the vendor's stop script ends every process that is.
+const FORBIDDEN: &str = "dolphindb";
+
+/// Folders that the service does not see (`ProtectHome=`).
+const HIDDEN: [&str; 3] = ["/home", "/root", "/run/user"];
+
+/// The paths of a coordinator's configuration, CA and data.
+#[derive(Debug, Clone)]
+pub(super) struct SetupPaths {
+    /// `coordinator.toml`.
+    pub(super) config: PathBuf,
+    /// The CA.
+    pub(super) ca: PathBuf,
+    /// The coordinator's own certificate and key.
+    pub(super) own: PathBuf,
+    /// State and packages.
+    pub(super) data: PathBuf,
+    /// It is to run as a service.
+    pub(super) service: Option<Service>,
+    /// The caller's access, where it is kept apart from the one of everyday.
+    pub(super) access: Option<PathBuf>,
+}
+
+impl SetupPaths {
+    /// The machine's own folders, or everything in one folder and no service.
+    pub(super) fn of(dir: Option<&Path>) -> Result<Self, Error> {
+        if let Some(dir) = dir {
+            let dir = std::path::absolute(dir).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+            let access = Some(dir.join("access"));
+            return Ok(Self { access, ..Self::within(&dir, &dir, None) });
+        }
+        if !rustix::process::geteuid().is_root() {
+            return Err(Error::usage("this needs root: it makes files in /etc and a service")
+                .hint(
+                    "run `sudo grayfin setup`; or try it without root and service: `--dir FOLDER`",
+                ));
+        }
+        let service = SERVICE.here();
+        Ok(Self::within(Path::new("/etc/grayfin"), Path::new("/var/lib/grayfin"), service))
+    }
+
+    fn within(etc: &Path, data: &Path, service: Option<Service>) -> Self {
+        Self {
+            config: etc.join("coordinator.toml"),
+            ca: etc.join("ca"),
+            own: etc.join("coordinator"),
+            data: data.to_owned(),
+            service,
+            access: None,
+        }
+    }
+
+    /// Where a person's access to this coordinator is kept.
+    pub(super) fn access_of(&self, person: &UnixAccount) -> PathBuf {
+        self.access.clone().unwrap_or_else(|| person.folder())
+    }
+
+    pub(super) fn cert(&self) -> PathBuf {
+        self.own.join("coordinator.pem")
+    }
+
+    pub(super) fn key(&self) -> PathBuf {
+        self.own.join("coordinator.key")
+    }
+
+    /// The account that the service runs as; made if there is none. None where the coordinator is started by
+    /// hand, as whoever sets it up.
+    pub(super) fn account(&self) -> Result<Option<UnixAccount>, Error> {
+        let Some(service) = self.service else { return Ok(None) };
+        let unit = service.file().and_then(|file| fs::read_to_string(file).ok());
+        let unit = unit.as_deref().unwrap_or(service.shipped);
+        let Some(name) = unit.lines().find_map(|line| line.strip_prefix("User=")) else {
+            return Ok(None);
+        };
+        if let Some(person) = UnixAccount::find(name) {
+            return Ok(Some(person));
+        }
+        let nologin = ["/usr/sbin/nologin", "/sbin/nologin", "/bin/false"];
+        let shell = nologin.into_iter().find(|it| Path::new(it).exists()).unwrap_or("/bin/false");
+        let home = self.data.display().to_string();
+        let arguments = [
+            "--system",
+            "--user-group",
+            "--no-create-home",
+            "--home-dir",
+            &home,
+            "--shell",
+            shell,
+            name,
+        ];
+        let made = Command::new("useradd").args(arguments).stdin(Stdio::null()).output();
+        let why = match made {
+            Ok(done) if done.status.success() => String::new(),
+            Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
+            Err(error) => error.to_string(),
+        };
+        UnixAccount::find(name).map(Some).ok_or_else(|| {
+            Error::usage(format!("cannot make the account `{name}`, which runs the coordinator"))
+                .cause(why)
+                .hint("if `lsattr /etc/passwd` shows an `i`, somebody has locked the accounts of this machine: have them unlocked for this")
+                .hint(format!("make the account `{name}` yourself, then run `grayfin setup` again"))
+        })
+    }
+
+    /// Makes a folder that only its owner may enter.
+    pub(super) fn folder(&self, path: &Path, owner: Option<&UnixAccount>) -> Result<(), Error> {
+        let make = || {
+            make_above(path)?;
+            match fs::DirBuilder::new().mode(0o700).create(path) {
+                Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
+                Ok(()) | Err(_) => {}
+            }
+            owner.map_or(Ok(()), |owner| owner.own(path))
+        };
+        make().map_err(|e| at(path, &e))
+    }
+
+    /// Writes a file for the coordinator alone.
+    pub(super) fn file(
+        &self,
+        path: &Path,
+        text: &str,
+        owner: Option<&UnixAccount>,
+    ) -> Result<(), Error> {
+        let made = write_whole(path, text, 0o600);
+        let made = made.and_then(|()| owner.map_or(Ok(()), |owner| owner.own(path)));
+        made.map_err(|e| at(path, &e))
+    }
+
+    /// Makes the CA, unless it is there.
+    pub(super) fn ensure_ca(&self, owner: Option<&UnixAccount>) -> Result<(), Error> {
+        self.folder(&self.ca, owner)?;
+        let files = ["ca.pem", "ca.key"].map(|name| self.ca.join(name));
+        if !files.iter().all(|file| file.exists()) {
+            certificates::make_ca(&self.ca).map_err(|e| Error::from_chain(Exit::Refused, &e))?;
+        }
+        for file in &files {
+            owner.map_or(Ok(()), |owner| owner.own(file)).map_err(|e| at(file, &e))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the configuration, last of all: where it is, the rest is, too.
+    pub(super) fn configure(&self, id: u64, join: bool, advertise: &str) -> Result<(), Error> {
+        let text = |path: &Path| toml::Value::from(path.display().to_string()).to_string();
+        let said = [
+            ("state_dir", text(&self.data.join("state"))),
+            ("listen", toml::Value::from(listen(advertise)).to_string()),
+            ("advertise", toml::Value::from(advertise).to_string()),
+            ("join", join.to_string()),
+            ("package_dir", text(&self.data.join("packages"))),
+            ("issuer_dir", text(&self.ca)),
+        ];
+        let mut lines = String::from(
+            "# Made by `grayfin setup`. The coordinator reads it at each start; you may correct `advertise`.\n",
+        );
+        lines.push_str(&format!("id = {id}\n"));
+        for (key, value) in said {
+            lines.push_str(&format!("{key} = {value}\n"));
+        }
+        let tls = [("ca", self.ca.join("ca.pem")), ("cert", self.cert()), ("key", self.key())];
+        lines.push_str("\n[tls]\n");
+        for (key, path) in tls {
+            lines.push_str(&format!("{key} = {}\n", text(&path)));
+        }
+        let written = write_whole(&self.config, &lines, 0o644);
+        written.map_err(|e| at(&self.config, &e))
+    }
+
+    /// How to start it where there is no service manager.
+    pub(super) fn by_hand(&self) -> String {
+        format!("grayfin serve --config {}", typed(&self.config.display().to_string()))
+    }
+}
+
+/// Makes the folders that are missing above one of ours. The coordinator's account has to pass through them, whatever
+/// `umask` says.
+fn make_above(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|it| !it.exists()).collect();
+    for folder in missing.into_iter().rev() {
+        fs::create_dir(folder)?;
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
+}
+
+fn at(path: &Path, error: &io::Error) -> Error {
+    Error::usage(format!("write `{}`", path.display())).cause(error.to_string())
+}
+
+/// Where a coordinator listens that others reach at an address: everywhere, unless only this machine can use it.
+fn listen(advertise: &str) -> String {
+    let port = advertise.rsplit_once(':').map_or("", |(_, port)| port);
+    if client::host_of(advertise).eq_ignore_ascii_case("localhost") {
+        return format!("127.0.0.1:{port}");
+    }
+    match client::host_of(advertise).parse::<IpAddr>() {
+        Ok(own) if own.is_loopback() => advertise.to_owned(),
+        Ok(IpAddr::V6(_)) => format!("[::]:{port}"),
+        Ok(IpAddr::V4(_)) | Err(_) => format!("0.0.0.0:{port}"),
+    }
+}
+
+/// Returns this program, if a service can start it from where it is.
+pub(super) fn program(place: &SetupPaths) -> Result<PathBuf, Error> {
+    let program = env::current_exe().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
+    let shown = program.display().to_string();
+    if shown.to_ascii_lowercase().contains(FORBIDDEN) {
+        return Err(Error::usage(format!(
+            "the path `{shown}` contains `{FORBIDDEN}`: the vendor's stop script kills every such process"
+        ))
+        .hint("move `grayfin` to another folder, such as /usr/local/bin"));
+    }
+    let hidden = place.service.is_some() && HIDDEN.iter().any(|folder| program.starts_with(folder));
+    if hidden {
+        return Err(Error::usage(format!(
+            "a service cannot start `{shown}`: it cannot see that folder"
+        ))
+        .hint("copy `grayfin` to /usr/local/bin, then run `sudo /usr/local/bin/grayfin setup`"));
+    }
+    Ok(program)
+}
+
+// ----
+// Where other machines reach this one.
+
+/// What the kernel knows of this machine's own addresses.
+const TRIE: &str = "/proc/net/fib_trie";
+
+/// Which networks it reaches through which interface.
+const ROUTES: &str = "/proc/net/route";
+
+/// This machine's name.
+const NAME: &str = "/proc/sys/kernel/hostname";
+
+/// Finds out the address: the one given, or the one that somebody chooses. Whoever only `tries` needs no other server.
+pub(super) fn choose(given: Option<&str>, tries: bool, output: Output) -> Result<String, Error> {
+    let take = |text: &str| {
+        if !tries {
+            ensure_for_others(text)?;
+        }
+        checked(text)
+    };
+    let address = match given {
+        Some(given) => take(given)?,
+        None => ask(take)?,
+    };
+    let number = client::host_of(&address).parse::<IpAddr>().ok();
+    let own = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+    if !tries && number.is_some_and(|it| own.contains(&it)) {
+        output.note(&format!("Only this machine can reach {address}; no other server can join."));
+    }
+    Ok(address)
+}
+
+fn ask(take: impl Fn(&str) -> Result<String, Error>) -> Result<String, Error> {
+    let offers = offers();
+    if !command_line::is_somebody_there() {
+        return Err(unknown(&offers));
+    }
+    // A machine without a network has none.
+    let first = offers.first().map(String::as_str).unwrap_or_default();
+    loop {
+        let answer = command_line::ask_openly(&question(&offers), first);
+        let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
+        match take(&answer) {
+            Ok(address) => return Ok(address),
+            Err(error) => crate::cli::output::error(&error, false),
+        }
+    }
+}
+
+fn question(offers: &[String]) -> String {
+    let choice = match offers {
+        [rest @ .., last] if !rest.is_empty() => format!(" {} or {last}", rest.join(", ")),
+        _ => String::new(),
+    };
+    format!("Which address of this machine do the other servers use?{choice}")
+}
+
+/// Refuses a name that means another machine on each server.
+fn ensure_for_others(address: &str) -> Result<(), Error> {
+    let host = client::host_of(address).trim_end_matches('.').to_ascii_lowercase();
+    let own = |name: &str| host == name || host.starts_with(&format!("{name}."));
+    if own("localhost") || own("localhost6") || host.ends_with(".localhost") {
+        return Err(Error::usage(format!(
+            "other servers cannot reach `{address}`: on each of them, `{host}` is that server itself"
+        ))
+        .hint("write the name or the IP address by which the other servers know this machine"));
+    }
+    Ok(())
+}
+
+/// Says which option is missing where nobody can be asked.
+fn unknown(offers: &[String]) -> Error {
+    let mut hint = "add `--address HOST:PORT`".to_owned();
+    if !offers.is_empty() {
+        hint.push_str(&format!(", for example one of: {}", offers.join(", ")));
+    }
+    Error::usage("the address of this machine is not known").hint(hint)
+}
+
+/// Refuses an address that nobody could use.
+fn checked(text: &str) -> Result<String, Error> {
+    let address = client::read_address(text).map_err(|e| Error::usage(e.to_string()))?;
+    let found = address.to_socket_addrs().map_err(|e| {
+        Error::usage(format!("this machine does not know the name `{}`", client::host_of(&address)))
+            .cause(e.to_string())
+            .hint("write a name that every server knows, or an IP address")
+    })?;
+    if found.into_iter().any(|it| it.ip().is_unspecified()) {
+        return Err(Error::usage(format!("other servers cannot reach `{address}`")));
+    }
+    Ok(address)
+}
+
+/// Says what to type if firewalld keeps others away from an address. This machine reaches itself all the same, so that
+/// only the next server would find out.
+pub(super) fn firewall(address: &str) -> Option<String> {
+    let port = address.rsplit_once(':').map_or("", |(_, port)| port);
+    let query = format!("--query-port={port}/tcp");
+    let asked = Command::new("firewall-cmd").arg(query).stdin(Stdio::null()).output();
+    // Where it does not run it says nothing of the port.
+    let shut = asked.is_ok_and(|done| done.stdout.trim_ascii() == b"no");
+    shut.then(|| {
+        format!(
+            "This machine's firewall does not list port {port}. If other servers cannot reach it, type here:\n\n    \
+             sudo firewall-cmd --permanent --add-port={port}/tcp\n    sudo firewall-cmd --reload\n"
+        )
+    })
+}
+
+/// Addresses that others may know, the likeliest first. The name comes last: with `nss-myhostname`, as on CentOS, each
+/// machine knows its own, also if nobody else does.
+fn offers() -> Vec<String> {
+    let read = |file: &str| fs::read_to_string(Path::new(file)).unwrap_or_default();
+    let name = read(NAME).trim().to_owned();
+    let own = likeliest_first(own_addresses(&read(TRIE)), &read(ROUTES));
+    // Many distributions have the name stand for the machine itself only.
+    let port = client::PORT;
+    let known = (name.as_str(), port).to_socket_addrs().into_iter().flatten();
+    let named = !name.is_empty() && known.into_iter().any(|it| own.contains(&it.ip()));
+    let name = format!("{name}:{port}");
+    let numbers = own.iter().map(|ip| format!("{ip}:{port}"));
+    numbers.chain(named.then_some(name)).collect()
+}
+
+/// Puts addresses first that belong to the interface of the default route. Bridges of containers and virtual machines
+/// have addresses too, which no other server reaches.
+fn likeliest_first(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
+    let rows = routes.lines().filter_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [interface, network, _, _, _, _, _, mask, ..] = fields.as_slice() else { return None };
+        // The bytes stand in the file as they are in the kernel's memory.
+        let number = |text: &str| u32::from_str_radix(text, 16).ok();
+        Some((*interface, number(network)?, number(mask)?))
+    });
+    let rows: Vec<(&str, u32, u32)> = rows.collect();
+    let outward = rows.iter().find(|(_, _, mask)| *mask == 0).map(|(interface, _, _)| *interface);
+    let near = |ip: &IpAddr| match ip {
+        IpAddr::V4(ip) => rows.iter().any(|(interface, network, mask)| {
+            let own = u32::from_ne_bytes(ip.octets());
+            Some(*interface) == outward && *mask != 0 && own & mask == *network
+        }),
+        IpAddr::V6(_) => false,
+    };
+    own.sort_by_key(|ip| !near(ip));
+    own
+}
+
+/// Reads this machine's addresses: each is followed by `/32 host LOCAL`.
+fn own_addresses(trie: &str) -> Vec<IpAddr> {
+    let mut found: Vec<IpAddr> = Vec::new();
+    let mut last: Option<Ipv4Addr> = None;
+    for line in trie.lines().map(str::trim) {
+        if let Some(text) = line.strip_prefix("|-- ") {
+            last = text.parse().ok();
+        } else if line == "/32 host LOCAL"
+            && let Some(own) = last.take().filter(|ip| !ip.is_loopback()).map(IpAddr::V4)
+            && !found.contains(&own)
+        {
+            found.push(own);
+        }
+    }
+    found
+}
+
+// ----
+// `grayfin relied`: who needs the coordinator of this server. The script that removes Grayfin asks before it does so.
+
+/// So many hosts are named.
+const NAMES_MAX: usize = 8;
+
+/// Prints one word, `alone` or `group`, and below it who needs this coordinator, if anybody does.
+pub(crate) fn relied(config: &Path, output: Output) -> Result<Exit, Error> {
+    let config = Config::read(config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+    if !config.state_dir.join(FILE_NAME).exists() {
+        return output.result("alone\n").map(|()| Exit::Done);
+    }
+    let looked = recover::read_offline_state(&config.state_dir);
+    let (state, members) = looked.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
+    let own = own_agent(&config.file.with_file_name("agent.toml")).and_then(|it| it.host);
+    let word = if members.len() > 1 { "group" } else { "alone" };
+    let lines = who_relies(&state, &members, config.id, own.as_deref());
+    output.result(&format!("{word}\n{}", lines.concat())).map(|()| Exit::Done)
+}
+
+/// Says who needs coordinator `id`. The host agent of its own server does not count: it goes with it.
+fn who_relies(state: &State, members: &[u64], id: u64, own: Option<&str>) -> Vec<String> {
+    if members.len() > 1 {
+        return vec![format!(
+            "Coordinator {id} is one of {}, and the others count on it.\nRemove it from their group first: grayfin coordinator remove {id}\n",
+            members.len()
+        )];
+    }
+    let enrolled = state.hosts.values().filter(|it| it.gone.is_none()).map(|it| &it.host);
+    let joined = state.joining.hosts.iter().filter(|(_, it)| !it.left).map(|(host, _)| host);
+    let all: BTreeSet<&HostId> =
+        enrolled.chain(joined).filter(|host| Some(host.as_str()) != own).collect();
+    let mut lines = Vec::new();
+    if !all.is_empty() {
+        let named: Vec<&str> = all.iter().take(NAMES_MAX).map(|host| host.as_str()).collect();
+        let more = all.len().saturating_sub(NAMES_MAX);
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        lines.push(format!(
+            "This server has the only coordinator of {}: {}{more}.\nWithout it nobody can upgrade their DolphinDB.\n",
+            some(all.len(), "other host"),
+            named.join(", ")
+        ));
+    }
+    lines.extend(state.unfinished().map(|rollout| {
+        format!(
+            "Rollout {} of {} has not ended, and stands still without it.\n",
+            rollout.id, rollout.cluster
+        )
+    }));
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_coordinator_core::state::JoinRecord;
+
+    use super::*;
+
+    fn is_open(file: &Path) -> bool {
+        fs::metadata(file).unwrap().permissions().mode() & 0o077 != 0
+    }
+
+    #[test]
+    fn what_is_written_is_a_configuration_that_works() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = SetupPaths::of(Some(dir.path())).unwrap();
+        place.ensure_ca(None).unwrap();
+        let before = fs::read(place.ca.join("ca.key")).unwrap();
+        place.ensure_ca(None).unwrap();
+        assert_eq!(fs::read(place.ca.join("ca.key")).unwrap(), before, "the CA stays");
+        fs::remove_file(place.ca.join("ca.pem")).unwrap();
+        place.ensure_ca(None).unwrap();
+        assert_eq!(fs::read(place.ca.join("ca.key")).unwrap(), before, "it was only cut off");
+        assert!(!is_open(&place.ca.join("ca.key")) && !is_open(&place.ca));
+        place.configure(2, true, "db1.example:7430").unwrap();
+        let config = Config::read(&place.config).unwrap();
+        assert_eq!((config.id, config.join), (2, true));
+        assert_eq!(
+            (config.advertise.as_str(), config.listen.to_string().as_str()),
+            ("db1.example:7430", "0.0.0.0:7430")
+        );
+        assert_eq!(config.issuer_dir, Some(place.ca.clone()));
+        assert_eq!(config.tls.key, place.key());
+    }
+
+    #[test]
+    fn an_address_of_this_machine_alone_is_served_alone() {
+        for (advertise, expected) in [
+            ("db1:7430", "0.0.0.0:7430"),
+            ("10.0.0.1:9", "0.0.0.0:9"),
+            ("127.0.0.1:9", "127.0.0.1:9"),
+            ("localhost:9", "127.0.0.1:9"),
+            ("[fd00::1]:9", "[::]:9"),
+        ] {
+            assert_eq!(listen(advertise), expected);
+        }
+    }
+
+    const LOOKS: &str = "\
+Main:
+  +-- 0.0.0.0/0 3 0 5
+     |-- 0.0.0.0
+        /0 universe UNICAST
+     +-- 10.0.0.0/24 2 0 2
+        |-- 10.0.0.0
+           /24 link UNICAST
+        |-- 10.0.0.7
+           /32 host LOCAL
+     +-- 127.0.0.0/8 2 0 2
+        |-- 127.0.0.1
+           /32 host LOCAL
+Local:
+        |-- 10.0.0.7
+           /32 host LOCAL
+";
+
+    #[test]
+    fn own_addresses_are_those_that_others_could_use() {
+        assert_eq!(own_addresses(LOOKS), [IpAddr::from([10, 0, 0, 7])]);
+        assert!(own_addresses("").is_empty());
+    }
+
+    #[test]
+    fn the_address_of_the_default_route_comes_first() {
+        let of = |text: &str| text.parse::<IpAddr>().unwrap();
+        let hex = |text: &str| {
+            let address: Ipv4Addr = text.parse().unwrap();
+            format!("{:08X}", u32::from_ne_bytes(address.octets()))
+        };
+        let row = |interface: &str, network: &str, mask: &str| {
+            format!(
+                "{interface}\t{}\t00000000\t0001\t0\t0\t0\t{}\t0\t0\t0\n",
+                hex(network),
+                hex(mask)
+            )
+        };
+        let routes = [
+            "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n",
+            &row("docker0", "172.17.0.0", "255.255.0.0"),
+            &row("eth0", "0.0.0.0", "0.0.0.0"),
+            &row("eth0", "192.168.7.0", "255.255.255.0"),
+        ];
+        let own = vec![of("172.17.0.1"), of("192.168.7.5")];
+        let first = likeliest_first(own.clone(), &routes.concat());
+        assert_eq!(first, [of("192.168.7.5"), of("172.17.0.1")]);
+        assert_eq!(likeliest_first(own.clone(), ""), own, "without a default route");
+    }
+
+    #[test]
+    fn the_missing_option_is_named_also_without_a_network() {
+        assert_eq!(unknown(&[]).hints, ["add `--address HOST:PORT`"]);
+        let offers = ["db1:7430".to_owned(), "10.0.0.7:7430".to_owned()];
+        assert!(unknown(&offers).hints.concat().ends_with("one of: db1:7430, 10.0.0.7:7430"));
+    }
+
+    #[test]
+    fn a_name_that_means_each_machine_itself_is_refused_unless_somebody_only_tries() {
+        let output = Output::new(false, true);
+        for own in ["localhost", "LOCALHOST:7430", "localhost.localdomain:9"] {
+            let refused = choose(Some(own), false, output).unwrap_err();
+            assert!(refused.message.contains("is that server itself"), "{refused:?}");
+        }
+        assert_eq!(choose(Some("localhost"), true, output).unwrap(), "localhost:7430");
+        assert_eq!(choose(Some("127.0.0.1"), false, output).unwrap(), "127.0.0.1:7430");
+    }
+
+    #[test]
+    fn the_question_lists_what_can_be_chosen() {
+        let offers = ["10.0.0.7:7430".to_owned(), "db1:7430".to_owned()];
+        assert!(question(&offers).ends_with("servers use? 10.0.0.7:7430 or db1:7430"));
+        assert!(question(&offers[..1]).ends_with("servers use?"));
+    }
+
+    #[test]
+    fn an_address_must_be_one() {
+        assert_eq!(checked("127.0.0.1").unwrap(), "127.0.0.1:7430");
+        for bad in ["0.0.0.0:7430", "https://db1", "db1:x"] {
+            assert_eq!(checked(bad).unwrap_err().exit, Exit::Usage, "{bad}");
+        }
+    }
+
+    #[test]
+    fn other_hosts_and_other_coordinators_need_it() {
+        let mut state = State::default();
+        let mut said = |host: &str, left: bool, members: &[u64]| {
+            let joined = JoinRecord { left, ..JoinRecord::default() };
+            state.joining.hosts.insert(host.parse().unwrap(), joined);
+            who_relies(&state, members, 1, Some("db1")).concat()
+        };
+        assert_eq!(said("db1", false, &[1]), "", "its own host agent goes with it");
+        assert_eq!(said("db2", true, &[1]), "", "it has left");
+        let others = said("db2", false, &[1]);
+        assert!(others.contains("the only coordinator of 1 other host: db2."), "{others}");
+        let group = said("db2", false, &[1, 2, 3]);
+        assert!(group.contains("grayfin coordinator remove 1"), "{group}");
+    }
+}

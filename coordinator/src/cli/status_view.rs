@@ -1,0 +1,350 @@
+//! What is going on, as the coordinator says it: every view of a rollout is drawn here.
+
+use grayfin_coordinator_core::status_view::{self, lists};
+use grayfin_proto::clock::system_ms;
+use grayfin_types::{
+    Code, RolloutId,
+    plan::PlanResponse,
+    reason::{Finding, Responsible},
+    rollout::{Explanation, RolloutState, RolloutStatus},
+    status_view::{
+        Check, CheckResult, HostGroup, HostSummary, OperatorAction, Preflight, PreflightOutcome,
+        RolloutHealth, StatusView, Wait,
+    },
+    text::{about, duration, some},
+};
+
+use crate::cli::{
+    output::WIDTH,
+    text::{TableRow, Text, Tone},
+};
+use crate::event_text::title;
+
+/// Room for most steps with their progress.
+const STEP_WIDTH: usize = 30;
+
+/// Whoever has watched a wait for so long wants to know how it ends.
+const LONG_MS: u64 = 120_000;
+
+/// Width and level of detail of the status screen.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StatusLayout {
+    /// Columns of the terminal.
+    pub(crate) width: usize,
+    /// So many hosts are shown; the others are counted.
+    pub(crate) hosts_max: usize,
+    /// How long ago the answer came: what lasts has lasted longer since.
+    pub(crate) later_ms: u64,
+    /// Also how waits clear by themselves, and commands that nobody needs now.
+    pub(crate) full: bool,
+}
+
+impl StatusLayout {
+    /// Everything that there is, at the moment of the answer.
+    pub(crate) const fn full(width: usize) -> Self {
+        Self { width, hosts_max: usize::MAX, later_ms: 0, full: true }
+    }
+}
+
+/// Returns what the coordinator says is going on, or as much as an older one tells.
+pub(crate) fn of(status: &RolloutStatus) -> StatusView {
+    status.situation.clone().unwrap_or_else(|| situation(status))
+}
+
+/// Draws a rollout.
+pub(crate) fn rollout(status: &RolloutStatus, frame: StatusLayout) -> Text {
+    let now = &of(status);
+    let frame = StatusLayout { width: frame.width.min(WIDTH), ..frame };
+    let now_ms = now.at_ms.saturating_add(frame.later_ms);
+    let mut out = Text::default();
+    let title = format!("{}: {}", title(status), now.now);
+    out.paragraph(tone(status, now), "", &title, frame.width);
+    let took = duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
+    let left = now.left.as_ref().map(|left| left.ms.saturating_sub(frame.later_ms));
+    let left = left.map_or_else(String::new, |ms| format!(", about {} left", about(ms)));
+    let begun = format!("rollout {} by {}: {took}{left}", status.id, status.by);
+    out.paragraph(Tone::Plain, "", &begun, frame.width);
+    if let Some(lasts) = lasts(now, now_ms) {
+        out.line(Tone::Plain, lasts);
+    }
+    if status.stale {
+        let text = "This may be old: the leading coordinator does not answer.";
+        out.paragraph(Tone::Wait, "", text, frame.width);
+    }
+    out.gap();
+    hosts(&mut out, now, now_ms, frame);
+    let is_halted = now.standing == RolloutHealth::Halted;
+    let mut against = now.waits.clone();
+    if is_halted {
+        // Nothing is drawn over this. Whoever is called at night reads its last lines: whether writes go on, what is wrong,
+        // and what to do first.
+        actions(&mut out, now, frame);
+        out.gap();
+        against.reverse();
+    }
+    out.paragraph(Tone::Plain, "canary: ", &now.canary, frame.width);
+    let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
+    waits(&mut out, &against, StatusLayout { full: frame.full || waited_ms >= LONG_MS, ..frame });
+    unsent(&mut out, now, frame.width);
+    if !is_halted
+        && (frame.full || !matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits))
+    {
+        actions(&mut out, now, frame);
+    }
+    if status.situation.is_none() {
+        out.gap();
+        out.paragraph(Tone::Faint, "", &missing(&status.id), frame.width);
+    }
+    out
+}
+
+fn tone(status: &RolloutStatus, now: &StatusView) -> Tone {
+    match now.standing {
+        RolloutHealth::Halted => Tone::Bad,
+        RolloutHealth::NeedsPerson => Tone::Wait,
+        RolloutHealth::Ended if status.state == RolloutState::Succeeded => Tone::Good,
+        RolloutHealth::Ended => Tone::Bad,
+        RolloutHealth::Works | RolloutHealth::Waits | RolloutHealth::Other => Tone::Title,
+    }
+}
+
+/// Says how long what happens now has lasted, and how long it may.
+pub(super) fn lasts(now: &StatusView, now_ms: u64) -> Option<String> {
+    let since_ms = now.since_ms.filter(|_| now.standing != RolloutHealth::Ended)?;
+    let in_turn = now.hosts.iter().any(|host| host.group == HostGroup::InTurn);
+    let label = if now.standing == RolloutHealth::Halted {
+        "halted for"
+    } else if in_turn || now.limit_ms.is_some() {
+        "this step:"
+    } else {
+        "has waited for"
+    };
+    let limit = now.limit_ms.map_or_else(String::new, |ms| format!(", {} at most", duration(ms)));
+    Some(format!("{label} {}{limit}", duration(now_ms.saturating_sub(since_ms))))
+}
+
+fn hosts(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusLayout) {
+    let (shown, hidden) = chosen(&now.hosts, frame.hosts_max);
+    let timed = shown.iter().any(|host| host.left_ms.is_some());
+    // Columns stand still while what is in them changes.
+    let step = format!("{:<STEP_WIDTH$}", "STEP");
+    let mut rows = vec![host_row(Tone::Title, ["HOST", &step, "TIME  ", "LEFT"], timed)];
+    rows.extend(shown.iter().map(|host| {
+        let name = if host.leads { format!("{} *", host.host) } else { host.host.to_string() };
+        let time = host.started_ms.map_or_else(String::new, |started| {
+            duration(host.ended_ms.unwrap_or(now_ms).saturating_sub(started))
+        });
+        let later_ms = if host.group == HostGroup::InTurn { frame.later_ms } else { 0 };
+        let left = host
+            .left_ms
+            .map_or_else(String::new, |ms| format!("about {}", about(ms.saturating_sub(later_ms))));
+        host_row(host_tone(host), [&name, &host.step, &time, &left], timed)
+    }));
+    if !now.hosts.is_empty() {
+        out.table(&rows, 1, frame.width);
+    }
+    if !hidden.is_empty() {
+        out.line(Tone::Faint, hidden);
+    }
+    out.gap();
+    let leads = now.hosts.iter().find(|host| host.leads);
+    if let Some((leader, host)) = now.leader.as_ref().zip(leads) {
+        let is_shown = shown.iter().any(|host| host.leads);
+        let name = if is_shown { "*" } else { host.host.as_str() };
+        let text = format!("{name} has the leading DolphinDB controller, {leader}");
+        out.paragraph(Tone::Plain, "", &text, frame.width);
+    }
+}
+
+fn host_row(tone: Tone, [host, step, time, left]: [&str; 4], timed: bool) -> TableRow {
+    if timed {
+        TableRow::new(tone, [host, step, time, left])
+    } else {
+        TableRow::new(tone, [host, step, time])
+    }
+}
+
+const fn host_tone(host: &HostSummary) -> Tone {
+    match host.group {
+        HostGroup::InTurn => Tone::Title,
+        HostGroup::Failed => Tone::Bad,
+        HostGroup::Done => Tone::Good,
+        HostGroup::ToCome | HostGroup::LeftOut | HostGroup::Other => Tone::Plain,
+    }
+}
+
+/// Chooses the hosts around the one in turn where there is no room for all, and counts the others.
+fn chosen(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, String) {
+    if hosts.len() <= max {
+        return (hosts.iter().collect(), String::new());
+    }
+    let matters = |host: &HostSummary| matches!(host.group, HostGroup::InTurn | HostGroup::Failed);
+    let to_come = || hosts.iter().position(|host| host.group == HostGroup::ToCome);
+    let centre = hosts.iter().position(matters).or_else(to_come).unwrap_or(0);
+    let mut order: Vec<(usize, &HostSummary)> = hosts.iter().enumerate().collect();
+    order.sort_by_key(|(at, host)| (!matters(host), at.abs_diff(centre)));
+    let hidden = order.split_off(max.max(1));
+    order.sort_by_key(|(at, _)| *at);
+    let words = [
+        (HostGroup::Done, "done"),
+        (HostGroup::ToCome, "waiting"),
+        (HostGroup::LeftOut, "left out"),
+        (HostGroup::Failed, "failed"),
+    ];
+    let many = |group: HostGroup| hidden.iter().filter(|(_, host)| host.group == group).count();
+    let words = words.into_iter().map(|(group, word)| (many(group), word));
+    let words = words.filter(|(many, _)| *many > 0).map(|(many, word)| format!("{many} {word}"));
+    let words: Vec<String> = words.collect();
+    let mut others = some(hidden.len(), "more host");
+    if !words.is_empty() {
+        others.push_str(&format!(": {}", words.join(", ")));
+    }
+    (order.into_iter().map(|(_, host)| host).collect(), others)
+}
+
+/// Says whose turn it is: without anybody's help, all that is to be done is to wait.
+const fn whose(who: Responsible) -> &'static str {
+    if matches!(who, Responsible::Itself) { "wait" } else { who.describe() }
+}
+
+/// Draws what stands in the way, and who can clear it.
+pub(super) fn waits(out: &mut Text, waits: &[Wait], frame: StatusLayout) {
+    if !waits.is_empty() {
+        out.gap();
+    }
+    for wait in waits {
+        let itself = wait.who == Responsible::Itself;
+        let tone = if itself { Tone::Wait } else { Tone::Bad };
+        out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), frame.width);
+        if !wait.remedy.is_empty() && (frame.full || !itself) {
+            let label = format!("  {}: ", whose(wait.who));
+            out.paragraph(Tone::Plain, &label, &wait.remedy, frame.width);
+        }
+    }
+}
+
+/// Draws which notices did not go out: somebody may rely on being told.
+pub(super) fn unsent(out: &mut Text, now: &StatusView, width: usize) {
+    for why in &now.unsent {
+        out.gap();
+        let text = format!("You were not told of this: {why} ({})", Code::NoticeFailed);
+        out.paragraph(Tone::Bad, "", &text, width);
+        out.paragraph(Tone::Plain, "  you: ", "`grayfin notify test` tries it again", width);
+    }
+}
+
+/// Draws what may be done now. Whoever watches already needs no command for that.
+pub(super) fn actions(out: &mut Text, now: &StatusView, frame: StatusLayout) {
+    let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
+    let watches = |command: &str| !frame.full && command.starts_with("grayfin rollout watch ");
+    for action in now.actions.iter().filter(|action| !watches(&action.command)) {
+        rows.push(TableRow::new(Tone::Plain, [&format!("  {}", action.command), &action.effect]));
+    }
+    if let Some(wait) = now.waits.iter().find(|wait| wait.who != Responsible::Itself) {
+        let command = format!("  grayfin help {}", wait.code);
+        rows.push(TableRow::new(Tone::Plain, [&command, "explain this code"]));
+    }
+    if rows.len() > 1 {
+        out.gap();
+        out.table(&rows, 1, frame.width);
+    }
+}
+
+// ----
+// What the checks before a rollout say.
+
+/// Draws every check, those that block or wait first, and the result.
+pub(crate) fn draw_preflight(answer: &PlanResponse, width: usize) -> Text {
+    let preflight = preflight_of(answer);
+    let mut out = Text::default();
+    if preflight.outcome != PreflightOutcome::NothingToDo {
+        checks(&mut out, &preflight.checks, width);
+        out.gap();
+    }
+    out.paragraph(outcome_tone(preflight.outcome), "", &preflight.text, width);
+    out
+}
+
+/// Draws the checks that do not pass, and counts the others.
+pub(crate) fn in_the_way(out: &mut Text, all: &[Check], width: usize) {
+    let stands = |check: &&Check| !matches!(check.result, CheckResult::Pass);
+    let open: Vec<Check> = all.iter().filter(stands).cloned().collect();
+    if !open.is_empty() {
+        checks(out, &open, width);
+    }
+    out.line(Tone::Plain, format!("{} of {} checks pass", all.len() - open.len(), all.len()));
+}
+
+/// Draws gates that an explanation lists.
+pub(crate) fn gates(out: &mut Text, findings: &[Finding], width: usize) {
+    in_the_way(out, &lists::checks(findings), width);
+}
+
+/// Returns what the coordinator made of it, or as much as an older one tells.
+pub(crate) fn preflight_of(answer: &PlanResponse) -> Preflight {
+    answer.preflight.clone().unwrap_or_else(|| preflight(answer))
+}
+
+pub(crate) const fn outcome_tone(outcome: PreflightOutcome) -> Tone {
+    match outcome {
+        PreflightOutcome::Ready | PreflightOutcome::NothingToDo => Tone::Good,
+        PreflightOutcome::Wait => Tone::Wait,
+        PreflightOutcome::Block => Tone::Bad,
+        PreflightOutcome::Other => Tone::Plain,
+    }
+}
+
+fn checks(out: &mut Text, checks: &[Check], width: usize) {
+    let mut rows = vec![TableRow::new(Tone::Title, ["CHECK", "RESULT", "WHAT WAS SEEN"])];
+    for check in checks {
+        let (word, tone) = match check.result {
+            CheckResult::Block => ("BLOCK", Tone::Bad),
+            CheckResult::Wait => ("WAIT", Tone::Wait),
+            CheckResult::SetAside => ("ignored", Tone::Wait),
+            CheckResult::Pass => ("pass", Tone::Plain),
+            CheckResult::Other => ("?", Tone::Plain),
+        };
+        let code = check.code.map_or_else(String::new, |code| format!(" ({code})"));
+        let row = TableRow::new(tone, [&check.name, word, &format!("{}{code}", check.seen)]);
+        let who = check.who.filter(|_| !check.remedy.is_empty());
+        rows.push(match who {
+            // A command that is broken by a column cannot be copied.
+            Some(who) => row.with(&format!("  {}: ", whose(who)), &check.remedy),
+            None => row,
+        });
+    }
+    out.table(&rows, 2, width);
+}
+
+// ----
+// Answers of coordinators that are older than this program: they do not say what is going on in words, so as
+// much is made of them as they tell.
+
+/// What is going on with a rollout.
+fn situation(status: &RolloutStatus) -> StatusView {
+    status_view::bare(status, system_ms())
+}
+
+/// What an explanation says.
+pub(super) fn explanation(explained: &Explanation) -> StatusView {
+    let action =
+        |command: &String| OperatorAction { command: command.clone(), effect: String::new() };
+    let actions = explained.commands.iter().map(action).collect();
+    status_view::of_reasons(explained.state, &explained.waiting, actions, system_ms())
+}
+
+/// What a preflight comes to.
+fn preflight(answer: &PlanResponse) -> Preflight {
+    lists::bare_preflight(answer)
+}
+
+/// Says what is missing in such a view.
+fn missing(rollout: &RolloutId) -> String {
+    format!(
+        "The coordinator is older than this program, so this view lacks progress and times. `grayfin explain {rollout}` names the commands."
+    )
+}
+
+/// The same for a plan.
+pub(super) const NO_TIMES: &str =
+    "The coordinator is older than this program: it does not say how long a rollout takes.";

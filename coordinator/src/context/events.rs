@@ -1,0 +1,255 @@
+//! Events for many watchers: each event is read and encoded once, and only those are woken who follow its
+//! rollout.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use grayfin_proto::{documents, v1::Document};
+use grayfin_types::{RolloutId, Seq};
+use tokio::sync::watch;
+
+use crate::{
+    context::CoordinatorContext,
+    raft::{Error, Store},
+};
+
+/// Events that are kept for those who attach late or read slowly; older ones are read from the store.
+const KEPT_MAX: usize = 256;
+
+/// Their size; an event with a plan for a hundred hosts has 1 MiB.
+const KEPT_BYTES: usize = 4 << 20;
+
+/// The rollouts that are watched.
+#[derive(Debug, Default)]
+pub(crate) struct Feeds {
+    feeds: Mutex<BTreeMap<RolloutId, Arc<Feed>>>,
+}
+
+/// One rollout's newest events.
+#[derive(Debug)]
+struct Feed {
+    rollout: RolloutId,
+    kept: Mutex<EventBuffer>,
+    /// Counts what came, and who follows.
+    news: watch::Sender<u64>,
+}
+
+/// The newest events of a rollout, without gaps.
+#[derive(Debug)]
+struct EventBuffer {
+    events: VecDeque<(Seq, Document)>,
+    bytes: usize,
+    /// The next one to be read.
+    next: Seq,
+    /// It could not be read: each follower tries by itself, and is told what is wrong.
+    failed: bool,
+}
+
+/// A subscription to a rollout's events.
+#[derive(Debug)]
+pub(crate) struct EventSubscriber {
+    feed: Arc<Feed>,
+    news: watch::Receiver<u64>,
+}
+
+impl Feeds {
+    /// Follows a rollout. The first one who does begins to read it for all.
+    pub(crate) fn follow(
+        &self,
+        shared: &Arc<CoordinatorContext>,
+        rollout: &RolloutId,
+    ) -> EventSubscriber {
+        let mut feeds = self.lock();
+        if let Some(feed) = feeds.get(rollout) {
+            return feed.follower();
+        }
+        let last =
+            shared.store.state().rollouts.get(rollout).map_or(Seq(0), |known| known.last_seq);
+        let kept = u64::try_from(KEPT_MAX).unwrap_or(u64::MAX);
+        let next = Seq(last.0.saturating_sub(kept)).next();
+        let feed = Arc::new(Feed {
+            rollout: rollout.clone(),
+            kept: Mutex::new(EventBuffer::new(next)),
+            news: watch::channel(0).0,
+        });
+        feeds.insert(rollout.clone(), Arc::clone(&feed));
+        let follower = feed.follower();
+        tokio::spawn(read_on(Arc::clone(shared), feed));
+        follower
+    }
+
+    /// Forgets a feed that nobody follows any more. False if somebody does.
+    fn forget(&self, feed: &Feed) -> bool {
+        let mut feeds = self.lock();
+        let nobody = feed.news.receiver_count() == 0;
+        if nobody {
+            feeds.remove(&feed.rollout);
+        }
+        nobody
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<RolloutId, Arc<Feed>>> {
+        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reads what is new for as long as somebody follows.
+async fn read_on(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
+    let mut changes = shared.store.changes();
+    loop {
+        changes.borrow_and_update();
+        if feed.read_new(shared.store.as_ref()) {
+            feed.news.send_modify(|count| *count = count.wrapping_add(1));
+        }
+        tokio::select! {
+            // The sender is part of the store, which is shared.
+            _ = changes.changed() => {}
+            () = feed.news.closed() => {
+                if shared.feeds.forget(&feed) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+impl Feed {
+    fn follower(self: &Arc<Self>) -> EventSubscriber {
+        EventSubscriber { feed: Arc::clone(self), news: self.news.subscribe() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, EventBuffer> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads and encodes what is new. Returns whether there was anything to tell.
+    fn read_new(&self, store: &dyn Store) -> bool {
+        let state = store.state();
+        let known = state.rollouts.get(&self.rollout).map(|known| known.last_seq);
+        drop(state);
+        let mut next = self.lock().next;
+        // A rollout that was forgotten is told of, too: its followers end.
+        if known.is_some_and(|last| last < next) {
+            return false;
+        }
+        loop {
+            let events = match store.events_from(&self.rollout, next, KEPT_MAX) {
+                Ok(events) => events,
+                Err(error) => {
+                    tracing::error!(rollout = %self.rollout, %error, "read events for watchers");
+                    *self.lock() = EventBuffer { failed: true, ..EventBuffer::new(next) };
+                    return true;
+                }
+            };
+            let full = events.len() == KEPT_MAX;
+            let encoded: Vec<_> = events
+                .into_iter()
+                .map(|event| (event.seq, documents::wrap_with_facts(event)))
+                .collect();
+            let mut kept = self.lock();
+            kept.failed = false;
+            for (seq, document) in encoded {
+                next = seq.next();
+                kept.push(seq, document);
+            }
+            if !full {
+                return true;
+            }
+        }
+    }
+}
+
+impl EventBuffer {
+    const fn new(next: Seq) -> Self {
+        Self { events: VecDeque::new(), bytes: 0, next, failed: false }
+    }
+
+    fn push(&mut self, seq: Seq, document: Document) {
+        self.next = seq.next();
+        self.bytes = self.bytes.saturating_add(document.json.len());
+        self.events.push_back((seq, document));
+        while self.events.len() > KEPT_MAX || self.bytes > KEPT_BYTES {
+            let Some((_, oldest)) = self.events.pop_front() else { break };
+            self.bytes = self.bytes.saturating_sub(oldest.json.len());
+        }
+    }
+
+    /// Returns events from a number on; none if the store has to be asked: for older ones than are kept.
+    fn from(&self, from: Seq, max: usize) -> Option<Vec<(Seq, Document)>> {
+        if self.failed {
+            return None;
+        }
+        let first = self.events.front().map_or(self.next, |(seq, _)| *seq);
+        let skipped = usize::try_from(from.0.checked_sub(first.0)?).unwrap_or(usize::MAX);
+        Some(self.events.iter().skip(skipped).take(max).cloned().collect())
+    }
+}
+
+impl EventSubscriber {
+    /// Everything that came until now is known.
+    pub(crate) fn mark(&mut self) {
+        self.news.borrow_and_update();
+    }
+
+    /// Waits until something came since.
+    pub(crate) async fn changed(&mut self) {
+        // The sender is part of the feed, so it cannot be gone.
+        drop(self.news.changed().await);
+    }
+
+    /// Returns events from a number on, in order; none where there is none yet.
+    pub(crate) fn events(
+        &self,
+        store: &dyn Store,
+        from: Seq,
+        max: usize,
+    ) -> Result<Vec<(Seq, Document)>, Error> {
+        if let Some(kept) = self.feed.lock().from(from, max) {
+            return Ok(kept);
+        }
+        let events = store.events_from(&self.feed.rollout, from, max)?;
+        Ok(events.into_iter().map(|event| (event.seq, documents::wrap_with_facts(event))).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn document(bytes: usize) -> Document {
+        Document { schema: 1, json: vec![b'x'; bytes] }
+    }
+
+    fn kept(from: u64, count: u64, bytes: usize) -> EventBuffer {
+        let mut kept = EventBuffer::new(Seq(from));
+        (from..from + count).for_each(|seq| kept.push(Seq(seq), document(bytes)));
+        kept
+    }
+
+    #[test]
+    fn events_are_found_from_any_number_that_is_kept() {
+        let kept = kept(5, 10, 1);
+        let numbers = |from: u64, max: usize| {
+            let found = kept.from(Seq(from), max)?;
+            Some(found.into_iter().map(|(seq, _)| seq.0).collect::<Vec<_>>())
+        };
+        assert_eq!(numbers(4, 3), None, "that one is read from the store");
+        assert_eq!(numbers(5, 3), Some(vec![5, 6, 7]));
+        assert_eq!(numbers(13, 9), Some(vec![13, 14]));
+        assert_eq!(numbers(15, 9), Some(vec![]));
+        assert_eq!(numbers(99, 9), Some(vec![]));
+    }
+
+    #[test]
+    fn what_is_kept_is_bounded_in_number_and_size() {
+        assert_eq!(kept(1, 1_000, 1).events.len(), KEPT_MAX);
+        let large = kept(1, 10, KEPT_BYTES / 2);
+        assert_eq!((large.events.len(), large.events[0].0), (2, Seq(9)));
+        // One that is too large by itself is read from the store by each.
+        let huge = kept(1, 1, KEPT_BYTES + 1);
+        assert!(huge.events.is_empty() && huge.from(Seq(1), 1).is_none());
+        assert_eq!(huge.from(Seq(2), 1), Some(vec![]));
+    }
+}

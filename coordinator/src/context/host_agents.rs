@@ -1,0 +1,905 @@
+//! The connected host agents, and what is sent to them until they answer.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_coordinator_core::{
+    State,
+    decide::{DesiredRequests, DesiredSettings, PendingOrder, PendingPromise, ProbeDemand},
+    state::{OrderBody, OrderKind},
+};
+use grayfin_proto::{
+    certificates::Identity,
+    documents, failpoint,
+    server::{self, RejectedClient, RejectionReason},
+    v1::{self, Authority, ToHost, to_host::Message},
+};
+use grayfin_types::{
+    ClusterId, Code, HostId, OrderNumber, Token,
+    host::Problem,
+    plan::{Plan, Policy},
+    rollout::HostLine,
+};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tonic::Status;
+
+use crate::{
+    config::Config,
+    raft::{monotonic_ms, running_ms},
+};
+
+/// An order or promise request without an answer is sent again after this: the session is up, so
+/// either the host agent is slow or its answer could not be committed.
+const RESEND_AFTER: Duration = Duration::from_secs(5);
+
+/// A refused promise is asked for again after this; what stood in its way is mostly a lock that is
+/// about to be closed.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// For each host agent, when all come back at once. A handshake, an enrolment and a first look take about half of
+/// that on one processor.
+const BACK_EACH: Duration = Duration::from_millis(1);
+
+/// The longest time over which they are spread: no rollout should wait longer for them.
+const BACK_MAX: Duration = Duration::from_secs(15);
+
+/// So many host agents are a large fleet. Answering a ping of each every two seconds would be most of a coordinator's
+/// work at rest, so they ask after [`SELDOM`]: in 15 s they notice that it hangs, and still find another leader within
+/// the 30 s for which a permit is waited for.
+pub(crate) const LARGE_FLEET: usize = 500;
+const SELDOM: Duration = Duration::from_secs(12);
+
+/// Looks out of turn are not asked for more often: a look of a host costs its nodes some 10 ms.
+const HURRY_GAP: Duration = Duration::from_millis(50);
+
+/// What goes out on a session's stream. In boxes: an empty channel has room for 32 of them.
+pub(crate) type Outgoing = mpsc::Sender<Result<Box<ToHost>, Status>>;
+
+/// Identifies a sent request, so that it is not resent too soon.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum ResendKey {
+    Look(ClusterId),
+    Promise(ClusterId, Token),
+    Order(ClusterId, OrderNumber),
+    /// The version of temporary settings.
+    Temporary(ClusterId, u64),
+}
+
+/// How often host agents are asked to probe.
+#[derive(Debug, Clone, Default)]
+pub struct ProbeInterval {
+    /// Where nothing urgent is waited for.
+    pub look_interval: Duration,
+    /// Where it is; never more than half of the time is spent looking.
+    pub pace: BTreeMap<ClusterId, Duration>,
+    /// The last scan of each cluster's chunks that is known here: it need not be sent again.
+    pub scans: BTreeMap<ClusterId, u64>,
+}
+
+/// Something that was sent.
+#[derive(Debug)]
+struct Sent {
+    at: Instant,
+    look: Option<ProbeDemand>,
+    /// How long a look took.
+    took: Option<Duration>,
+}
+
+impl Sent {
+    /// Returns when a look may be asked for again out of turn: this one was answered, and as long as it took has
+    /// passed since. Waits of a few seconds lose half of the time between two looks, so it is short; a longer one
+    /// is looked at more seldom by its pace.
+    fn rested_at(&self, pace: Duration) -> Option<Instant> {
+        self.took.map(|took| self.at + pace.max(took * 2))
+    }
+}
+
+#[derive(Debug)]
+struct Link {
+    /// Unique within this process; a session id is the host agent's word.
+    serial: u64,
+    out: Outgoing,
+    /// Ends the session, with the reason for the host agent.
+    end: oneshot::Sender<Status>,
+    /// Its host agent was told that it may work.
+    works: bool,
+    sent: BTreeMap<ResendKey, Sent>,
+    /// None where one that is needed came when all were taken.
+    seat: Option<OwnedSemaphorePermit>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    serial: u64,
+    agent_sessions: HashMap<HostId, Link>,
+    /// Those to which something was sent that may have to be sent again.
+    asked: BTreeSet<HostId>,
+    hurry: BTreeSet<ClusterId>,
+    hurried: BTreeMap<ClusterId, Instant>,
+}
+
+/// The connected host agents.
+#[derive(Debug)]
+pub struct AgentSessions {
+    inner: Mutex<Inner>,
+    seats: Arc<Semaphore>,
+    hurrying: Notify,
+}
+
+/// A session's entry.
+#[derive(Debug)]
+pub(crate) struct Registered {
+    pub(crate) serial: u64,
+    /// Resolves when the session has to end.
+    pub(crate) ended: oneshot::Receiver<Status>,
+}
+
+/// The requests that are due for one host agent.
+#[derive(Debug, Default)]
+struct HostRequests<'a> {
+    looks: Vec<&'a ProbeDemand>,
+    promises: Vec<&'a PendingPromise>,
+    orders: Vec<&'a PendingOrder>,
+    temporary: Vec<&'a DesiredSettings>,
+}
+
+impl AgentSessions {
+    /// Serves so many host agents.
+    pub fn new(max: u32) -> Self {
+        let seats = usize::try_from(max).unwrap_or(Semaphore::MAX_PERMITS);
+        Self {
+            inner: Mutex::default(),
+            seats: Arc::new(Semaphore::new(seats.min(Semaphore::MAX_PERMITS))),
+            hurrying: Notify::new(),
+        }
+    }
+
+    /// Takes a seat for a session, if there is one left.
+    pub(crate) fn take_seat(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.seats).try_acquire_owned().ok()
+    }
+
+    /// Tells whether a host has a session.
+    pub(crate) fn has(&self, host: &HostId) -> bool {
+        self.lock().agent_sessions.contains_key(host)
+    }
+
+    /// Registers a session; one that the host has already ends, and leaves it its seat. `works` says whether its host agent was
+    /// told that it may work.
+    pub(crate) fn add(
+        &self,
+        host: &HostId,
+        out: Outgoing,
+        works: bool,
+        seat: Option<OwnedSemaphorePermit>,
+    ) -> Registered {
+        let (end, ended) = oneshot::channel();
+        let mut inner = self.lock();
+        inner.serial += 1;
+        let serial = inner.serial;
+        let mut old = inner.agent_sessions.remove(host);
+        let seat = seat.or_else(|| old.as_mut()?.seat.take()).or_else(|| self.take_seat());
+        let link = Link { serial, out, end, works, sent: BTreeMap::new(), seat };
+        inner.agent_sessions.insert(host.clone(), link);
+        if let Some(old) = old {
+            old.end(Status::aborted("the host agent has opened another session"));
+        }
+        Registered { serial, ended }
+    }
+
+    /// Removes a session, unless the host has another one by now.
+    pub(crate) fn remove(&self, host: &HostId, serial: u64) {
+        let mut inner = self.lock();
+        if inner.agent_sessions.get(host).is_some_and(|link| link.serial == serial) {
+            inner.agent_sessions.remove(host);
+        }
+    }
+
+    /// Something just happened in a cluster: its next looks are asked for without waiting for
+    /// their turn.
+    pub fn hurry(&self, cluster: &ClusterId) {
+        self.lock().hurry.insert(cluster.clone());
+        self.hurrying.notify_one();
+    }
+
+    /// Waits for the next [`Self::hurry`]; for the driver alone.
+    pub(crate) async fn hurried(&self) {
+        self.hurrying.notified().await;
+    }
+
+    /// A host agent answered a look, at its own host or at the whole cluster.
+    pub(crate) fn looked(&self, host: &HostId, cluster: &ClusterId, whole_cluster: bool) {
+        let mut inner = self.lock();
+        let Some(link) = inner.agent_sessions.get_mut(host) else { return };
+        if let Some(sent) = link.sent.get_mut(&ResendKey::Look(cluster.clone()))
+            && sent.took.is_none()
+            && sent.look.as_ref().is_some_and(|look| look.whole_cluster == whole_cluster)
+        {
+            sent.took = Some(sent.at.elapsed());
+        }
+    }
+
+    /// Sends what is wanted and due. Returns when the next look is due out of turn, as far as that is known.
+    pub fn send_due(
+        &self,
+        wanted: &DesiredRequests,
+        state: &State,
+        authority: &Authority,
+        tempo: &ProbeInterval,
+    ) -> Option<Instant> {
+        let now = Instant::now();
+        let mut by_host = by_host(wanted);
+        let mut inner = self.lock();
+        let hurry = inner.take_hurry(now);
+        let Inner { agent_sessions, asked, hurry: later, hurried, .. } = &mut *inner;
+        let mut next = later.iter().filter_map(|it| Some(*hurried.get(it)? + HURRY_GAP)).min();
+        // Thousands of others are waiting for nothing.
+        let mut hosts: BTreeSet<HostId> = by_host.keys().map(|host| (*host).clone()).collect();
+        hosts.append(asked);
+        for cluster in &hurry {
+            hosts.extend(state.hosts_of(cluster).map(|enrolment| enrolment.host.clone()));
+        }
+        let mut stuck = Vec::new();
+        for host in &hosts {
+            let Some(link) = agent_sessions.get_mut(host) else { continue };
+            let wanted = by_host.remove(host).unwrap_or_default();
+            let mut messages = Vec::new();
+            let due = link.looks(&wanted.looks, now, tempo, &hurry, &mut messages);
+            next = next.into_iter().chain(due).min();
+            let own = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
+            let others = own.into_iter().flatten().filter(|cluster| {
+                hurry.contains(*cluster) && wanted.looks.iter().all(|l| &l.cluster != *cluster)
+            });
+            messages.extend(others.map(observe_host));
+            link.promises(&wanted.promises, now, state, authority, &mut messages);
+            link.temporary(&wanted.temporary, now, authority, &mut messages);
+            link.orders(&wanted.orders, now, state, authority, &mut messages);
+            let sends = |kind| wanted.orders.iter().any(|wanted| wanted.order.kind == kind);
+            if !wanted.promises.is_empty() {
+                failpoint::pass_fail_point(&["send", "promise", "before"]);
+            }
+            if sends(OrderKind::Run) {
+                failpoint::pass_fail_point(&["send", "run", "before"]);
+            }
+            if sends(OrderKind::Close) {
+                failpoint::pass_fail_point(&["send", "close", "before"]);
+            }
+            if !messages.into_iter().all(|m| link.out.try_send(Ok(to_host(m))).is_ok()) {
+                stuck.push(host.clone());
+            }
+            if !link.sent.is_empty() {
+                asked.insert(host.clone());
+            }
+        }
+        for host in stuck {
+            // It does not read what it is sent. A new session is sent all of it again.
+            if let Some(link) = inner.agent_sessions.remove(&host) {
+                tracing::warn!(%host, "the host agent does not take what it is sent");
+                link.end(Status::resource_exhausted("the host agent does not read its session"));
+            }
+        }
+        next
+    }
+
+    /// Ends a host's session, so that its agent says hello again.
+    pub fn end(&self, host: &HostId, why: Status) {
+        if let Some(link) = self.lock().agent_sessions.remove(host) {
+            link.end(why);
+        }
+    }
+
+    /// Ends the sessions of those of these host agents that were told that they may work, and may not any more:
+    /// a hello that spoke of them has shown that a ledger was put back (S8). They say hello again, and are told.
+    pub(crate) fn end_stale(&self, state: &State, hosts: impl IntoIterator<Item = HostId>) {
+        let stale_ledger =
+            |host: &HostId| state.hosts.get(host).is_some_and(|e| e.stale_ledger.is_some());
+        let mut inner = self.lock();
+        for host in hosts {
+            if stale_ledger(&host)
+                && inner.agent_sessions.get(&host).is_some_and(|link| link.works)
+                && let Some(link) = inner.agent_sessions.remove(&host)
+            {
+                tracing::warn!(%host, "another host agent has shown that the ledger of this one is old");
+                link.end(Status::unavailable("the ledger is an older copy: connect again"));
+            }
+        }
+    }
+
+    /// Ends all sessions.
+    pub fn end_all(&self, why: &Status) {
+        let ended = std::mem::take(&mut self.lock().agent_sessions);
+        for link in ended.into_values() {
+            link.end(why.clone());
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Inner {
+    /// Takes the clusters whose next looks are asked for at once; those whose last looks are too
+    /// recent stay for the next round.
+    fn take_hurry(&mut self, now: Instant) -> BTreeSet<ClusterId> {
+        let hurried = &mut self.hurried;
+        let ready = self
+            .hurry
+            .extract_if(.., |cluster| {
+                hurried.get(cluster).is_none_or(|at| now.duration_since(*at) >= HURRY_GAP)
+            })
+            .collect::<BTreeSet<_>>();
+        hurried.extend(ready.iter().map(|cluster| (cluster.clone(), now)));
+        ready
+    }
+}
+
+/// Returns within which time so many host agents should come back when all lose their sessions at once: a
+/// coordinator takes up some thousands in a second.
+pub(crate) fn come_back_within(hosts: usize) -> Duration {
+    BACK_EACH.saturating_mul(u32::try_from(hosts).unwrap_or(u32::MAX)).min(BACK_MAX)
+}
+
+/// Returns after which time so many host agents should ask a silent coordinator whether it lives; zero for as usual.
+pub(crate) const fn ping_after(hosts: usize) -> Duration {
+    if hosts >= LARGE_FLEET { SELDOM } else { Duration::ZERO }
+}
+
+fn by_host(wanted: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>> {
+    let mut out: BTreeMap<&HostId, HostRequests<'_>> = BTreeMap::new();
+    for look in &wanted.looks {
+        out.entry(&look.host).or_default().looks.push(look);
+    }
+    for promise in &wanted.promises {
+        out.entry(&promise.host).or_default().promises.push(promise);
+    }
+    for order in &wanted.orders {
+        out.entry(&order.host).or_default().orders.push(order);
+    }
+    for temporary in &wanted.temporary {
+        out.entry(&temporary.host).or_default().temporary.push(temporary);
+    }
+    out
+}
+
+impl Link {
+    fn end(self, why: Status) {
+        // The session may have ended by itself in the same moment.
+        drop(self.end.send(why));
+    }
+
+    fn looks(
+        &mut self,
+        looks: &[&ProbeDemand],
+        now: Instant,
+        tempo: &ProbeInterval,
+        hurry: &BTreeSet<ClusterId>,
+        out: &mut Vec<Message>,
+    ) -> Option<Instant> {
+        let mut kept = BTreeSet::new();
+        let mut next: Option<Instant> = None;
+        for look in looks {
+            let key = ResendKey::Look(look.cluster.clone());
+            let before = self.sent.get(&key);
+            let pace = tempo.pace.get(&look.cluster);
+            let rested = before.zip(pace).and_then(|(sent, pace)| sent.rested_at(*pace));
+            let due = before.is_none_or(|sent| {
+                now.duration_since(sent.at) >= tempo.look_interval
+                    || sent.look.as_ref() != Some(*look)
+                    || rested.is_some_and(|at| at <= now)
+            });
+            if due || hurry.contains(&look.cluster) {
+                let sent = Sent { at: now, look: Some((*look).clone()), took: None };
+                self.sent.insert(key.clone(), sent);
+                let scan = tempo.scans.get(&look.cluster).copied().unwrap_or(0);
+                out.push(observe(look, scan));
+            } else {
+                next = next.into_iter().chain(rested).min();
+            }
+            kept.insert(key);
+        }
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Look(_)) || kept.contains(key));
+        next
+    }
+
+    fn promises(
+        &mut self,
+        promises: &[&PendingPromise],
+        now: Instant,
+        state: &State,
+        authority: &Authority,
+        out: &mut Vec<Message>,
+    ) {
+        let mut kept = BTreeSet::new();
+        for wanted in promises {
+            let key = ResendKey::Promise(wanted.cluster.clone(), wanted.token);
+            let after = if was_refused(state, wanted) { ASK_AGAIN_AFTER } else { RESEND_AFTER };
+            if self.due(&key, now, after) {
+                out.push(promise_request(wanted, authority));
+            }
+            kept.insert(key);
+        }
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Promise(..)) || kept.contains(key));
+    }
+
+    fn temporary(
+        &mut self,
+        temporary: &[&DesiredSettings],
+        now: Instant,
+        authority: &Authority,
+        out: &mut Vec<Message>,
+    ) {
+        let mut kept = BTreeSet::new();
+        for wanted in temporary {
+            let key = ResendKey::Temporary(wanted.cluster.clone(), wanted.asked.version);
+            if self.due(&key, now, RESEND_AFTER) {
+                out.push(self::temporary(wanted, authority));
+            }
+            kept.insert(key);
+        }
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Temporary(..)) || kept.contains(key));
+    }
+
+    /// Orders run one after the other, and a host agent remembers the last answer only: the next
+    /// one of a cluster is sent when the one before is answered.
+    fn orders(
+        &mut self,
+        orders: &[&PendingOrder],
+        now: Instant,
+        state: &State,
+        authority: &Authority,
+        out: &mut Vec<Message>,
+    ) {
+        let mut first: BTreeMap<&ClusterId, &PendingOrder> = BTreeMap::new();
+        for wanted in orders {
+            let slot = first.entry(&wanted.cluster).or_insert(wanted);
+            if wanted.order.number < slot.order.number {
+                *slot = wanted;
+            }
+        }
+        let mut kept = BTreeSet::new();
+        for wanted in first.into_values() {
+            let key = ResendKey::Order(wanted.cluster.clone(), wanted.order.number);
+            if self.due(&key, now, RESEND_AFTER)
+                && let Some(order) = order(wanted, state, authority)
+            {
+                tracing::info!(
+                    host = %wanted.host,
+                    cluster = %wanted.cluster,
+                    number = %wanted.order.number,
+                    token = %wanted.order.token,
+                    kind = ?wanted.order.kind,
+                    "order sent"
+                );
+                out.push(Message::Order(order));
+            }
+            kept.insert(key);
+        }
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Order(..)) || kept.contains(key));
+    }
+
+    fn due(&mut self, key: &ResendKey, now: Instant, after: Duration) -> bool {
+        let due = self.sent.get(key).is_none_or(|sent| now.duration_since(sent.at) >= after);
+        if due {
+            self.sent.insert(key.clone(), Sent { at: now, look: None, took: None });
+        }
+        due
+    }
+}
+
+/// Makes a message for a host agent.
+pub(crate) fn to_host(message: Message) -> Box<ToHost> {
+    Box::new(ToHost { message: Some(message) })
+}
+
+/// Makes the notice that reports up to a position are in the event log.
+pub(crate) fn committed(position: u64) -> Box<ToHost> {
+    to_host(Message::Committed(v1::ReportsCommitted { position }))
+}
+
+// ----
+// From the core's words to the wire's: looks, promise requests, orders.
+
+/// Asks for a look. The scan of the chunks with this number is known here.
+fn observe(look: &ProbeDemand, known_scan: u64) -> Message {
+    let list = look.list.as_ref();
+    Message::Observe(v1::Observe {
+        cluster: look.cluster.to_string(),
+        whole_cluster: look.whole_cluster,
+        chunks: look.chunks,
+        package_version: look.package.as_ref().map(ToString::to_string).unwrap_or_default(),
+        asked_ms: monotonic_ms(),
+        known_scan,
+        list_rollout: list.map(|list| list.rollout.to_string()).unwrap_or_default(),
+        list_digest: list.and_then(|list| list.digest.clone()).unwrap_or_default(),
+    })
+}
+
+/// Asks a host agent for a look at its own host.
+fn observe_host(cluster: &ClusterId) -> Message {
+    let cluster = cluster.to_string();
+    Message::Observe(v1::Observe { cluster, asked_ms: monotonic_ms(), ..v1::Observe::default() })
+}
+
+/// Asks for a promise.
+fn promise_request(wanted: &PendingPromise, authority: &Authority) -> Message {
+    Message::Promise(v1::PromiseRequest {
+        authority: Some(authority.clone()),
+        cluster: wanted.cluster.to_string(),
+        token: wanted.token.0,
+        held: wanted.held.to_string(),
+    })
+}
+
+/// Asks for temporary settings of a host's controller.
+fn temporary(wanted: &DesiredSettings, authority: &Authority) -> Message {
+    Message::Temporary(v1::TemporarySettings {
+        authority: Some(authority.clone()),
+        cluster: wanted.cluster.to_string(),
+        document: Some(documents::wrap(&wanted.asked)),
+    })
+}
+
+/// Tells whether a promise was asked for before, and refused.
+fn was_refused(state: &State, wanted: &PendingPromise) -> bool {
+    state.locks.values().filter(|lock| lock.token == wanted.token).any(|lock| {
+        lock.promises.iter().any(|promise| {
+            promise.host == wanted.host
+                && promise.cluster == wanted.cluster
+                && promise.refusal.is_some()
+        })
+    })
+}
+
+/// Makes an order; none if its rollout is gone, and with it the plan that it would carry.
+fn order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<v1::Order> {
+    let order = &wanted.order;
+    let document = match &order.body {
+        OrderBody::Nothing => None,
+        OrderBody::Plan => Some(documents::wrap(&told(&state.rollouts.get(&order.rollout)?.plan))),
+        OrderBody::Canary(canary) => Some(documents::wrap(canary)),
+        OrderBody::Vouch(vouch) => Some(documents::wrap(vouch)),
+    };
+    let is_turn = state.rollouts.get(&order.rollout).is_some_and(|it| it.plan.turn.is_some());
+    let lends = is_turn && order.kind == OrderKind::Run;
+    Some(v1::Order {
+        authority: Some(authority.clone()),
+        cluster: wanted.cluster.to_string(),
+        number: order.number.0,
+        token: order.token.0,
+        kind: i32::from(if lends { v1::OrderKind::Lend } else { kind(order.kind) }),
+        rollout: order.rollout.to_string(),
+        document,
+    })
+}
+
+/// What a host agent is told of a plan. An older one refuses a limit that it does not know, and this one is
+/// no business of theirs.
+fn told(plan: &Plan) -> Plan {
+    let mut plan = plan.clone();
+    plan.policy.stage_watch_ms = Policy::default().stage_watch_ms;
+    plan
+}
+
+const fn kind(kind: OrderKind) -> v1::OrderKind {
+    match kind {
+        OrderKind::Stage => v1::OrderKind::Stage,
+        OrderKind::Run => v1::OrderKind::Run,
+        OrderKind::Retry => v1::OrderKind::Retry,
+        OrderKind::Undo => v1::OrderKind::Undo,
+        OrderKind::Vouch => v1::OrderKind::Vouch,
+        OrderKind::Abort => v1::OrderKind::Abort,
+        OrderKind::Close => v1::OrderKind::Close,
+        OrderKind::CanaryStart => v1::OrderKind::CanaryStart,
+        OrderKind::CanaryStop => v1::OrderKind::CanaryStop,
+        OrderKind::CanaryCheck => v1::OrderKind::CanaryCheck,
+    }
+}
+
+// ----
+// Host agents that run and are not let in, or that do not follow these coordinators: `grayfin hosts` says
+// so. Otherwise only their own logs would.
+
+/// A host agent that is refused tries again at least every half minute.
+const REMEMBERED: Duration = Duration::from_secs(150);
+
+/// Whoever does not take our certificate is not known by name. One who tries so often is no person.
+const TRIES_MIN: u32 = 3;
+
+/// A host agent that was started again comes before its last session has ended, which takes some seconds. One that
+/// comes for longer is a second one.
+const DOUBLE_MIN: Duration = Duration::from_secs(15);
+
+/// The last refusal that was logged for a host agent, and when.
+#[derive(Debug)]
+struct LoggedRefusal {
+    code: Code,
+    why: String,
+    at: Instant,
+}
+
+/// A host agent that comes under the name of one that is connected.
+#[derive(Debug)]
+struct DuplicateAgent {
+    why: String,
+    since: Instant,
+    at: Instant,
+}
+
+/// Who is refused, as far as this coordinator knows.
+#[derive(Debug, Default)]
+pub struct Refusals {
+    said: Mutex<BTreeMap<HostId, LoggedRefusal>>,
+    doubles: Mutex<BTreeMap<HostId, DuplicateAgent>>,
+    door: OnceLock<server::TlsServer>,
+}
+
+impl Refusals {
+    /// Takes the place where connections come in: it knows whom TLS turns away.
+    pub(crate) fn watch(&self, door: server::TlsServer) {
+        // There is one for each coordinator.
+        self.door.set(door).ok();
+    }
+
+    /// Notes why a host's agent has no session.
+    pub(crate) fn note(&self, host: &HostId, code: Code, why: impl Into<String>) {
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        said.retain(|_, it| it.at.elapsed() < REMEMBERED);
+        said.insert(host.clone(), LoggedRefusal { code, why: why.into(), at: Instant::now() });
+    }
+
+    /// Notes why a session did not begin, if the host's agent was refused.
+    pub(crate) fn note_status(&self, host: &HostId, status: &Status) {
+        let refused = [
+            tonic::Code::PermissionDenied,
+            tonic::Code::Unauthenticated,
+            tonic::Code::InvalidArgument,
+            // This coordinator serves as many as it can.
+            tonic::Code::ResourceExhausted,
+        ];
+        if !refused.contains(&status.code()) {
+            return;
+        }
+        let text = status.message();
+        let coded =
+            text.split_once(": ").and_then(|(code, why)| Some((Code::from_text(code)?, why)));
+        let (code, why) = coded.unwrap_or((Code::BadIdentity, text));
+        self.note(host, code, format!("its agent runs and is refused: {why}"));
+    }
+
+    /// Notes that a host's agent does not follow these coordinators.
+    pub(crate) fn note_theirs(&self, host: &HostId, refusal: &v1::Refusal, config: &Config) {
+        let code = Code::from_text(&refusal.code).unwrap_or(Code::CoordinatorRefused);
+        let (why, remedy) = (grayfin_types::text::cut(&refusal.why), remedy(host, config));
+        let why = format!(
+            "its agent runs, but does not follow these coordinators: {why}. If they were set up anew, {remedy}"
+        );
+        self.note(host, code, why);
+    }
+
+    /// Notes that another host agent than the one that is connected comes under a host's name.
+    pub(crate) fn note_double(&self, host: &HostId, why: impl Into<String>) {
+        let (now, why) = (Instant::now(), why.into());
+        let mut doubles = self.doubles.lock().unwrap_or_else(PoisonError::into_inner);
+        doubles.retain(|_, it| it.at.elapsed() < REMEMBERED);
+        let since = doubles.get(host).map_or(now, |known| known.since);
+        doubles.insert(host.clone(), DuplicateAgent { why, since, at: now });
+    }
+
+    /// Says why a host's agent has no session.
+    pub(crate) fn of(&self, host: &HostId) -> Option<(Code, String)> {
+        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let lately = said.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
+        lately.map(|it| (it.code, it.why.clone()))
+    }
+
+    /// Adds what is known to the list of hosts. Hosts that were never let in are added, too.
+    pub(crate) fn add_to(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
+        let mut found: Vec<(HostId, Code, String)> = Vec::new();
+        {
+            let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+            let lately = said.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
+            found.extend(lately.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
+        }
+        let turned = self.door.get().map(server::TlsServer::turned_away).unwrap_or_default();
+        found.extend(turned.iter().filter_map(|it| by_tls(it, state, config)));
+        for (host, code, detail) in found {
+            let known = lines.iter_mut().find(|line| line.host == host);
+            // It was let in since.
+            if known.as_ref().is_some_and(|line| line.connected) {
+                continue;
+            }
+            let problem = Problem { code, subject: host.to_string(), detail };
+            match known {
+                Some(line) => line.problems.push(problem),
+                None => lines.push(stranger(host, problem)),
+            }
+        }
+        self.add_doubles(lines);
+        add_silent(lines, state);
+        add_awaited(lines, running_ms());
+    }
+
+    /// Adds to hosts whose agents are connected who else comes under their names.
+    fn add_doubles(&self, lines: &mut [HostLine]) {
+        let doubles = self.doubles.lock().unwrap_or_else(PoisonError::into_inner);
+        for line in lines.iter_mut().filter(|line| line.connected) {
+            let lately = doubles.get(&line.host).filter(|it| it.at.elapsed() < REMEMBERED);
+            if let Some(double) = lately.filter(|it| it.at.duration_since(it.since) >= DOUBLE_MIN) {
+                let (code, subject) = (Code::BadIdentity, line.host.to_string());
+                line.problems.push(Problem { code, subject, detail: double.why.clone() });
+            }
+        }
+    }
+}
+
+/// A host agent that has lost its coordinator tries again at least so often.
+const BACK_WITHIN_MS: u64 = 30_000;
+
+/// Says of hosts that are away that they may only be on their way: this coordinator has just been started.
+fn add_awaited(lines: &mut [HostLine], running_ms: u64) {
+    let away = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
+    for line in lines.iter_mut().filter(away).filter(|_| running_ms < BACK_WITHIN_MS) {
+        let detail = "its agent is awaited: this coordinator has just been started. Look again in half a minute";
+        let (code, subject) = (Code::AgentMissing, line.host.to_string());
+        line.problems.push(Problem { code, subject, detail: detail.to_owned() });
+    }
+}
+
+/// Adds hosts that have joined, and whose agents never called.
+fn add_silent(lines: &mut Vec<HostLine>, state: &State) {
+    let joined = state.joining.hosts.iter().filter(|(_, joined)| !joined.left);
+    for (host, _) in joined.filter(|(host, _)| state.hosts.get(host).is_none()) {
+        if lines.iter().all(|line| line.host != *host) {
+            let detail = "it has joined, and its agent has not called yet. Where there is no service, start it there: `grayfin-agent join` says how";
+            let (code, subject) = (Code::AgentMissing, host.to_string());
+            let problem = Problem { code, subject, detail: detail.to_owned() };
+            lines.push(stranger(host.clone(), problem));
+        }
+    }
+}
+
+fn stranger(host: HostId, problem: Problem) -> HostLine {
+    HostLine {
+        host,
+        clusters: Vec::new(),
+        connected: false,
+        agent_version: String::new(),
+        boot_id: None,
+        facts_age_ms: None,
+        nodes: Vec::new(),
+        open_lock: None,
+        problems: vec![problem],
+    }
+}
+
+/// Says who was turned away by TLS and why, if it is a host agent.
+fn by_tls(
+    turned: &RejectedClient,
+    state: &State,
+    config: &Config,
+) -> Option<(HostId, Code, String)> {
+    // On a socket for both, 10.0.0.1 is ::ffff:10.0.0.1.
+    let address = turned.address.to_canonical().to_string();
+    let host = match &turned.who {
+        Some(Identity::HostAgent { host, .. }) => host.clone(),
+        Some(Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_)) => {
+            return None;
+        }
+        None if turned.reason != RejectionReason::RefusesUs || turned.times < TRIES_MIN => {
+            return None;
+        }
+        None => at(&address, state).or_else(|| HostId::new(address.replace(':', "-")).ok())?,
+    };
+    // Anybody can make a certificate with this name.
+    let (remedy, reason) = (remedy(&host, config), &turned.reason);
+    let somebody = if turned.who.is_some() {
+        format!("somebody at {address} calls itself {host}, but {reason}")
+    } else {
+        format!("somebody calls again and again from {address}: {reason}")
+    };
+    let detail = format!("{somebody}. If that is the host agent of this server, {remedy}");
+    Some((host, Code::BadIdentity, detail))
+}
+
+/// Finds the host whose nodes have an address.
+fn at(address: &str, state: &State) -> Option<HostId> {
+    let joined = state.joining.hosts.iter();
+    joined.filter(|(_, it)| it.addresses.contains(address)).map(|(host, _)| host.clone()).next()
+}
+
+/// What gives a host a certificate that is taken.
+fn remedy(host: &HostId, config: &Config) -> String {
+    if config.issuer_dir.is_some() {
+        return format!("run `sudo grayfin-agent join --replace {}` there", config.advertise);
+    }
+    format!(
+        "issue a new certificate with `grayfin pki issue --dir FOLDER --out {host} agent {host} --generation N`: FOLDER has the CA's key, and N is one more than before"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_coordinator_core::state::JoinRecord;
+
+    use super::*;
+    use crate::auth;
+
+    fn host() -> HostId {
+        HostId::new("db1").unwrap()
+    }
+
+    #[test]
+    fn a_second_host_agent_is_shown_beside_the_one_that_is_connected() {
+        let refusals = Refusals::default();
+        let connected = || {
+            let problem =
+                Problem { code: Code::AgentMissing, subject: String::new(), detail: String::new() };
+            vec![HostLine { connected: true, problems: Vec::new(), ..stranger(host(), problem) }]
+        };
+        let shown = || {
+            let mut lines = connected();
+            refusals.add_doubles(&mut lines);
+            lines.remove(0).problems
+        };
+        refusals.note_double(&host(), "there are two");
+        assert_eq!(shown(), [], "it may have been started again just now");
+        refusals.doubles.lock().unwrap().get_mut(&host()).unwrap().since -= DOUBLE_MIN;
+        refusals.note_double(&host(), "there are two");
+        assert_eq!(shown()[0].detail, "there are two");
+    }
+
+    #[test]
+    fn a_host_agent_that_calls_again_keeps_its_seat() {
+        let (sessions, (out, _stream)) = (AgentSessions::new(1), mpsc::channel(1));
+        let first = sessions.add(&host(), out.clone(), true, sessions.take_seat());
+        let second = sessions.add(&host(), out, true, sessions.take_seat());
+        sessions.remove(&host(), first.serial);
+        assert!(sessions.take_seat().is_none());
+        sessions.remove(&host(), second.serial);
+        assert!(sessions.take_seat().is_some());
+    }
+
+    #[test]
+    fn a_host_agent_for_which_there_is_no_room_is_told_of() {
+        let refusals = Refusals::default();
+        let full = auth::status_with(
+            Code::TooManyHosts,
+            tonic::Code::ResourceExhausted,
+            "no room for `db1`",
+        );
+        refusals.note_status(&host(), &full);
+        let (code, why) = refusals.of(&host()).unwrap();
+        assert_eq!(code, Code::TooManyHosts);
+        assert!(why.contains("no room for `db1`"), "{why}");
+    }
+
+    #[test]
+    fn after_a_start_hosts_are_awaited_and_not_called_lost() {
+        let problem =
+            Problem { code: Code::AgentMissing, subject: String::new(), detail: String::new() };
+        let away = || vec![HostLine { problems: Vec::new(), ..stranger(host(), problem.clone()) }];
+        let (mut soon, mut later) = (away(), away());
+        add_awaited(&mut soon, 5_000);
+        add_awaited(&mut later, BACK_WITHIN_MS);
+        assert!(soon[0].problems[0].detail.contains("has just been started"), "{soon:?}");
+        assert_eq!(later[0].problems, []);
+    }
+
+    #[test]
+    fn a_host_whose_agent_never_called_is_listed_until_it_leaves() {
+        let mut state = State::default();
+        let listed = |state: &State| {
+            let mut lines = Vec::new();
+            add_silent(&mut lines, state);
+            lines.len()
+        };
+        state.joining.hosts.insert(host(), JoinRecord::default());
+        assert_eq!(listed(&state), 1);
+        state.joining.hosts.insert(host(), JoinRecord { left: true, ..JoinRecord::default() });
+        assert_eq!(listed(&state), 0);
+    }
+}

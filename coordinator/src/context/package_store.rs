@@ -1,0 +1,470 @@
+//! The folder with the packages that were added. Everything in it is Grayfin's.
+//!
+//! ```text
+//! DolphinDB_Linux64_V2.00.16.2.zip.4f1c…          whole and checked
+//! DolphinDB_Linux64_V2.00.16.2.zip.4f1c….part     on its way, from an operator or another coordinator
+//! ```
+//! The first digits of its SHA-256 are part of the name: another file of the same name and size is another
+//! package.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io,
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_coordinator_core::state::PackageRecord;
+use grayfin_proto::{
+    packages::{PIECE, PartialFile},
+    v1::PackageFile,
+};
+use grayfin_types::{Code, packages::parse_name, text};
+
+use crate::config::{self, Config};
+
+/// An upload that nobody has gone on with for so long is given up.
+const GIVEN_UP_AFTER: Duration = Duration::from_hours(7 * 24);
+
+/// So old is a file at least that goes because no package of its name was ever seen here: a coordinator that
+/// has just started may not have heard of the newest ones yet.
+const STRAY_AFTER: Duration = Duration::from_hours(24);
+
+/// Behind the name of a package that is on its way.
+const PART: &str = ".part";
+
+/// Why a package cannot be kept.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// What was said of it makes no sense.
+    #[error("{0}")]
+    Bad(String),
+    /// It is larger than the configuration allows.
+    #[error(
+        "the package has {}, and `package_bytes_max` in the coordinator's `[packages]` allows {}",
+        text::bytes(*bytes),
+        text::bytes(*max)
+    )]
+    TooLarge {
+        /// What it has.
+        bytes: u64,
+        /// What is allowed.
+        max: u64,
+    },
+    /// The volume is too small.
+    #[error(
+        "the coordinator's volume of `{}` has {} free; {} more are to come, and {} must stay free",
+        folder.display(),
+        text::bytes(*free),
+        text::bytes(*needed),
+        text::bytes(*floor)
+    )]
+    NoRoom {
+        /// The folder that the package was to go into.
+        folder: PathBuf,
+        /// Free now.
+        free: u64,
+        /// Still to come.
+        needed: u64,
+        /// To stay free.
+        floor: u64,
+    },
+    /// It is not there.
+    #[error("this coordinator does not have `{0}`")]
+    Missing(String),
+    /// All of it came, and it is another file.
+    #[error("what arrived as `{file}` has SHA-256 {found} and not {expected}: send it again")]
+    Differs {
+        /// Its name.
+        file: String,
+        /// What arrived.
+        found: String,
+        /// What was to arrive.
+        expected: String,
+    },
+    /// The disk said no.
+    #[error("{action} `{}` on the coordinator", path.display())]
+    Io {
+        /// What was being done.
+        action: &'static str,
+        /// With what.
+        path: PathBuf,
+        /// Why not.
+        #[source]
+        source: io::Error,
+    },
+}
+
+impl Error {
+    /// Returns the code with a page of its own.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Bad(_) | Self::TooLarge { .. } => Code::BadRequest,
+            Self::NoRoom { .. } => Code::DiskTooSmall,
+            Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
+                Code::DiskTooSmall
+            }
+            Self::Missing(_) | Self::Io { .. } => Code::PackageMissing,
+            Self::Differs { .. } => Code::PackageDiffers,
+        }
+    }
+
+    /// Returns its words with those of its cause.
+    pub fn describe(&self) -> String {
+        let Self::Io { path, source, .. } = self else { return self.to_string() };
+        let remedy = config::read_only_remedy(path, source).map(|remedy| format!(". {remedy}"));
+        format!("{self}: {source}{}", remedy.unwrap_or_default())
+    }
+
+    fn at(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.to_path_buf(), source }
+    }
+}
+
+/// The folder of the packages that operators added.
+#[derive(Debug)]
+pub struct PackageStore {
+    folder: PathBuf,
+    /// The site's own packages, as they lay there before packages were added by command.
+    by_hand: Option<PathBuf>,
+    package_bytes_max: u64,
+    floor_bytes: u64,
+    /// How fast pieces are sent.
+    pace: BandwidthLimiter,
+    /// One writes at a time.
+    writing: Mutex<()>,
+    /// Why packages do not come, by file.
+    troubles: Mutex<BTreeMap<String, String>>,
+}
+
+impl PackageStore {
+    /// Makes it for a coordinator. The folder is made when it is needed.
+    pub fn new(config: &Config) -> Self {
+        let folder = config.package_dir.as_ref().map(|dir| dir.join("added"));
+        Self {
+            folder: folder.unwrap_or_else(|| config.state_dir.join("packages")),
+            by_hand: config.package_dir.clone(),
+            package_bytes_max: config.packages.package_bytes_max,
+            floor_bytes: config.policy.free_floor_bytes,
+            pace: BandwidthLimiter::new(config.packages.bytes_per_second_max),
+            writing: Mutex::default(),
+            troubles: Mutex::default(),
+        }
+    }
+
+    /// Returns the folder.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Checks what was said of a package that is to come: its name leads nowhere, and it is not too large.
+    pub fn check(&self, package: &PackageFile) -> Result<(), Error> {
+        is_named(package)?;
+        if package.bytes > self.package_bytes_max {
+            return Err(Error::TooLarge { bytes: package.bytes, max: self.package_bytes_max });
+        }
+        Ok(())
+    }
+
+    /// Returns how much of a package is here, whole or on its way.
+    pub fn received(&self, package: &PackageFile) -> u64 {
+        if self.has(package) {
+            return package.bytes;
+        }
+        let part = fs::metadata(self.part(package)).map_or(0, |found| found.size());
+        if part > package.bytes { 0 } else { part }
+    }
+
+    /// Tells whether a package is here, checked.
+    pub fn has(&self, package: &PackageFile) -> bool {
+        fs::metadata(self.whole(package)).is_ok_and(|found| found.size() == package.bytes)
+    }
+
+    /// Takes the next piece in; one without data only asks. Returns how much is there then.
+    pub fn put(&self, package: &PackageFile, offset: u64, data: &[u8]) -> Result<u64, Error> {
+        self.check(package)?;
+        if data.len() > PIECE {
+            return Err(Error::Bad(format!("a piece has {PIECE} bytes at most")));
+        }
+        let _writing = lock(&self.writing);
+        let have = self.received(package);
+        if have == package.bytes {
+            return Ok(have);
+        }
+        self.make_folder()?;
+        self.room(package.bytes - have)?;
+        if data.is_empty() {
+            return Ok(have);
+        }
+        let path = self.part(package);
+        let mut part = open_part(&path, package.bytes)?;
+        part.take(offset, data).map_err(Error::at("write", &path))
+    }
+
+    /// Checks a package of which every piece has come. It stays what it is until [`Self::settle`].
+    pub fn prove(&self, package: &PackageFile) -> Result<(), Error> {
+        self.check(package)?;
+        let _writing = lock(&self.writing);
+        if self.has(package) {
+            return Ok(());
+        }
+        let path = self.part(package);
+        if !path.exists() {
+            return Err(Error::Missing(package.file.clone()));
+        }
+        let part = open_part(&path, package.bytes)?;
+        if !part.is_whole() {
+            let (have, all) = (part.have(), package.bytes);
+            return Err(Error::Bad(format!("only {have} of {all} bytes have arrived")));
+        }
+        let found = part.finish().map_err(Error::at("read", &path))?;
+        if found == package.sha256 {
+            return Ok(());
+        }
+        // Nothing says which piece is wrong.
+        fs::remove_file(&path).map_err(Error::at("remove", &path))?;
+        let (file, expected) = (package.file.clone(), package.sha256.clone());
+        Err(Error::Differs { file, found, expected })
+    }
+
+    /// Gives a proven package its name.
+    pub fn settle(&self, package: &PackageFile) -> Result<(), Error> {
+        let _writing = lock(&self.writing);
+        let (part, whole) = (self.part(package), self.whole(package));
+        if part.exists() {
+            fs::rename(&part, &whole).map_err(Error::at("rename", &part))?;
+            let folder = File::open(&self.folder).and_then(|folder| folder.sync_all());
+            folder.map_err(Error::at("make durable", &self.folder))?;
+        }
+        Ok(())
+    }
+
+    /// Reads a piece of `most` bytes at most. Also of a package that the site put into `package_dir` itself:
+    /// whoever asks checks its digest.
+    pub fn read(&self, package: &PackageFile, offset: u64, most: usize) -> Result<Vec<u8>, Error> {
+        is_named(package)?;
+        let by_hand = self.by_hand.as_ref().map(|folder| folder.join(&package.file));
+        let fits = |path: &PathBuf| {
+            fs::metadata(path).is_ok_and(|found| found.is_file() && found.size() == package.bytes)
+        };
+        let path = [Some(self.whole(package)), by_hand].into_iter().flatten().find(fits);
+        let path = path.ok_or_else(|| Error::Missing(package.file.clone()))?;
+        let file = File::open(&path).map_err(Error::at("open", &path))?;
+        let left = usize::try_from(package.bytes.saturating_sub(offset)).unwrap_or(most);
+        let mut data = vec![0; left.min(most)];
+        file.read_exact_at(&mut data, offset).map_err(Error::at("read", &path))?;
+        Ok(data)
+    }
+
+    /// Reserves the time to send so many bytes. Returns how long it is before they may go, or before asking
+    /// again makes sense.
+    pub(crate) fn reserve(&self, now: Instant, bytes: usize) -> Result<Duration, Duration> {
+        self.pace.reserve(now, bytes as u64)
+    }
+
+    /// Removes packages that were there before and are not any more, and what nobody has gone on with.
+    /// Returns the names of those that it removed.
+    pub fn tidy(
+        &self,
+        before: &BTreeMap<String, PackageRecord>,
+        now: &BTreeMap<String, PackageRecord>,
+    ) -> Vec<String> {
+        let _writing = lock(&self.writing);
+        lock(&self.troubles).retain(|file, _| now.contains_key(file));
+        let mut removed = Vec::new();
+        let Ok(all) = fs::read_dir(&self.folder) else { return removed };
+        for entry in all.flatten() {
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            let age = entry.metadata().and_then(|found| found.modified());
+            let age = age.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
+            // Whoever sends a part may come back.
+            let patience = if name.ends_with(PART) { GIVEN_UP_AFTER } else { STRAY_AFTER };
+            if !is_one_of(&name, now) && (is_one_of(&name, before) || age > patience) {
+                match fs::remove_file(entry.path()) {
+                    Ok(()) => removed.push(name),
+                    Err(error) => tracing::warn!(file = name, %error, "remove an old package"),
+                }
+            }
+        }
+        removed
+    }
+
+    /// Remembers why a package does not come; none if it does.
+    pub(crate) fn trouble(&self, file: &str, why: Option<String>) {
+        let mut troubles = lock(&self.troubles);
+        match why {
+            Some(why) => {
+                if troubles.get(file) != Some(&why) {
+                    tracing::warn!(file, why, "a package cannot be fetched yet");
+                }
+                troubles.insert(file.to_owned(), why);
+            }
+            None => drop(troubles.remove(file)),
+        }
+    }
+
+    /// Returns why a package does not come; empty if it does, or is here.
+    pub(crate) fn troubled(&self, package: &PackageFile) -> String {
+        if self.has(package) {
+            return String::new();
+        }
+        lock(&self.troubles).get(&package.file).cloned().unwrap_or_default()
+    }
+
+    /// Returns where a package lies that is here, for whoever knows no size; none if its name or digest is
+    /// none. The file may be missing.
+    pub(crate) fn whole_of(&self, file: &str, sha256: &str) -> Option<PathBuf> {
+        let bytes = 1;
+        let package = PackageFile { file: file.to_owned(), sha256: sha256.to_owned(), bytes };
+        is_named(&package).is_ok().then(|| self.whole(&package))
+    }
+
+    fn whole(&self, package: &PackageFile) -> PathBuf {
+        self.folder.join(name_of(&package.file, &package.sha256))
+    }
+
+    fn part(&self, package: &PackageFile) -> PathBuf {
+        self.folder.join(name_of(&package.file, &package.sha256) + PART)
+    }
+
+    fn make_folder(&self) -> Result<(), Error> {
+        let mut folder = fs::DirBuilder::new();
+        let made = folder.recursive(true).mode(0o700).create(&self.folder);
+        made.map_err(Error::at("make the folder", &self.folder))
+    }
+
+    fn room(&self, needed: u64) -> Result<(), Error> {
+        let all = rustix::fs::statvfs(&self.folder)
+            .map_err(|e| Error::at("ask for the free room of", &self.folder)(e.into()))?;
+        let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
+        let (free, floor) = (all.f_bavail.saturating_mul(unit), self.floor_bytes);
+        if free < needed.saturating_add(floor) {
+            return Err(Error::NoRoom { folder: self.folder.clone(), free, needed, floor });
+        }
+        Ok(())
+    }
+}
+
+/// Checks that a name leads nowhere, and that digest and size are some.
+fn is_named(package: &PackageFile) -> Result<(), Error> {
+    if parse_name(&package.file).is_none() {
+        let name = text::cut(&package.file).escape_default().to_string();
+        return Err(Error::Bad(format!(
+            "`{name}` is not named like a DolphinDB package: keep the vendor's name, such as `DolphinDB_Linux64_V2.00.16.2.zip`"
+        )));
+    }
+    let digest = package.sha256.len() == 64
+        && package.sha256.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
+    if !digest || package.bytes == 0 {
+        return Err(Error::Bad("a package has a size, and SHA-256 in lower case".to_owned()));
+    }
+    Ok(())
+}
+
+/// The name under which a package lies here.
+fn name_of(file: &str, sha256: &str) -> String {
+    let digits: String = sha256.chars().take(16).collect();
+    format!("{file}.{digits}")
+}
+
+/// Tells whether a name is that of one of these packages, whole or not.
+fn is_one_of(name: &str, packages: &BTreeMap<String, PackageRecord>) -> bool {
+    let name = name.strip_suffix(PART).unwrap_or(name);
+    packages.iter().any(|(file, added)| name_of(file, &added.sha256) == name)
+}
+
+fn open_part(path: &Path, bytes: u64) -> Result<PartialFile, Error> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
+    let file = options.open(path).map_err(Error::at("open", path))?;
+    PartialFile::new(file, bytes).map_err(Error::at("open", path))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+// ----
+// How fast packages are sent: all who fetch share one limit, and nobody waits in line for long.
+
+/// So much may be on its way to all hosts together. On a slow line more would hold up the pings behind it, and the
+/// host agents would lose their connections.
+const UNDER_WAY: usize = 2 << 20;
+
+/// A smaller piece is more work than it is worth.
+const PIECE_MIN: usize = 32 << 10;
+
+/// Returns how large a piece may be where so many hosts may fetch at the same time.
+pub(crate) fn piece_for(hosts: usize) -> usize {
+    (UNDER_WAY / hosts.max(1)).clamp(PIECE_MIN, PIECE)
+}
+
+/// Who would have to wait longer comes again: a call that is open costs both sides more than a new one.
+const LINE_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(crate) struct BandwidthLimiter {
+    bytes_per_second: u64,
+    free_at: Mutex<Option<Instant>>,
+}
+
+impl BandwidthLimiter {
+    /// Makes one; 0 bytes a second is no limit.
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, free_at: Mutex::default() }
+    }
+
+    /// Reserves the time for so many bytes. Returns how long it is before they may go, or before asking again
+    /// makes sense.
+    fn reserve(&self, now: Instant, bytes: u64) -> Result<Duration, Duration> {
+        if self.bytes_per_second == 0 {
+            return Ok(Duration::ZERO);
+        }
+        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let begins = free_at.map_or(now, |at| at.max(now));
+        let line = begins.duration_since(now);
+        if line > LINE_MAX {
+            return Err(line);
+        }
+        let takes_us = bytes.saturating_mul(1_000_000) / self.bytes_per_second;
+        *free_at = Some(begins + Duration::from_micros(takes_us));
+        Ok(line)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_share_the_limit_and_a_long_line_sends_away() {
+        let pace = BandwidthLimiter::new(1 << 20);
+        let (now, second) = (Instant::now(), Duration::from_secs(1));
+        for turn in 0..4 {
+            assert_eq!(pace.reserve(now, 1 << 20), Ok(second * turn));
+        }
+        assert_eq!(pace.reserve(now, 1 << 20), Err(second * 4));
+        let later = now + second * 10;
+        assert_eq!(pace.reserve(later, 1 << 20), Ok(Duration::ZERO));
+        assert_eq!(pace.reserve(later, 1 << 20), Ok(second), "unused time is not saved up");
+        assert_eq!(BandwidthLimiter::new(0).reserve(now, u64::MAX), Ok(Duration::ZERO));
+    }
+
+    #[test]
+    fn small_pieces_count_as_well() {
+        let (pace, now) = (BandwidthLimiter::new(32 << 20), Instant::now());
+        for _ in 0..1024 {
+            assert!(pace.reserve(now, PIECE_MIN as u64).is_ok());
+        }
+        assert!(pace.reserve(now, 0).unwrap() > Duration::from_millis(990));
+    }
+
+    #[test]
+    fn the_more_hosts_there_are_the_smaller_is_a_piece() {
+        assert_eq!([0, 1, 2].map(piece_for), [PIECE; 3]);
+        assert_eq!([8, 120, 10_000].map(piece_for), [256 << 10, PIECE_MIN, PIECE_MIN]);
+    }
+}

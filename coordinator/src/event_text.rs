@@ -1,0 +1,271 @@
+//! What happens in rollouts, in words; and the coordinator's own log of it: each event, once, in one place.
+
+use std::collections::BTreeMap;
+
+use grayfin_coordinator_core::{
+    State,
+    status_view::{canary, doing, waits},
+};
+use grayfin_types::{
+    Code, RolloutId, Seq,
+    events::{Event, EventBody},
+    fleet::{ClusterState, WaveState},
+    host_sequence::{Report, ReportKind, SequenceState},
+    proofs::EvidenceKind,
+    reason::Reason,
+    rollout::{RolloutState, RolloutStatus},
+    status_view::Wait,
+    text::{duration, part, some},
+};
+use jiff::{Timestamp, tz::TimeZone};
+
+use crate::raft::Store;
+
+/// Writes each new rollout event to the log, once.
+#[derive(Debug)]
+pub(crate) struct EventLogger {
+    told: BTreeMap<RolloutId, Seq>,
+}
+
+impl EventLogger {
+    /// Begins with what comes after this state.
+    pub(crate) fn new(state: &State) -> Self {
+        Self { told: state.rollouts.values().map(|r| (r.id.clone(), r.last_seq)).collect() }
+    }
+
+    /// Tells what is new.
+    pub(crate) fn tell(&mut self, store: &dyn Store) {
+        let state = store.state();
+        self.told.retain(|id, _| state.rollouts.contains_key(id));
+        for rollout in state.rollouts.values() {
+            let told = self.told.entry(rollout.id.clone()).or_default();
+            if *told >= rollout.last_seq {
+                continue;
+            }
+            match store.events_from(&rollout.id, told.next(), usize::MAX) {
+                Ok(events) => {
+                    for event in &events {
+                        log_event(event);
+                        *told = event.seq;
+                    }
+                }
+                Err(error) => tracing::error!(rollout = %rollout.id, %error, "read events"),
+            }
+        }
+    }
+}
+
+fn log_event(event: &Event) {
+    let (rollout, seq, by) = (&event.rollout, event.seq.0, event.by.as_str());
+    let passing = matches!(
+        &event.body,
+        EventBody::Canary { .. } | EventBody::Waiting { .. } | EventBody::Gates { .. }
+    ) || matches!(
+        &event.body,
+        EventBody::Reported { report } if matches!(report.happened, ReportKind::Progress { .. })
+    );
+    let what = describe_event(event);
+    if passing {
+        tracing::debug!(%rollout, seq, by, what, "event");
+    } else {
+        tracing::info!(%rollout, seq, by, what, "event");
+    }
+}
+
+/// Says what happened, for the log and for whoever watches.
+pub(crate) fn describe_event(event: &Event) -> String {
+    match &event.body {
+        EventBody::Started { plan } => {
+            let who = &event.by;
+            if let Some(turn) = &plan.turn {
+                return format!("started by {who}: {}, {turn}", plan.cluster);
+            }
+            let hosts = some(plan.hosts.len(), "host");
+            let evidence = plan.compatibility.evidence.as_ref();
+            let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
+            let versions = evidence.map_or_else(String::new, |it| format!("; versions: {it}"));
+            format!("started by {who}: {} to {}, {hosts}{versions}", plan.cluster, plan.target)
+        }
+        EventBody::Gates { host, findings } => {
+            let pass = findings.iter().filter(|f| f.decision.passes()).count();
+            let aside = findings.iter().filter(|f| f.overridden.is_some()).count();
+            let about = host.as_ref().map_or("the cluster", |h| h.as_str());
+            let mut text = format!("checks for {about}: {pass} of {} pass", findings.len());
+            if aside > 0 {
+                text.push_str(&format!(", {aside} ignored"));
+            }
+            text
+        }
+        EventBody::Baseline { chunks, kept } => {
+            let many = usize::try_from(*kept).unwrap_or(usize::MAX).max(chunks.len());
+            let they = if many == 1 { "it needs" } else { "they need" };
+            format!("{} had too few copies before the rollout; {they} no more", some(many, "chunk"))
+        }
+        EventBody::TokenAllotted { host, token } => {
+            format!("{host} is next; the other hosts must agree, token {token}")
+        }
+        EventBody::Promised { host, token } => format!("{host} agrees, token {token}"),
+        EventBody::Granted { host, token, reason } => {
+            format!("{host}: its turn begins, token {token}; {reason}")
+        }
+        EventBody::Go { host, action, allowed: true, .. } => format!("{host}: may stop {action}"),
+        EventBody::Go { host, action, allowed: false, reasons, .. } => {
+            format!("{host}: may not stop {action}: {}", reasons_in_line(reasons))
+        }
+        EventBody::Reported { report } => reported(report),
+        EventBody::LeaderChanged { from: Some(from), to } => {
+            format!("the leading DolphinDB controller changed from {from} to {to}")
+        }
+        EventBody::LeaderChanged { from: None, to } => format!("DolphinDB controller {to} leads"),
+        EventBody::Waiting { reasons } if reasons.is_empty() => "goes on".to_owned(),
+        EventBody::Waiting { reasons } => format!("waits: {}", reasons_in_line(reasons)),
+        EventBody::HostVerified { host, soaked_ms } => {
+            format!("{host}: the cluster has been healthy for {}", duration(*soaked_ms))
+        }
+        EventBody::Released { host, token } => format!("{host}: lock released, token {token}"),
+        EventBody::Skipped { host, reason } => format!("{host}: left out, {reason}"),
+        EventBody::Operator { action, reason } if reason.is_empty() => {
+            format!("{}: {action}", event.by)
+        }
+        EventBody::Operator { action, reason } => format!("{}: {action}, {reason}", event.by),
+        EventBody::Canary { canary: now } => format!("canary: {}", canary(now)),
+        EventBody::State { state } => state_words(*state).to_owned(),
+        EventBody::FinalVerification { versions, ok: true } => {
+            format!("all {} run the new version", some(versions.len(), "node"))
+        }
+        EventBody::FinalVerification { versions, ok: false } => {
+            let seen: Vec<_> =
+                versions.iter().map(|(node, _, version)| format!("{node} {version}")).collect();
+            format!("not every node runs the new version: {}", seen.join(", "))
+        }
+        EventBody::Debt { debt, effect, state, detail } => {
+            let state = if state == "paid" { "restored" } else { state };
+            format!("temporary setting {debt} ({effect}) {state}: {detail}")
+        }
+        EventBody::Lease { coordinator, term } => {
+            format!("coordinator {coordinator} leads, term {term}")
+        }
+    }
+}
+
+const fn state_words(state: RolloutState) -> &'static str {
+    match state {
+        RolloutState::Staging => "preparing the hosts",
+        RolloutState::Running => "the rollout is running",
+        RolloutState::Paused => "the rollout is paused",
+        RolloutState::Halted => "the rollout has halted and needs you",
+        RolloutState::Aborting => "the rollout is being aborted",
+        RolloutState::Verifying => "checking every node",
+        RolloutState::Succeeded => "the rollout has succeeded",
+        RolloutState::Incomplete => "the rollout has ended; some hosts were left out",
+        RolloutState::Aborted => "the rollout was aborted",
+        RolloutState::Failed => "the rollout has failed",
+    }
+}
+
+fn reported(report: &Report) -> String {
+    let (host, step) = (&report.host, doing(report.step));
+    let step = if report.undo { format!("undoing: {step}") } else { step.to_owned() };
+    let seen = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
+    match &report.happened {
+        ReportKind::Started => format!("{host}: {step}{seen}"),
+        ReportKind::Progress { done, total, unit } => {
+            format!("{host}: {step}, {}{seen}", part(*done, *total, unit))
+        }
+        ReportKind::Finished { took_ms, .. } => {
+            format!("{host}: {step} took {}{seen}", duration(*took_ms))
+        }
+        ReportKind::Failed { code: Code::VolumeSilent, message } => {
+            format!("{host}: {step}, {message}")
+        }
+        ReportKind::Failed { code, message } => {
+            format!("{host}: failed while {step}: {message} ({code}){seen}")
+        }
+        ReportKind::Node { alias, state } => format!("{host}: {alias} {state}{seen}"),
+        ReportKind::State { state } => match state {
+            SequenceState::Running { step } => format!("{host}: goes on with {}", doing(*step)),
+            SequenceState::Lent => format!("{host}: is lent to the tool"),
+            SequenceState::Up => format!("{host}: is up"),
+            SequenceState::Refused { code, message, .. } => {
+                format!("{host}: failed a check, nothing was changed: {message} ({code})")
+            }
+            SequenceState::Undone { step, code, message } => {
+                let step = doing(*step);
+                format!(
+                    "{host}: failed while {step}, the old version runs again: {message} ({code})"
+                )
+            }
+            SequenceState::Failed { step, code, message, .. } => {
+                format!("{host}: failed while {} and needs you: {message} ({code})", doing(*step))
+            }
+            SequenceState::Closed => format!("{host}: has closed its lock"),
+        },
+    }
+}
+
+fn reasons_in_line(reasons: &[Reason]) -> String {
+    joined(&waits(reasons))
+}
+
+/// Writes what is waited for in one line.
+pub(crate) fn joined(waits: &[Wait]) -> String {
+    let words: Vec<_> = waits.iter().map(|wait| format!("{} ({})", wait.text, wait.code)).collect();
+    words.join("; ")
+}
+
+// ----
+// Words that the terminal and the page share.
+
+/// Says which rollout it is.
+pub(crate) fn title(status: &RolloutStatus) -> String {
+    match &status.turn {
+        Some(turn) => format!("{}, {turn}", status.cluster),
+        None => format!("{} to {}", status.cluster, status.target),
+    }
+}
+
+/// Writes a time in a zone.
+pub(crate) fn formatted(ms: u64, zone: &TimeZone, form: &str) -> Option<String> {
+    let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
+    Some(at.to_zoned(zone.clone()).strftime(form).to_string())
+}
+
+/// Returns a wave's state in a word.
+pub(crate) const fn wave_word(state: WaveState) -> &'static str {
+    match state {
+        WaveState::ToCome => "to come",
+        WaveState::Approval => "to be approved",
+        WaveState::Running => "running",
+        WaveState::Soaking => "watched",
+        WaveState::Over => "over",
+        WaveState::Other => "?",
+    }
+}
+
+/// Returns a cluster's state in a word.
+pub(crate) const fn cluster_word(state: ClusterState) -> &'static str {
+    match state {
+        ClusterState::Waiting => "waiting",
+        ClusterState::Running => "running",
+        ClusterState::Soaking => "watched",
+        ClusterState::Succeeded => "done",
+        ClusterState::Skipped => "left out",
+        ClusterState::Halted => "halted",
+        ClusterState::Failed => "failed",
+        ClusterState::Other => "?",
+    }
+}
+
+/// In this order states are shown where there are many clusters.
+pub(crate) const fn rank(state: ClusterState) -> u8 {
+    match state {
+        ClusterState::Halted => 0,
+        ClusterState::Failed => 1,
+        ClusterState::Running => 2,
+        ClusterState::Soaking => 3,
+        ClusterState::Waiting => 4,
+        ClusterState::Succeeded => 5,
+        ClusterState::Skipped => 6,
+        ClusterState::Other => 7,
+    }
+}

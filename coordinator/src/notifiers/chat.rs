@@ -1,0 +1,224 @@
+//! Robots of group chats: what each service wants, and how it says no. Most say it inside an answer of 200.
+
+use std::path::PathBuf;
+
+use data_encoding::BASE64;
+use ring::hmac;
+use serde_json::{Value, json};
+
+use crate::notifiers::{
+    DeliveryError, Message, secret,
+    webhook::{Webhook, WebhookResponse, hint},
+};
+
+/// WeCom takes no longer text, in bytes. It is enough for a phone.
+const TEXT_MAX: usize = 2_048;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChatService {
+    DingTalk,
+    WeCom,
+    Feishu,
+    Slack,
+}
+
+impl ChatService {
+    /// Its table in `[notify]`.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::DingTalk => "dingtalk",
+            Self::WeCom => "wecom",
+            Self::Feishu => "feishu",
+            Self::Slack => "slack",
+        }
+    }
+
+    pub(super) const fn signs(self) -> bool {
+        matches!(self, Self::DingTalk | Self::Feishu)
+    }
+
+    /// Keeps other people's words from being taken for a mention or a link. Feishu has no way to escape.
+    fn as_text(self, text: &str) -> String {
+        match self {
+            Self::Slack => text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+            Self::Feishu | Self::WeCom => text.replace('<', "\u{2039}"),
+            Self::DingTalk => text.to_owned(),
+        }
+    }
+
+    /// Makes what is added to the address's query, and the document.
+    fn request(self, text: &str, secret: Option<&str>, now_ms: u64) -> (String, Value) {
+        let signature = |key: &str, data: &str| {
+            let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
+            BASE64.encode(hmac::sign(&key, data.as_bytes()).as_ref())
+        };
+        let plain = json!({ "msgtype": "text", "text": { "content": text } });
+        match (self, secret) {
+            (Self::DingTalk, Some(secret)) => {
+                let sign = signature(secret, &format!("{now_ms}\n{secret}"));
+                let sign = sign.replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
+                (format!("timestamp={now_ms}&sign={sign}"), plain)
+            }
+            (Self::DingTalk | Self::WeCom, _) => (String::new(), plain),
+            (Self::Feishu, _) => {
+                let mut document = json!({ "msg_type": "text", "content": { "text": text } });
+                if let Some(secret) = secret {
+                    let seconds = (now_ms / 1_000).to_string();
+                    document["sign"] = signature(&format!("{seconds}\n{secret}"), "").into();
+                    document["timestamp"] = seconds.into();
+                }
+                (String::new(), document)
+            }
+            (Self::Slack, _) => (String::new(), json!({ "text": text, "mrkdwn": false })),
+        }
+    }
+
+    /// Only the service's own word for success counts: a proxy's login page comes with 200, too.
+    fn judge(self, answer: &WebhookResponse) -> Result<(), DeliveryError> {
+        not_refused(answer)?;
+        let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let code = match self {
+            Self::Slack if answer.body.trim_ascii() == b"ok" => Some(0),
+            Self::Slack => None,
+            Self::DingTalk | Self::WeCom => number(&document, "errcode"),
+            Self::Feishu => number(&document, "code").or_else(|| number(&document, "StatusCode")),
+        };
+        match code {
+            Some(0) => Ok(()),
+            Some(code) => Err(refused(code, answer)),
+            None => Err(failure(format!("its answer is not that of {}", self.name()), answer)),
+        }
+    }
+}
+
+/// A robot in a group.
+#[derive(Debug, Clone)]
+pub(crate) struct Chat {
+    pub(super) service: ChatService,
+    pub(super) webhook: Webhook,
+    pub(super) secret: Option<PathBuf>,
+    /// What the robot wants in each message.
+    pub(super) keyword: Option<String>,
+}
+
+impl Chat {
+    pub(super) async fn send(&self, message: &Message, now_ms: u64) -> Result<(), DeliveryError> {
+        let secret = match &self.secret {
+            Some(file) => Some(secret("secret_file", file).await?),
+            None => None,
+        };
+        let (query, document) =
+            self.service.request(&self.text(message), secret.as_deref(), now_ms);
+        self.service.judge(&self.webhook.post(&query, document.to_string()).await?)
+    }
+
+    /// Shortens the longest lines until it fits: what to type comes last, and must stay.
+    fn text(&self, message: &Message) -> String {
+        let keyword = self.keyword.iter().cloned();
+        let said = message.lines().into_iter().map(|line| self.service.as_text(&line));
+        let mut lines: Vec<String> = keyword.chain(said).collect();
+        while lines.iter().map(|line| line.len() + 1).sum::<usize>() > TEXT_MAX
+            && let Some(longest) = lines.iter_mut().max_by_key(|line| line.len())
+        {
+            longest.truncate(longest.floor_char_boundary(longest.len() * 3 / 4));
+            longest.push('…');
+        }
+        lines.join("\n")
+    }
+}
+
+/// Finds a refusal in the answer of any webhook: a status other than 2xx, or one of the chat services' ways to say no.
+pub(super) fn not_refused(answer: &WebhookResponse) -> Result<(), DeliveryError> {
+    if !answer.status.is_success() {
+        let why = format!("it answered {}{}", answer.status.as_u16(), hint(answer.status));
+        return Err(failure(why, answer));
+    }
+    let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    // Others write `"code": 200` for success: only Feishu's own numbers count here.
+    let of_feishu = number(&document, "code").filter(|code| matches!(code, 9499 | 19000..20000));
+    match number(&document, "errcode").or(of_feishu) {
+        None | Some(0) if document["ok"] == false => Err(failure("it refused".to_owned(), answer)),
+        None | Some(0) => Ok(()),
+        Some(code) => Err(refused(code, answer)),
+    }
+}
+
+fn number(document: &Value, name: &str) -> Option<i64> {
+    let value = document.get(name)?;
+    value.as_i64().or_else(|| value.as_str()?.parse().ok())
+}
+
+fn refused(code: i64, answer: &WebhookResponse) -> DeliveryError {
+    let remedy = match code {
+        310_000 => ": compare `keyword`, `secret_file` and the allowed addresses with the robot's",
+        19_021 => ": compare `secret_file` with the robot's, and look at this machine's clock",
+        19_022 => ": the robot does not allow this machine's address",
+        19_024 => ": set `keyword` to one of the robot's",
+        _ => "",
+    };
+    failure(format!("it refused with code {code}{remedy}"), answer)
+}
+
+/// The answer's own words may repeat a secret of the address.
+fn failure(why: String, answer: &WebhookResponse) -> DeliveryError {
+    let said = String::from_utf8_lossy(&answer.body).replace(char::is_control, " ");
+    DeliveryError { why, said: grayfin_types::text::cut(said.trim()).into_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::notices::Notice;
+    use hyper::StatusCode;
+
+    use super::*;
+    use crate::notifiers::webhook::WebhookUrl;
+
+    /// The expected ones were made with Python's `hmac`, by each service's recipe.
+    #[test]
+    fn signatures_are_those_of_the_services() {
+        let now_ms = 1_797_811_200_123;
+        let (query, _) = ChatService::DingTalk.request("x", Some("SECabc"), now_ms);
+        assert_eq!(
+            query,
+            "timestamp=1797811200123&sign=rA6Hbb0zyea6y%2Fm4bPwlpKCRQmT5HhgqkwSdeo%2Boux4%3D"
+        );
+        let (_, document) = ChatService::Feishu.request("x", Some("abc"), now_ms);
+        assert_eq!(document["timestamp"], "1797811200");
+        assert_eq!(document["sign"], "oIIATAlJBv1Zop1uQscyf54i/hhWLAuV7RGcIK+FqCs=");
+    }
+
+    #[test]
+    fn only_the_word_for_success_counts_as_told() {
+        let answer = |body: &str| WebhookResponse { status: StatusCode::OK, body: body.into() };
+        for (service, yes, no) in [
+            (ChatService::DingTalk, r#"{"errcode":0}"#, r#"{"errcode":310000,"errmsg":"sign"}"#),
+            (ChatService::WeCom, r#"{"errcode":0,"errmsg":"ok"}"#, r#"{"errcode":"93000"}"#),
+            (ChatService::Feishu, r#"{"code":0}"#, r#"{"code":19024,"msg":"Key Words Not Found"}"#),
+            (ChatService::Feishu, r#"{"StatusCode":0}"#, r#"{"code":9499}"#),
+            (ChatService::Slack, "ok", r#"{"ok":false,"error":"no_text"}"#),
+        ] {
+            assert_eq!((service.judge(&answer(yes)), not_refused(&answer(yes))), (Ok(()), Ok(())));
+            assert!(not_refused(&answer(no)).is_err(), "{no}");
+            for other in [no, "", "<html>Please log in</html>", r#"{"code":11232}"#] {
+                assert!(service.judge(&answer(other)).is_err(), "{service:?}: {other}");
+            }
+        }
+        assert_eq!(not_refused(&answer(r#"{"code":200,"msg":"success"}"#)), Ok(()));
+    }
+
+    #[test]
+    fn a_long_text_keeps_keyword_and_command_and_mentions_nobody() {
+        let text = format!("<!channel> <at user_id=\"all\"> {}", "节点".repeat(3_000));
+        let notice =
+            Notice { remedy: "`grayfin x`".to_owned(), ..Notice::test("a".into(), text, 0) };
+        let address = WebhookUrl::new("https://chat.example/", "").unwrap();
+        let webhook = Webhook { address, token: None, ca: None, proxy: None, proxy_login: None };
+        for service in [ChatService::WeCom, ChatService::Feishu, ChatService::Slack] {
+            let keyword = Some("告警".to_owned());
+            let chat = Chat { service, webhook: webhook.clone(), secret: None, keyword };
+            let text = chat.text(&Message::test(notice.clone()));
+            assert!(text.len() <= TEXT_MAX && !text.contains('<'), "{text}");
+            assert!(text.starts_with("告警\n") && text.contains("`grayfin x`"), "{text}");
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! `[notify]`: the ways by which notices go out, and what they carry.
+
+mod chat;
+mod command;
+mod mail;
+mod webhook;
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use grayfin_coordinator_core::status_view::impact::ImpactSummary;
+use grayfin_language::Language;
+use grayfin_proto::{clock::wall_ms, documents};
+use grayfin_types::{
+    notices::{Notice, NoticeKind},
+    text::{duration, millis},
+};
+use rustls::{
+    RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use serde::{Deserialize, Serialize};
+
+use self::{
+    chat::{Chat, ChatService},
+    mail::Mail,
+    webhook::{Webhook, WebhookUrl},
+};
+
+/// A notification channel.
+#[derive(Debug, Clone)]
+pub(crate) enum Notifier {
+    /// A program with its arguments; the document is its standard input.
+    Command(Vec<String>),
+    /// The document is posted there.
+    Webhook(Webhook),
+    Chat(Chat),
+    Mail(Mail),
+}
+
+/// Why a notifier failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DeliveryError {
+    /// What went wrong. No secrets: it is logged.
+    pub(crate) why: String,
+    /// The other side's own words. They may hold secrets, and are for the operator who tries it.
+    pub(crate) said: String,
+}
+
+impl From<String> for DeliveryError {
+    fn from(why: String) -> Self {
+        Self { why, said: String::new() }
+    }
+}
+
+impl DeliveryError {
+    /// All of it, for operators.
+    pub(crate) fn describe(&self) -> String {
+        if self.said.is_empty() {
+            return self.why.clone();
+        }
+        format!("{}; it said: {}", self.why, self.said)
+    }
+}
+
+impl Notifier {
+    /// Names it, without secrets.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Command(command) => {
+                format!("command {}", command.first().map_or("", String::as_str))
+            }
+            Self::Webhook(webhook) => format!("webhook {}", webhook.address.name()),
+            Self::Chat(chat) => format!("{} {}", chat.service.name(), chat.webhook.address.name()),
+            Self::Mail(mail) => format!("mail {}", mail.server()),
+        }
+    }
+
+    /// Tells, within a limit.
+    pub(crate) async fn send(
+        &self,
+        message: &Message,
+        limit: Duration,
+    ) -> Result<(), DeliveryError> {
+        let document = serde_json::to_string(message).map_err(|e| e.to_string())?;
+        match self {
+            Self::Command(command) => command::run_command(command, &document, limit).await,
+            Self::Webhook(webhook) => {
+                within(limit, async { chat::not_refused(&webhook.post("", document).await?) }).await
+            }
+            Self::Chat(chat) => within(limit, Box::pin(chat.send(message, wall_ms()))).await,
+            Self::Mail(mail) => within(limit, Box::pin(mail.send(message))).await,
+        }
+    }
+}
+
+async fn within(
+    limit: Duration,
+    telling: impl Future<Output = Result<(), DeliveryError>>,
+) -> Result<(), DeliveryError> {
+    let late = |_| format!("no answer within {}", duration(millis(limit)));
+    tokio::time::timeout(limit, telling).await.map_err(late)?
+}
+
+/// Reads a file with a secret, each time: people change it.
+async fn secret(key: &str, file: &Path) -> Result<String, String> {
+    let bytes = tokio::fs::read(file).await.map_err(|e| unreadable(key, file, &e))?;
+    Ok(documents::decode(&bytes).text.trim().to_owned())
+}
+
+fn unreadable(key: &str, file: &Path, error: &std::io::Error) -> String {
+    let file = file.display();
+    format!(
+        "read `{key}` `{file}`: {error}; put it into /etc/grayfin, for the user `grayfin` to read"
+    )
+}
+
+/// Reads whom to trust: those of a file, or else this machine's.
+async fn authorities(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
+    let mut all = if let Some(file) = ca {
+        let pem = tokio::fs::read(file).await.map_err(|e| unreadable("ca", file, &e))?;
+        CertificateDer::pem_slice_iter(&pem).flatten().collect()
+    } else {
+        let own = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
+        own.map_err(|e| e.to_string())?.certs
+    };
+    // A system's list may have old ones that nobody can read any more.
+    all.retain(|one| RootCertStore::empty().add(one.clone()).is_ok());
+    match ca {
+        _ if !all.is_empty() => Ok(all),
+        Some(file) => Err(format!("no certificate in `{}` can be used", file.display())),
+        None => Err("this machine has no list of trusted authorities: set `ca`".to_owned()),
+    }
+}
+
+// ----
+// What goes out.
+
+/// What happened, and how things stand when it is sent: that may be hours later.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Message {
+    #[serde(flatten)]
+    pub(crate) notice: Notice,
+    #[serde(flatten)]
+    pub(crate) outlook: ImpactSummary,
+    /// The address of its page; empty without `[web]`.
+    pub(crate) page: String,
+    /// That of chats and mail. The document is in English.
+    #[serde(skip)]
+    pub(crate) language: Language,
+}
+
+impl Message {
+    pub(crate) fn test(notice: Notice) -> Self {
+        Self {
+            notice,
+            outlook: ImpactSummary::default(),
+            page: String::new(),
+            language: Language::English,
+        }
+    }
+
+    /// What a locked phone shows.
+    fn subject(&self) -> String {
+        let (notice, say) = (&self.notice, |text: &str| self.language.translate(text).into_owned());
+        let urgent = if self.outlook.urgent { say("URGENT ") } else { String::new() };
+        let about = notice.cluster.as_ref().map_or_else(|| say("campaign"), ToString::to_string);
+        match (notice.event, notice.state) {
+            (NoticeKind::Test, _) => say("Grayfin: a test"),
+            (NoticeKind::Waiting, _) | (_, None) => {
+                format!("{urgent}Grayfin: {about} {}", say("waits"))
+            }
+            (NoticeKind::Halted | NoticeKind::Ended, Some(state)) => {
+                format!("{urgent}Grayfin: {about} {}", say(&state.to_string()))
+            }
+        }
+    }
+
+    /// For people: what happened, whether the database serves, whether it can wait, and what to type.
+    fn lines(&self) -> Vec<String> {
+        let Self { notice, outlook, page, language } = self;
+        let code = notice.code.map(|code| format!(" ({code})")).unwrap_or_default();
+        let labelled = |label: &str, text: &str| match text {
+            "" => String::new(),
+            _ => format!("{label}{text}"),
+        };
+        let explain = notice.rollout.as_ref().filter(|_| notice.code.is_some() || outlook.urgent);
+        let lines = [
+            format!("{}{code}", notice.text),
+            outlook.serves.clone(),
+            outlook.urgency.clone(),
+            labelled("To do: ", &notice.remedy),
+            explain.map(|id| format!("More: `grayfin explain {id}`")).unwrap_or_default(),
+        ];
+        let said = lines.map(|line| language.translate(&line).into_owned());
+        [self.subject()]
+            .into_iter()
+            .chain(said)
+            .chain([page.clone()])
+            .filter(|line| !line.is_empty())
+            .collect()
+    }
+}
+
+// ----
+// `[notify]` of the configuration.
+
+/// Limits of one try, in milliseconds.
+const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 100..=300_000;
+
+/// The name of an invalid field, and the reason.
+type FieldError = (String, String);
+
+/// `[notify]` before validation.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawNotifyConfig {
+    command: Option<Vec<String>>,
+    url: Option<String>,
+    token_file: Option<PathBuf>,
+    ca: Option<PathBuf>,
+    proxy: Option<String>,
+    proxy_login_file: Option<PathBuf>,
+    dingtalk: Option<RawChatConfig>,
+    wecom: Option<RawChatConfig>,
+    feishu: Option<RawChatConfig>,
+    slack: Option<RawChatConfig>,
+    mail: Option<mail::RawMailConfig>,
+    #[serde(default = "timeout_ms")]
+    timeout_ms: u64,
+    #[serde(default = "wait_ms")]
+    wait_ms: u64,
+}
+
+/// A chat service's table before validation.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawChatConfig {
+    url: String,
+    secret_file: Option<PathBuf>,
+    keyword: Option<String>,
+    ca: Option<PathBuf>,
+    proxy: Option<String>,
+    proxy_login_file: Option<PathBuf>,
+}
+
+impl RawChatConfig {
+    fn webhook(&self, table: &str, base: &Path) -> Result<Webhook, FieldError> {
+        let wrong = |key: &'static str| move |why: String| (format!("{table}.{key}"), why);
+        let address = WebhookUrl::new(&self.url, "token_file").map_err(wrong("url"))?;
+        let proxy = self.proxy.as_deref().map(|url| WebhookUrl::new(url, "proxy_login_file"));
+        let proxy = proxy.transpose().map_err(wrong("proxy"))?;
+        if proxy.as_ref().is_some_and(WebhookUrl::is_secure) {
+            return Err(wrong("proxy")("must begin with `http://`".to_owned()));
+        }
+        if proxy.is_none() && self.proxy_login_file.is_some() {
+            return Err(wrong("proxy")("is missing: `proxy_login_file` is for it".to_owned()));
+        }
+        let file = |path: &Option<PathBuf>| path.as_ref().map(|path| base.join(path));
+        let (ca, proxy_login) = (file(&self.ca), file(&self.proxy_login_file));
+        Ok(Webhook { address, token: None, ca, proxy, proxy_login })
+    }
+
+    fn check(self, service: ChatService, base: &Path) -> Result<Chat, FieldError> {
+        let table = format!("notify.{}", service.name());
+        if self.secret_file.is_some() && !service.signs() {
+            let why = "this service knows no signature: its `url` is the secret".to_owned();
+            return Err((format!("{table}.secret_file"), why));
+        }
+        let webhook = self.webhook(&table, base)?;
+        let secret = self.secret_file.map(|file| base.join(file));
+        Ok(Chat { service, webhook, secret, keyword: self.keyword })
+    }
+}
+
+const fn timeout_ms() -> u64 {
+    10_000
+}
+
+/// Long enough for a DolphinDB controller to catch up, short beside a night.
+const fn wait_ms() -> u64 {
+    900_000
+}
+
+/// The validated `[notify]` section.
+#[derive(Debug, Clone)]
+pub struct NotifyConfig {
+    pub(crate) ways: Vec<Notifier>,
+    /// For one try of one way.
+    pub(crate) limit: Duration,
+    /// A rollout or a campaign that has waited for a person for so long is told.
+    pub(crate) wait: Duration,
+}
+
+impl RawNotifyConfig {
+    /// Checks it; relative paths start at `base`. An error names the field and what is wrong with it.
+    pub fn check(self, base: &Path) -> Result<NotifyConfig, (String, String)> {
+        let wrong = |field: &str, why: &str| Err((field.to_owned(), why.to_owned()));
+        let mut ways = Vec::new();
+        if let Some(mut command) = self.command {
+            let Some(program) = command.first_mut().filter(|program| !program.is_empty()) else {
+                return wrong("notify.command", "needs a program, and its arguments apart from it");
+            };
+            if program.contains('/') {
+                let path = base.join(&*program);
+                if !path.is_file() {
+                    let why = format!("there is no program `{}`", path.display());
+                    return wrong("notify.command", &why);
+                }
+                *program = path.to_string_lossy().into_owned();
+            }
+            ways.push(Notifier::Command(command));
+        }
+        let Self { ca, proxy, proxy_login_file, token_file, .. } = self;
+        if let Some(url) = self.url {
+            let own =
+                RawChatConfig { url, ca, proxy, proxy_login_file, ..RawChatConfig::default() };
+            let token = token_file.map(|file| base.join(file));
+            ways.push(Notifier::Webhook(Webhook { token, ..own.webhook("notify", base)? }));
+        } else if token_file.is_some() || ca.is_some() || proxy.is_some() {
+            let why = "is missing: `token_file`, `ca` and `proxy` are for it; those of a chat service go into its own table";
+            return wrong("notify.url", why);
+        }
+        for (service, robot) in [
+            (ChatService::DingTalk, self.dingtalk),
+            (ChatService::WeCom, self.wecom),
+            (ChatService::Feishu, self.feishu),
+            (ChatService::Slack, self.slack),
+        ] {
+            ways.extend(
+                robot.map(|robot| robot.check(service, base)).transpose()?.map(Notifier::Chat),
+            );
+        }
+        ways.extend(self.mail.map(|mail| mail.check(base)).transpose()?.map(Notifier::Mail));
+        if ways.is_empty() {
+            let why = "needs a `command` or a `url`, or a table `dingtalk`, `wecom`, `feishu`, `slack` or `mail`";
+            return wrong("notify", why);
+        }
+        if !TIMEOUT_MS.contains(&self.timeout_ms) {
+            let why = format!("must be from {} to {}", TIMEOUT_MS.start(), TIMEOUT_MS.end());
+            return wrong("notify.timeout_ms", &why);
+        }
+        Ok(NotifyConfig {
+            ways,
+            limit: Duration::from_millis(self.timeout_ms),
+            wait: Duration::from_millis(self.wait_ms),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(text: &str) -> Result<NotifyConfig, String> {
+        let fragment: RawNotifyConfig = toml::from_str(text).map_err(|e| e.message().to_owned())?;
+        let checked = fragment.check(Path::new("/etc/grayfin"));
+        checked.map_err(|(field, why)| format!("{field} {why}"))
+    }
+
+    #[test]
+    fn a_secret_in_the_address_is_in_no_name_and_no_error() {
+        let settings = check("url = \"https://hooks.example/send?key=s3cret\"").unwrap();
+        assert_eq!(settings.ways[0].name(), "webhook hooks.example:443");
+        assert_eq!((settings.limit.as_secs(), settings.wait.as_secs()), (10, 900));
+        assert!(!format!("{settings:?}").contains("s3cret"));
+        for bad in ["ftp://h/s3cret", "https://", "h s3cret", "https://u:s3cret@h/x", "/s3cret"] {
+            let why = check(&format!("url = \"{bad}\"")).unwrap_err();
+            assert!(why.starts_with("notify.url") && !why.contains("s3cret"), "{why}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_work_is_named() {
+        for (text, expected) in [
+            ("", "needs a `command` or a `url`"),
+            ("command = []", "notify.command needs a program"),
+            ("command = [\"no/such\"]", "no program `/etc/grayfin/no/such`"),
+            ("token_file = \"t\"", "notify.url is missing"),
+            ("command = [\"true\"]\ntimeout_ms = 1", "notify.timeout_ms must be from 100"),
+            ("wecom = { url = 'http://h', secret_file = 's' }", "wecom.secret_file this service"),
+            ("slack = { url = 'http://h', proxy = 'http://u:p@x' }", "use `proxy_login_file`"),
+            ("proxy = 'http://x'\nslack = { url = 'http://h' }", "go into its own table"),
+            ("mail = { server = 'h', from = 'a@b', to = ['a@b'] }", "server must be `HOST:PORT`"),
+            ("mail = { server = 'h:25', from = 'a@b', to = ['ann'] }", "`ann` is no mail address"),
+            (
+                "mail = { server = 'h:25', from = 'a@b', to = ['a@b'], security = 'none', user = 'a', password_file = 'p' }",
+                "no password is sent without TLS",
+            ),
+            ("command = [\"true\"]\ncolour = 1", "unknown field `colour`"),
+        ] {
+            let why = check(text).unwrap_err();
+            assert!(why.contains(expected), "{why} should have {expected}");
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! One POST of a document, over TLS or without, directly or through a proxy.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use data_encoding::BASE64;
+use grayfin_proto::dial;
+use http_body_util::{BodyExt, Limited};
+use hyper::{
+    Request, Response, StatusCode, Uri,
+    body::Incoming,
+    client::conn::http1,
+    header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, USER_AGENT},
+    http::request::Builder,
+};
+use hyper_util::rt::TokioIo;
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    task::JoinSet,
+};
+use tokio_rustls::TlsConnector;
+
+use crate::notifiers::{authorities, secret};
+
+/// What is read of an answer.
+const ANSWER_MAX: usize = 64 << 10;
+
+/// Its path and query may hold a secret, and are never shown.
+#[derive(Clone)]
+pub(super) struct WebhookUrl {
+    uri: Uri,
+    host: String,
+    port: u16,
+    secure: bool,
+}
+
+impl fmt::Debug for WebhookUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name())
+    }
+}
+
+impl WebhookUrl {
+    /// Checks one. The error does not repeat it; `login` is the key that takes a password instead.
+    pub(super) fn new(url: &str, login: &str) -> Result<Self, String> {
+        let uri: Uri = url.parse().map_err(|_| "is not a URL".to_owned())?;
+        let secure = match uri.scheme_str() {
+            Some("https") => true,
+            Some("http") => false,
+            Some(_) | None => return Err("must begin with `https://` or `http://`".to_owned()),
+        };
+        if uri.authority().is_some_and(|all| all.as_str().contains('@')) {
+            return Err(format!("has a password in it: use `{login}`"));
+        }
+        // An IPv6 address stands in brackets there, and nowhere else.
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        if host.is_empty() {
+            return Err("names no host".to_owned());
+        }
+        let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
+        Ok(Self { uri, host, port, secure })
+    }
+
+    /// Names it without its secrets.
+    pub(super) fn name(&self) -> String {
+        format!("{}:{}", self.uri.host().unwrap_or_default(), self.port)
+    }
+
+    pub(super) const fn is_secure(&self) -> bool {
+        self.secure
+    }
+}
+
+/// Where documents are posted.
+#[derive(Debug, Clone)]
+pub(crate) struct Webhook {
+    pub(super) address: WebhookUrl,
+    pub(super) token: Option<PathBuf>,
+    pub(super) ca: Option<PathBuf>,
+    pub(super) proxy: Option<WebhookUrl>,
+    /// A file with `USER:PASSWORD` for the proxy.
+    pub(super) proxy_login: Option<PathBuf>,
+}
+
+/// The body is empty if it was cut off or exceeds the limit.
+#[derive(Debug)]
+pub(super) struct WebhookResponse {
+    pub(super) status: StatusCode,
+    pub(super) body: Vec<u8>,
+}
+
+/// The tasks that drive a request's connections; dropping the set aborts them.
+type ConnectionTasks = JoinSet<Result<(), hyper::Error>>;
+
+impl Webhook {
+    /// Posts a document, with more in the address's query. Whoever calls this sets a limit.
+    pub(super) async fn post(
+        &self,
+        query: &str,
+        document: String,
+    ) -> Result<WebhookResponse, String> {
+        let request = self.request(query, document).await?;
+        let first = self.proxy.as_ref().unwrap_or(&self.address);
+        let stream = dial::connect((first.host.as_str(), first.port)).await;
+        let stream = stream.map_err(|e| match &self.proxy {
+            Some(proxy) => format!("the proxy {} cannot be reached: {e}", proxy.name()),
+            None => format!("it cannot be reached: {e}"),
+        })?;
+        self.post_over(stream, request).await
+    }
+
+    async fn post_over(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        request: Request<String>,
+    ) -> Result<WebhookResponse, String> {
+        let mut serving = ConnectionTasks::new();
+        let answer = if !self.address.secure {
+            send(stream, request, &mut serving).await?
+        } else if self.proxy.is_some() {
+            let tunnel = self.tunnel(stream, &mut serving).await?;
+            send(self.secured(tunnel).await?, request, &mut serving).await?
+        } else {
+            send(self.secured(stream).await?, request, &mut serving).await?
+        };
+        let status = answer.status();
+        let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await;
+        Ok(WebhookResponse {
+            status,
+            body: body.map(|all| all.to_bytes().into()).unwrap_or_default(),
+        })
+    }
+
+    /// Has the proxy connect through: it sees neither the address's secret nor the notice.
+    async fn tunnel(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        serving: &mut ConnectionTasks,
+    ) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + 'static, String> {
+        let to = self.address.name();
+        let request = self.for_proxy(Request::connect(&to).header(HOST, &to)).await?;
+        let request = request.body(String::new()).map_err(|e| e.to_string())?;
+        let answer = send(stream, request, serving).await.map_err(|e| format!("the proxy: {e}"))?;
+        let status = answer.status();
+        if !status.is_success() {
+            return Err(format!("the proxy answered {}{}", status.as_u16(), hint(status)));
+        }
+        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|e| format!("the proxy: {e}"))
+    }
+
+    async fn for_proxy(&self, request: Builder) -> Result<Builder, String> {
+        let Some(file) = &self.proxy_login else { return Ok(request) };
+        let login = BASE64.encode(secret("proxy_login_file", file).await?.as_bytes());
+        Ok(request.header(PROXY_AUTHORIZATION, format!("Basic {login}")))
+    }
+
+    async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> Result<tokio_rustls::client::TlsStream<S>, String> {
+        let connector = TlsConnector::from(Arc::new(trust(self.ca.as_deref()).await?));
+        let name = ServerName::try_from(self.address.host.clone()).map_err(|e| e.to_string())?;
+        connector.connect(name, stream).await.map_err(|e| format!("no TLS with it: {e}"))
+    }
+
+    async fn request(&self, query: &str, document: String) -> Result<Request<String>, String> {
+        let uri = &self.address.uri;
+        let authority = uri.authority().map(|all| all.as_str()).unwrap_or_default();
+        let mut target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+        if !query.is_empty() {
+            target = format!("{target}{}{query}", if uri.query().is_some() { '&' } else { '?' });
+        }
+        let mut request = Request::post(&target);
+        if self.proxy.is_some() && !self.address.secure {
+            request = self.for_proxy(request.uri(format!("http://{authority}{target}"))).await?;
+        }
+        if let Some(file) = &self.token {
+            let token = secret("token_file", file).await?;
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        request
+            .header(HOST, authority)
+            .header(CONTENT_TYPE, "application/json; charset=utf-8")
+            .header(USER_AGENT, concat!("grayfin/", env!("CARGO_PKG_VERSION")))
+            .header(CONNECTION, "close")
+            .body(document)
+            // The error could show a header.
+            .map_err(|_| "the token has characters that a header cannot have".to_owned())
+    }
+}
+
+/// Says what helps against a status, as the end of a sentence.
+pub(super) fn hint(status: StatusCode) -> &'static str {
+    if status.is_redirection() {
+        ": give the address that it leads to"
+    } else if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+        ": it wants the right `proxy_login_file`"
+    } else {
+        ""
+    }
+}
+
+async fn trust(ca: Option<&Path>) -> Result<ClientConfig, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities(ca).await?);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider);
+    let config = config.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
+    let mut config = config.with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    request: Request<String>,
+    serving: &mut ConnectionTasks,
+) -> Result<Response<Incoming>, String> {
+    let lost = |e: hyper::Error| format!("the connection broke: {e}");
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
+    serving.spawn(connection.with_upgrades());
+    sender.send_request(request).await.map_err(lost)
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_proto::{
+        COORDINATOR_NAME,
+        certificates::{self, Identity},
+    };
+    use rustls::{
+        ServerConfig,
+        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    };
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+
+    /// A server with a certificate of this CA, which is made.
+    fn acceptor(ca: &Path) -> TlsAcceptor {
+        certificates::make_ca(ca).unwrap();
+        certificates::issue(ca, &Identity::Coordinator(1), &ca.join("server")).unwrap();
+        let certificate = CertificateDer::from_pem_file(ca.join("server.pem")).unwrap();
+        let key = PrivateKeyDer::from_pem_file(ca.join("server.key")).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate], key)
+            .unwrap();
+        TlsAcceptor::from(Arc::new(config))
+    }
+
+    async fn read_to(stream: &mut (impl AsyncRead + Unpin), end: &[u8]) -> Option<String> {
+        let mut said = Vec::new();
+        while !said.ends_with(end) {
+            said.push(stream.read_u8().await.ok()?);
+        }
+        String::from_utf8(said).ok()
+    }
+
+    #[tokio::test]
+    async fn secrets_are_sent_only_to_whom_the_given_authority_knows_and_not_to_a_proxy() {
+        let dir = tempfile::tempdir().unwrap();
+        let (ours, other) = (dir.path().join("ours"), dir.path().join("other"));
+        let (acceptor, token, login) =
+            (acceptor(&ours), dir.path().join("token"), dir.path().join("login"));
+        certificates::make_ca(&other).unwrap();
+        std::fs::write(&token, "\u{feff}s3cret\r\n").unwrap();
+        std::fs::write(&login, "ann:open").unwrap();
+        let url = format!("https://{COORDINATOR_NAME}/hook?key=s3cret");
+        for (ca, known, proxy) in
+            [(&ours, true, false), (&other, false, false), (&ours, true, true)]
+        {
+            let webhook = Webhook {
+                address: WebhookUrl::new(&url, "").unwrap(),
+                token: Some(token.clone()),
+                ca: Some(ca.join("ca.pem")),
+                proxy: proxy.then(|| WebhookUrl::new("http://proxy:3128", "").unwrap()),
+                proxy_login: proxy.then(|| login.clone()),
+            };
+            let (here, mut there) = duplex(64 << 10);
+            let site = async {
+                if proxy {
+                    let asked = read_to(&mut there, b"\r\n\r\n").await.unwrap();
+                    assert!(asked.starts_with(&format!("CONNECT {COORDINATOR_NAME}:443 ")));
+                    assert!(asked.contains("Basic YW5uOm9wZW4=") && !asked.contains("s3cret"));
+                    there.write_all(b"HTTP/1.1 200 Established\r\n\r\n").await.unwrap();
+                }
+                let mut stream = acceptor.accept(there).await.ok()?;
+                let said = read_to(&mut stream, b"{}").await?;
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                stream.flush().await.unwrap();
+                Some(said)
+            };
+            let request = webhook.request("a=b", "{}".to_owned()).await.unwrap();
+            let (heard, sent) = tokio::join!(site, webhook.post_over(here, request));
+            assert_eq!((heard.is_some(), sent.is_ok()), (known, known), "{sent:?}");
+            assert!(heard.is_none_or(|heard| heard.starts_with("POST /hook?key=s3cret&a=b ")
+                && heard.contains("Bearer s3cret\r\n")
+                && !heard.contains("Basic")));
+        }
+    }
+}

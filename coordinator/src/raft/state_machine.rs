@@ -1,0 +1,660 @@
+//! The replicated state: the core's [`State`] in memory, its events in their table.
+//!
+//! Applying an entry costs what the entry costs, however large the state is: events are inserted,
+//! and the state as a whole is written only when the commands applied since then are together as
+//! large as it is (and before the log that could rebuild it is purged). After a crash the engine
+//! applies the log again, from the stored state on up to the last place that is known to be
+//! committed; the events that come of it are the ones that are there already, because `apply` is
+//! deterministic.
+
+mod repair;
+
+use std::{
+    io::Cursor,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard},
+};
+
+use grayfin_coordinator_core::{Applied, State, apply, apply::Violation};
+use grayfin_types::{RolloutId, Seq, events::Event};
+use openraft::{
+    EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError,
+    storage::RaftStateMachine,
+};
+use rusqlite::{Connection, params};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::raft::{
+    Batch, BatchResponse, EngineError, Entry, Error, LogId, Membership, NodeInfo, TypeConfig,
+    blocking,
+    database::{Durability, SqliteFile, open_seal, seal, seal_bytes, sha256_hex},
+    is_restored,
+};
+
+const STATE: &str = "state";
+const SNAPSHOT_META: &str = "snapshot_meta";
+const SNAPSHOT_DATA: &str = "snapshot_data";
+const DIVERGED: &str = "diverged";
+const ACKNOWLEDGED: &str = "acknowledged";
+
+/// Below this many bytes of commands the state is not written again: it would cost a page or two
+/// per command for a state that a restart rebuilds in a millisecond.
+const REWRITE_MIN: usize = 32 << 10;
+
+/// The stored state, with the last log id that was applied to it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct StoredState {
+    applied: Option<LogId>,
+    membership: Membership,
+    state: Arc<State>,
+}
+
+/// What the state is fit for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Health {
+    /// It has a group id.
+    pub(crate) founded: bool,
+    /// It lacks the state that was restored before this coordinator was added.
+    pub(crate) diverged: bool,
+    /// The log once reached this entry, was rolled back, and has not got so far again.
+    pub(crate) missing: Option<LogId>,
+    /// A write failed: nothing is applied any more.
+    failed: bool,
+}
+
+#[derive(Debug, Clone)]
+struct LiveState {
+    state: Arc<State>,
+    applied: Option<LogId>,
+    membership: Membership,
+    /// The last entry that the stored state contains.
+    stored: Option<LogId>,
+    stored_bytes: usize,
+    pending_bytes: usize,
+    /// The log or a peer has shown that the state is diverged.
+    diverged: bool,
+    /// The end of the log before it was rolled back.
+    acknowledged: Option<LogId>,
+}
+
+impl LiveState {
+    fn health(&self) -> Health {
+        Health {
+            founded: !self.state.group.is_empty(),
+            diverged: self.diverged || self.state.lacks_origin(),
+            missing: self.acknowledged.filter(|last| Some(*last) > self.applied),
+            failed: false,
+        }
+    }
+
+    fn as_stored(&self) -> StoredState {
+        let (state, membership) = (Arc::clone(&self.state), self.membership.clone());
+        StoredState { applied: self.applied, membership, state }
+    }
+}
+
+/// openraft's state machine over the core's [`State`]. Clones share it.
+#[derive(Debug, Clone)]
+pub struct StateMachine {
+    file: Arc<SqliteFile>,
+    /// Held for as long as the disk takes.
+    live: Arc<Mutex<LiveState>>,
+    /// What readers get: it follows `live` when that is written.
+    shown: Arc<RwLock<StoredState>>,
+    changes: watch::Sender<u64>,
+    health: watch::Sender<Health>,
+    violations: watch::Sender<Vec<Violation>>,
+}
+
+/// Builds a snapshot of the moment in which it was made.
+#[derive(Debug, Clone)]
+pub struct SnapshotBuilder {
+    machine: StateMachine,
+    state: Arc<State>,
+    applied: Option<LogId>,
+    membership: Membership,
+}
+
+impl StateMachine {
+    /// Loads the stored state; the engine brings it up to date from the log.
+    pub(crate) fn load(file: Arc<SqliteFile>) -> Result<Self, Error> {
+        let sealed = file.read(|c| file.meta_bytes(c, STATE))?;
+        let stored: StoredState = match &sealed {
+            Some(sealed) => file.unseal("the stored state", sealed)?,
+            None => StoredState::default(),
+        };
+        let live = LiveState {
+            state: Arc::clone(&stored.state),
+            applied: stored.applied,
+            membership: stored.membership.clone(),
+            stored: stored.applied,
+            stored_bytes: sealed.map_or(0, |s| s.len()),
+            pending_bytes: 0,
+            diverged: file.read(|c| file.meta(c, DIVERGED))?.unwrap_or(false),
+            acknowledged: file.read(|c| file.meta(c, ACKNOWLEDGED))?,
+        };
+        let machine = Self {
+            health: watch::channel(live.health()).0,
+            live: Arc::new(Mutex::new(live)),
+            shown: Arc::new(RwLock::new(stored)),
+            changes: watch::channel(0).0,
+            violations: watch::channel(Vec::new()).0,
+            file,
+        };
+        machine.verify()?;
+        Ok(machine)
+    }
+
+    /// Returns the state of this moment.
+    pub(crate) fn state(&self) -> Arc<State> {
+        Arc::clone(&self.look().state)
+    }
+
+    /// Returns the place in the log of the membership that is applied.
+    pub(crate) fn membership(&self) -> u64 {
+        self.look().membership.log_id().map_or(0, |id| id.index)
+    }
+
+    /// Returns the ids of the members of the applied membership.
+    pub(crate) fn members(&self) -> Vec<u64> {
+        self.look().membership.nodes().map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the place in the log that the state stands for.
+    pub(crate) fn applied(&self) -> Option<LogId> {
+        self.look().applied
+    }
+
+    /// Follows what the state is fit for.
+    pub(crate) fn health(&self) -> watch::Receiver<Health> {
+        self.health.subscribe()
+    }
+
+    /// Waits until the state contains this entry. Fails if it never will.
+    pub(crate) async fn wait_applied(&self, upto: Option<LogId>) -> Result<(), Error> {
+        let (mut changes, mut health) = (self.changes(), self.health());
+        tokio::select! {
+            biased;
+            _ = changes.wait_for(|_| self.applied() >= upto) => Ok(()),
+            _ = health.wait_for(|health| health.failed) => {
+                Err(Error::Unusable("the state could not be written"))
+            }
+        }
+    }
+
+    /// Changes the state for the engine, which stops after a failure.
+    async fn off_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let machine = self.clone();
+        let done = blocking(move || work(&machine)).await;
+        done.inspect_err(|error| {
+            tracing::error!(error = grayfin_proto::client::error_chain(error), "write the state");
+            self.health.send_modify(|health| health.failed = true);
+        })
+    }
+
+    /// Applies entries of a log whose engine does not run.
+    pub(crate) fn replay(&self, entries: Vec<Entry>) -> Result<(), Error> {
+        self.apply_entries(entries).map(drop)
+    }
+
+    /// Changes the state of a coordinator that does not run and makes it the beginning of a new
+    /// log: without a vote, without members, with a new name for the folder.
+    pub(crate) fn begin_anew(
+        &self,
+        change: impl FnOnce(&mut State) -> Applied,
+    ) -> Result<(), Error> {
+        let mut live = self.change();
+        let effect = change(Arc::make_mut(&mut live.state));
+        debug_assert!(effect.violations.is_empty(), "{:?}", effect.violations);
+        live.applied = None;
+        live.membership = Membership::default();
+        (live.diverged, live.acknowledged) = (false, None);
+        self.file.write(Durability::Full, |c| {
+            for event in &effect.events {
+                self.store_event(c, event)?;
+            }
+            c.execute_batch("DELETE FROM log; DELETE FROM meta").map_err(|e| self.file.sql(e))?;
+            self.store_state(c, &mut live)
+        })?;
+        self.show(live);
+        self.file.take_over(true)?;
+        self.file.checkpoint()
+    }
+
+    /// Fires after each applied entry.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Fires when an applied command broke an invariant.
+    pub(crate) fn violations(&self) -> watch::Receiver<Vec<Violation>> {
+        self.violations.subscribe()
+    }
+
+    /// Reads events of a rollout in order, as they were stored.
+    pub(crate) fn events_from(
+        &self,
+        rollout: &RolloutId,
+        from: Seq,
+        max: usize,
+    ) -> Result<Vec<Event>, Error> {
+        let from = i64::try_from(from.0).unwrap_or(i64::MAX);
+        let max = i64::try_from(max).unwrap_or(i64::MAX);
+        self.file.read(|c| {
+            let bodies: Vec<String> = c
+                .prepare_cached(
+                    "SELECT body FROM events WHERE rollout = ?1 AND seq >= ?2 ORDER BY seq LIMIT ?3",
+                )
+                .and_then(|mut s| {
+                    s.query_map(params![rollout.as_str(), from, max], |row| row.get(0))?.collect()
+                })
+                .map_err(|e| self.file.sql(e))?;
+            bodies.iter().map(|body| self.event(rollout.as_str(), body)).collect()
+        })
+    }
+
+    /// Runs `work` in one durable transaction in which the state up to `upto` is stored too.
+    pub(crate) fn with_durable_state(
+        &self,
+        upto: LogId,
+        work: impl FnOnce(&Connection) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut live = self.change();
+        self.file.write(Durability::Full, |c| {
+            if live.stored < Some(upto) {
+                self.store_state(c, &mut live)?;
+            }
+            work(c)
+        })
+    }
+
+    /// Stores the state as it is: a clean end leaves nothing to be applied again, which matters
+    /// when the next start is a newer build.
+    pub(crate) fn flush(&self) -> Result<(), Error> {
+        let mut live = self.change();
+        if live.stored != live.applied {
+            self.file.write(Durability::Full, |c| self.store_state(c, &mut live))?;
+        }
+        self.file.take_over(true)?;
+        self.file.checkpoint()
+    }
+
+    /// Proves every event's place in its rollout's chain and every sealed value's checksum.
+    fn verify(&self) -> Result<(), Error> {
+        self.file.read(|c| {
+            if let Some(data) = self.file.meta_bytes(c, SNAPSHOT_DATA)? {
+                open_snapshot(&data).map_err(|what| self.file.damaged("the snapshot", what))?;
+                self.file.meta::<SnapshotMeta<u64, NodeInfo>>(c, SNAPSHOT_META)?;
+            }
+            let mut statement = c
+                .prepare("SELECT rollout, body FROM events ORDER BY rollout, seq")
+                .map_err(|e| self.file.sql(e))?;
+            let mut rows = statement.query([]).map_err(|e| self.file.sql(e))?;
+            let mut before: Option<Event> = None;
+            while let Some(row) = rows.next().map_err(|e| self.file.sql(e))? {
+                let (rollout, body): (String, String) =
+                    row.get(0).and_then(|a| Ok((a, row.get(1)?))).map_err(|e| self.file.sql(e))?;
+                let event = self.event(&rollout, &body)?;
+                let (seq, hash) = before
+                    .filter(|e| e.rollout == event.rollout)
+                    .map_or((0, String::new()), |e| (e.seq.0, e.hash));
+                apply::verify(seq, hash, std::slice::from_ref(&event), &sha256_hex).map_err(
+                    |e| {
+                        self.file
+                            .damaged(format!("the events of rollout `{rollout}`"), e.to_string())
+                    },
+                )?;
+                before = Some(event);
+            }
+            Ok(())
+        })
+    }
+
+    fn event(&self, rollout: &str, body: &str) -> Result<Event, Error> {
+        serde_json::from_slice(body.as_bytes()).map_err(|e| {
+            self.file.damaged(format!("an event of rollout `{rollout}`"), e.to_string())
+        })
+    }
+
+    fn look(&self) -> RwLockReadGuard<'_, StoredState> {
+        self.shown.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change(&self) -> MutexGuard<'_, LiveState> {
+        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends a change that is written.
+    fn show(&self, live: MutexGuard<'_, LiveState>) {
+        let mut shown = self.shown.write().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::replace(&mut *shown, live.as_stored());
+        drop(shown);
+        self.health.send_if_modified(|health| {
+            let now = Health { failed: health.failed, ..live.health() };
+            std::mem::replace(health, now) != now
+        });
+        // Nobody waits while the old one is freed.
+        drop((live, before));
+    }
+
+    fn store_state(&self, connection: &Connection, live: &mut LiveState) -> Result<(), Error> {
+        let sealed = seal(&live.as_stored())?;
+        self.file.put_bytes(connection, STATE, &sealed)?;
+        live.stored = live.applied;
+        live.stored_bytes = sealed.len();
+        live.pending_bytes = 0;
+        Ok(())
+    }
+
+    fn store_event(&self, connection: &Connection, event: &Event) -> Result<(), Error> {
+        let body = serde_json::to_string(event).map_err(Error::Encode)?;
+        let seq = i64::try_from(event.seq.0).unwrap_or(i64::MAX);
+        connection
+            .prepare_cached("INSERT OR REPLACE INTO events(rollout, seq, body) VALUES(?1, ?2, ?3)")
+            .and_then(|mut s| s.execute(params![event.rollout.as_str(), seq, body]))
+            .map(drop)
+            .map_err(|e| self.file.sql(e))
+    }
+
+    fn forget(&self, connection: &Connection, rollout: &RolloutId) -> Result<(), Error> {
+        connection
+            .prepare_cached("DELETE FROM events WHERE rollout = ?1")
+            .and_then(|mut s| s.execute([rollout.as_str()]))
+            .map(drop)
+            .map_err(|e| self.file.sql(e))
+    }
+
+    fn store_effects(&self, connection: &Connection, effects: &[Applied]) -> Result<(), Error> {
+        for effect in effects {
+            for event in &effect.events {
+                self.store_event(connection, event)?;
+            }
+            for rollout in &effect.forgotten {
+                self.forget(connection, rollout)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts the events of a snapshot in the place of all others.
+    fn replace_events(&self, connection: &Connection, events: &[String]) -> Result<(), Error> {
+        connection.execute("DELETE FROM events", []).map_err(|e| self.file.sql(e))?;
+        for body in events {
+            let event = self.event("of a received snapshot", body)?;
+            let seq = i64::try_from(event.seq.0).unwrap_or(i64::MAX);
+            connection
+                .prepare_cached("INSERT INTO events(rollout, seq, body) VALUES(?1, ?2, ?3)")
+                .and_then(|mut s| s.execute(params![event.rollout.as_str(), seq, body]))
+                .map_err(|e| self.file.sql(e))?;
+        }
+        Ok(())
+    }
+
+    fn all_events(&self, connection: &Connection) -> Result<Vec<String>, Error> {
+        connection
+            .prepare("SELECT body FROM events ORDER BY rollout, seq")
+            .and_then(|mut s| s.query_map([], |row| row.get(0))?.collect())
+            .map_err(|e| self.file.sql(e))
+    }
+
+    fn store_snapshot(
+        &self,
+        connection: &Connection,
+        meta: &SnapshotMeta<u64, NodeInfo>,
+        data: &[u8],
+    ) -> Result<(), Error> {
+        self.file.put(connection, SNAPSHOT_META, meta)?;
+        self.file.put_bytes(connection, SNAPSHOT_DATA, data)
+    }
+
+    /// Prepares a snapshot of this moment.
+    pub(crate) fn snapshot_builder(&self) -> SnapshotBuilder {
+        let live = self.look();
+        SnapshotBuilder {
+            state: Arc::clone(&live.state),
+            applied: live.applied,
+            membership: live.membership.clone(),
+            machine: self.clone(),
+        }
+    }
+
+    fn apply_entries(&self, entries: Vec<Entry>) -> Result<Vec<BatchResponse>, Error> {
+        let mut live = self.change();
+        let mut answers = Vec::with_capacity(entries.len());
+        let mut effects = Vec::new();
+        for entry in entries {
+            live.applied = Some(entry.log_id);
+            answers.push(match entry.payload {
+                EntryPayload::Blank => BatchResponse::default(),
+                EntryPayload::Membership(membership) => {
+                    live.membership = Membership::new(Some(entry.log_id), membership);
+                    // It is stored together with the state, at once.
+                    live.pending_bytes = usize::MAX;
+                    BatchResponse::default()
+                }
+                EntryPayload::Normal(batch) => {
+                    let size = serde_json::to_vec(&batch).map_err(Error::Encode)?.len();
+                    live.pending_bytes = live.pending_bytes.saturating_add(size);
+                    let state = Arc::make_mut(&mut live.state);
+                    apply_batch(state, &batch, &mut effects)
+                }
+            });
+        }
+        self.file.write(Durability::Deferred, |c| {
+            self.store_effects(c, &effects)?;
+            if live.pending_bytes >= live.stored_bytes.max(REWRITE_MIN) {
+                self.store_state(c, &mut live)?;
+            }
+            Ok(())
+        })?;
+        self.show(live);
+        self.report_violations(&effects);
+        self.changes.send_modify(|count| *count = count.wrapping_add(1));
+        Ok(answers)
+    }
+
+    fn report_violations(&self, effects: &[Applied]) {
+        let found: Vec<Violation> =
+            effects.iter().flat_map(|e| e.violations.iter().cloned()).collect();
+        // Not every test has a rollout that would halt.
+        debug_assert!(found.is_empty(), "an invariant is broken: {found:?}");
+        if found.is_empty() {
+            return;
+        }
+        // Later violations only follow from the first one.
+        if self.violations.borrow().is_empty() {
+            for Violation { id, detail } in &found {
+                tracing::error!(id, detail, "an invariant is broken");
+            }
+        }
+        self.violations.send_replace(found);
+    }
+
+    fn install(&self, meta: &SnapshotMeta<u64, NodeInfo>, data: &[u8]) -> Result<(), Error> {
+        let (state, events) =
+            read_snapshot(data).map_err(|what| self.file.damaged("a received snapshot", what))?;
+        let mut live = self.change();
+        let (own, theirs) = (live.state.incarnation, state.incarnation);
+        if is_restored(own) && theirs < own {
+            return Err(Error::Unusable("the snapshot lacks the state that was restored"));
+        }
+        if live.applied.is_some() && is_restored(theirs) && theirs > own {
+            self.save_copy()?;
+        }
+        let mut next = LiveState {
+            state: Arc::new(state),
+            applied: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+            diverged: live.diverged && !is_restored(theirs),
+            ..live.clone()
+        };
+        self.file.write(Durability::Full, |c| {
+            self.replace_events(c, &events)?;
+            self.store_snapshot(c, meta, data)?;
+            self.file.put(c, DIVERGED, &next.diverged)?;
+            self.store_state(c, &mut next)
+        })?;
+        *live = next;
+        self.show(live);
+        self.changes.send_modify(|count| *count = count.wrapping_add(1));
+        Ok(())
+    }
+}
+
+fn apply_batch(state: &mut State, batch: &Batch, effects: &mut Vec<Applied>) -> BatchResponse {
+    let mut responses = Vec::with_capacity(batch.commands.len());
+    for command in &batch.commands {
+        let applied = apply(state, command, &sha256_hex);
+        responses.push(applied.response.clone());
+        effects.push(applied);
+    }
+    BatchResponse { responses }
+}
+
+fn failed(error: &Error) -> EngineError {
+    StorageIOError::write_state_machine(error).into()
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), EngineError> {
+        let live = self.look();
+        Ok((live.applied, live.membership.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<BatchResponse>, EngineError>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries = entries.into_iter().collect();
+        self.off_thread(|machine| machine.apply_entries(entries)).await.map_err(|e| failed(&e))
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        self.snapshot_builder()
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, EngineError> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta<u64, NodeInfo>,
+        snapshot: Box<Cursor<Vec<u8>>>,
+    ) -> Result<(), EngineError> {
+        let own = meta.clone();
+        self.off_thread(move |machine| machine.install(&own, &snapshot.into_inner()))
+            .await
+            .map_err(|e| StorageIOError::write_snapshot(Some(meta.signature()), &e).into())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, EngineError> {
+        let file = Arc::clone(&self.file);
+        let read = blocking(move || {
+            file.read(|c| {
+                // One transaction: a newer snapshot may be stored between the two.
+                let c = c.unchecked_transaction().map_err(|e| file.sql(e))?;
+                Ok(file.meta(&c, SNAPSHOT_META)?.zip(file.meta_bytes(&c, SNAPSHOT_DATA)?))
+            })
+        });
+        let stored = read.await.map_err(|e| StorageIOError::read_snapshot(None, &e))?;
+        Ok(stored.map(|(meta, data)| Snapshot { meta, snapshot: Box::new(Cursor::new(data)) }))
+    }
+}
+
+impl SnapshotBuilder {
+    /// Makes the snapshot without storing it.
+    pub(crate) fn encode(&self) -> Result<(SnapshotMeta<u64, NodeInfo>, Vec<u8>), Error> {
+        // Events that were stored since may be among them: applying the log on top of the
+        // snapshot stores the same ones again.
+        let events = self.machine.file.read(|c| self.machine.all_events(c))?;
+        Ok((snapshot_meta(self.applied, &self.membership), write_snapshot(&self.state, &events)?))
+    }
+
+    fn build(&self) -> Result<Snapshot<TypeConfig>, Error> {
+        let file = &self.machine.file;
+        let (meta, data) = self.encode()?;
+        file.write(Durability::Full, |c| {
+            // Another one may have come from the leader, or with a repair, while this one was made.
+            let stored: Option<SnapshotMeta<u64, NodeInfo>> = file.meta(c, SNAPSHOT_META)?;
+            if stored.is_some_and(|stored| stored.last_log_id >= meta.last_log_id) {
+                return Ok(());
+            }
+            self.machine.store_snapshot(c, &meta, &data)
+        })?;
+        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(data)) })
+    }
+}
+
+fn snapshot_meta(applied: Option<LogId>, membership: &Membership) -> SnapshotMeta<u64, NodeInfo> {
+    SnapshotMeta {
+        last_log_id: applied,
+        last_membership: membership.clone(),
+        snapshot_id: uuid::Uuid::now_v7().to_string(),
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, EngineError> {
+        let builder = self.clone();
+        let built = blocking(move || builder.build()).await;
+        built.map_err(|e| StorageIOError::write_snapshot(None, &e).into())
+    }
+}
+
+// ----
+// A snapshot: the state on the first line, then one event a line, sealed as a whole.
+//
+// Events travel as the texts that were stored, so that hashes stay what they are.
+
+/// Makes a snapshot.
+fn write_snapshot(state: &State, events: &[String]) -> Result<Vec<u8>, Error> {
+    let mut out = serde_json::to_vec(state).map_err(Error::Encode)?;
+    for event in events {
+        // JSON writes a line break within a text as `\n`, so it can't be mistaken for ours.
+        out.push(b'\n');
+        out.extend_from_slice(event.as_bytes());
+    }
+    Ok(seal_bytes(&out))
+}
+
+/// Checks a snapshot's seal.
+fn open_snapshot(data: &[u8]) -> Result<&str, String> {
+    std::str::from_utf8(open_seal(data)?).map_err(|e| e.to_string())
+}
+
+/// Reads a snapshot.
+fn read_snapshot(data: &[u8]) -> Result<(State, Vec<String>), String> {
+    let mut lines = open_snapshot(data)?.lines();
+    let state = lines.next().ok_or("it is empty")?;
+    let state = serde_json::from_slice(state.as_bytes()).map_err(|e| format!("its state: {e}"))?;
+    Ok((state, lines.map(str::to_owned).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, time::Duration};
+
+    use super::*;
+
+    #[test]
+    fn nobody_who_reads_the_state_waits_for_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = SqliteFile::open(&dir.path().join("state")).unwrap();
+        let machine = StateMachine::load(Arc::new(file)).unwrap();
+        let reader = machine.clone();
+        let writes = |_: &Connection| {
+            let (say, said) = mpsc::channel();
+            std::thread::spawn(move || say.send(reader.state().rollouts.len()));
+            assert_eq!(said.recv_timeout(Duration::from_secs(60)), Ok(0));
+            Ok(())
+        };
+        machine.with_durable_state(LogId::default(), writes).unwrap();
+    }
+}

@@ -1,0 +1,117 @@
+//! Repairs of what older builds left behind.
+//!
+//! A restored state is not in its log. Older builds sent newcomers only the log, so these have a *diverged* state: the
+//! right entries, applied to nothing. Their logs and votes are sound, and a repair replaces only the state.
+
+use std::sync::Arc;
+
+use openraft::{EntryPayload, SnapshotMeta};
+use rusqlite::Connection;
+
+use super::{
+    ACKNOWLEDGED, DIVERGED, LiveState, SNAPSHOT_DATA, SNAPSHOT_META, StateMachine, apply_batch,
+    read_snapshot, snapshot_meta, write_snapshot,
+};
+use crate::raft::{Error, LogId, LogStore, NodeInfo, database::Durability, is_restored};
+
+impl StateMachine {
+    /// Saves a copy of the whole store before its state is overwritten.
+    pub(crate) fn save_copy(&self) -> Result<(), Error> {
+        let saved = self.file.save_copy()?;
+        tracing::warn!(saved = %saved.display(), "the diverged state of this coordinator is saved before it is replaced");
+        Ok(())
+    }
+
+    /// Tells whether the state is diverged if its group began with a restore, and is not marked so yet. A newcomer that
+    /// has applied nothing is not: it gets a snapshot.
+    pub(crate) fn may_be_diverged(&self) -> bool {
+        let marked = self.health.borrow().diverged;
+        let shown = self.look();
+        !marked && shown.applied.is_some() && !is_restored(shown.state.incarnation)
+    }
+
+    /// Records that the group began with a restore. Unless the state descends from that, it is diverged from now on.
+    pub(crate) fn mark_diverged(&self) -> Result<(), Error> {
+        let mut live = self.change();
+        if !live.diverged && !is_restored(live.state.incarnation) {
+            self.file.write(Durability::Full, |c| self.file.put(c, DIVERGED, &true))?;
+            live.diverged = true;
+            self.show(live);
+        }
+        Ok(())
+    }
+
+    /// Replaces a diverged state: by a snapshot of a sound member, plus the entries that were applied here since.
+    pub(crate) fn repair(
+        &self,
+        log: &LogStore,
+        meta: &SnapshotMeta<u64, NodeInfo>,
+        data: &[u8],
+    ) -> Result<(), Error> {
+        let (mut state, events) =
+            read_snapshot(data).map_err(|what| self.file.damaged("a received snapshot", what))?;
+        let mut live = self.change();
+        if !live.health().diverged {
+            return Ok(());
+        }
+        if !is_restored(state.incarnation) {
+            return Err(Error::Unusable("the snapshot lacks the state that was restored"));
+        }
+        if live.applied < meta.last_log_id {
+            return Err(Error::Unusable(
+                "it has not caught up with the log yet: type the command again in a moment",
+            ));
+        }
+        let [from, end] =
+            [meta.last_log_id, live.applied].map(|id| id.map_or(0, |id| id.index + 1));
+        let entries = log.entries(&(from..end), usize::MAX)?;
+        if !entries.iter().map(|entry| entry.log_id.index).eq(from..end) {
+            return Err(Error::Unusable(
+                "the restored coordinator is too far behind it: go on with that one alone, as `grayfin help GF0609` says",
+            ));
+        }
+        let mut effects = Vec::new();
+        for entry in &entries {
+            if let EntryPayload::Normal(batch) = &entry.payload {
+                apply_batch(&mut state, batch, &mut effects);
+            }
+        }
+        self.save_copy()?;
+        let mut next = LiveState { state: Arc::new(state), diverged: false, ..live.clone() };
+        self.file.write(Durability::Full, |c| {
+            self.replace_events(c, &events)?;
+            self.store_effects(c, &effects)?;
+            // The stored snapshot is diverged too, and would go to the next newcomer.
+            let data = write_snapshot(&next.state, &self.all_events(c)?)?;
+            self.store_snapshot(c, &snapshot_meta(next.applied, &next.membership), &data)?;
+            self.file.delete(c, DIVERGED)?;
+            self.store_state(c, &mut next)
+        })?;
+        *live = next;
+        self.show(live);
+        self.report_violations(&effects);
+        self.changes.send_modify(|count| *count = count.wrapping_add(1));
+        Ok(())
+    }
+
+    /// Runs `cut`, which takes the log back from `last` to the state. A majority may have counted on those entries, so
+    /// their end is kept: nobody with a shorter log gets this coordinator's vote.
+    pub(crate) fn roll_back(
+        &self,
+        last: LogId,
+        cut: impl FnOnce(&Connection) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut live = self.change();
+        let last = live.acknowledged.map_or(last, |before| before.max(last));
+        self.file.write(Durability::Full, |c| {
+            self.file.put(c, ACKNOWLEDGED, &last)?;
+            // It ends before the log begins now. The engine makes another one.
+            self.file.delete(c, SNAPSHOT_META)?;
+            self.file.delete(c, SNAPSHOT_DATA)?;
+            cut(c)
+        })?;
+        live.acknowledged = Some(last);
+        self.show(live);
+        Ok(())
+    }
+}

@@ -1,0 +1,600 @@
+//! The one played host agent on the wire, for the coordinator's tests and for benchmarks: it speaks the real protocol over
+//! real mTLS, keeps what a ledger would keep, and does nothing to any database. What it sees is told by a [`World`].
+#![expect(
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests and their helpers fail by panicking"
+)]
+
+mod dialect;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use fakes::ledger;
+use grayfin_proto::{
+    MESSAGE_MAX, WIRE, certificate_files, documents,
+    facts_delta::SentFacts,
+    v1::{self, FromHost, OrderKind, ToHost, from_host, to_host},
+};
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, Token,
+    cluster::ClusterFacts,
+    host::HostFacts,
+    host_sequence::{Report, ReportKind, SequenceState, Step},
+    known_problems::SettingValue,
+    plan::{CanaryOrder, Plan},
+    rollout::CanaryStatus,
+    temporary_settings::TemporarySettings,
+};
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{
+    IntoStreamingRequest, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery,
+    transport::Channel,
+};
+
+pub use self::dialect::Dialect;
+use self::dialect::Tongue;
+
+/// Names the node of a host: `ctl`, `agent` or `node`.
+pub fn alias(kind: &str, host: &HostId) -> NodeAlias {
+    NodeAlias::new(format!("{kind}-{host}")).unwrap()
+}
+
+/// What is true of one host.
+#[derive(Debug, Clone)]
+pub struct Machine {
+    /// What it runs.
+    pub version: DdbVersion,
+    /// Its nodes that were stopped.
+    pub down: Vec<NodeAlias>,
+    /// Entries in its agent's ledger.
+    pub position: u64,
+    /// Tokens up to this one are refused.
+    pub floor: Token,
+    /// The token that its agent works under.
+    pub open_lock: Option<Token>,
+    /// The number of the last order that was taken.
+    pub last_order: u64,
+    /// How often its agent has looked.
+    pub look: u64,
+    /// What a backup would weigh now.
+    pub backup_bytes: u64,
+    /// After which request its backup was weighed last, and what it weighed.
+    pub weighed: (u64, u64),
+    /// What its nodes are configured with.
+    pub settings: Vec<SettingValue>,
+    /// What its controller was asked to have set.
+    pub asked: TemporarySettings,
+}
+
+impl Machine {
+    /// One to which nothing has happened yet.
+    pub fn new(version: DdbVersion) -> Self {
+        Self {
+            version,
+            down: Vec::new(),
+            position: 1,
+            floor: Token(0),
+            open_lock: None,
+            last_order: 0,
+            look: 0,
+            backup_bytes: 1_000,
+            weighed: (0, 1_000),
+            settings: Vec::new(),
+            asked: TemporarySettings::default(),
+        }
+    }
+}
+
+/// The cluster that played host agents are in.
+pub trait World: std::fmt::Debug + Send + Sync + 'static {
+    /// How much longer a full look takes than the cheap ones beside it, which rest on the one before.
+    const FULL_LOOK: Duration;
+    /// Its name.
+    fn cluster(&self) -> ClusterId;
+    /// Reads or changes a host.
+    fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T;
+    /// What a host agent says of its host.
+    fn looked(&self, host: &HostId) -> HostFacts;
+    /// What it says of the cluster, when it is asked so.
+    fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts;
+}
+
+/// The answers to requests for a permit, by request.
+type Goes = watch::Sender<BTreeMap<u64, bool>>;
+
+/// A played host agent.
+#[derive(Debug)]
+pub struct Agent<W> {
+    /// Whose.
+    pub host: HostId,
+    world: Arc<W>,
+    files: certificate_files::TlsFiles,
+    address: String,
+    disk: Mutex<Disk>,
+    told: Mutex<SentFacts>,
+    /// Its sequence goes no further.
+    pub stuck: watch::Sender<bool>,
+    /// It promises nothing.
+    pub refuses: AtomicBool,
+    /// It takes a no to its first request for a permit as the end, instead of asking again.
+    pub yields: AtomicBool,
+    /// Acknowledged rows of its canary that are missing.
+    pub lost: AtomicU64,
+    /// The versions for which it was asked for a full look.
+    pub asked: std::sync::Mutex<BTreeSet<String>>,
+    /// Its full looks do not come to their end.
+    pub slow: AtomicBool,
+    /// The last ping of its own that has come back.
+    pub echo: watch::Sender<u64>,
+    dialect: std::sync::Mutex<Dialect>,
+    /// Another build's process took over.
+    replaced: tokio::sync::Notify,
+}
+
+#[derive(Debug, Default)]
+struct Disk {
+    /// Durable reports, by ledger position.
+    reports: Vec<Report>,
+    /// The last order's answer.
+    answer: Option<v1::OrderAnswer>,
+    /// Where the sequence stands; none without one.
+    state: Option<SequenceState>,
+    /// Goes already granted and carried out.
+    stopped: usize,
+    requests: u64,
+    /// The version that it upgrades to.
+    target: Option<DdbVersion>,
+    /// What its canary writes.
+    writes: Option<CanaryOrder>,
+}
+
+/// The way to the coordinator.
+pub type Out = mpsc::Sender<FromHost>;
+
+/// A session that was welcomed.
+pub type Session = (Out, Streaming<ToHost>, v1::Welcome);
+
+fn canary_order(order: &v1::Order) -> CanaryOrder {
+    documents::read("CanaryOrder", order.document.as_ref()).unwrap()
+}
+
+fn from_host(message: from_host::Message) -> FromHost {
+    FromHost { message: Some(message) }
+}
+
+impl<W: World> Agent<W> {
+    /// Makes one; it calls nobody yet.
+    pub fn new(
+        world: &Arc<W>,
+        host: &HostId,
+        files: certificate_files::TlsFiles,
+        address: &str,
+        dialect: Dialect,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: host.clone(),
+            world: Arc::clone(world),
+            files,
+            address: address.to_owned(),
+            disk: Mutex::default(),
+            told: Mutex::default(),
+            stuck: watch::Sender::new(false),
+            refuses: AtomicBool::new(false),
+            yields: AtomicBool::new(false),
+            lost: AtomicU64::new(0),
+            asked: std::sync::Mutex::default(),
+            slow: AtomicBool::new(false),
+            dialect: std::sync::Mutex::new(dialect),
+            echo: watch::Sender::new(0),
+            replaced: tokio::sync::Notify::new(),
+        })
+    }
+
+    fn machine(&self) -> Machine {
+        self.world.change(&self.host, |machine| machine.clone())
+    }
+
+    fn dialect(&self) -> Dialect {
+        *self.dialect.lock().unwrap()
+    }
+
+    /// The process of another build takes its place, with the same disk.
+    pub fn replace(&self, dialect: Dialect) {
+        *self.dialect.lock().unwrap() = dialect;
+        self.replaced.notify_one();
+    }
+
+    /// Connects again and again, for ever.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            if let Ok(session) = self.connect(self.hello()).await {
+                // The reason is in the coordinator's log.
+                drop(self.follow(session, Duration::ZERO).await);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// What it says first.
+    pub fn hello(&self) -> v1::Hello {
+        let machine = self.machine();
+        v1::Hello {
+            agent_version: self.dialect().version().to_owned(),
+            wire: WIRE,
+            host: self.host.to_string(),
+            clusters: vec![self.world.cluster().to_string()],
+            ledger_id: ledger(&self.host).to_string(),
+            ledger_position: machine.position,
+            boot_id: "boot".to_owned(),
+            fences: vec![v1::FenceState {
+                cluster: self.world.cluster().to_string(),
+                floor: machine.floor.0,
+                open_lock: machine.open_lock.map_or(0, |t| t.0),
+                last_order: machine.last_order,
+            }],
+            ledger_chain: String::new(),
+            readmitted: String::new(),
+            ..v1::Hello::default()
+        }
+    }
+
+    /// Opens a stream and says hello. Returns the coordinator's first message as well.
+    pub async fn connect(&self, hello: v1::Hello) -> Result<Session, Status> {
+        self.connect_over(self.channel(Duration::ZERO), hello).await
+    }
+
+    /// Makes a connection, which begins with its first call, and pings no sooner than this.
+    pub fn channel(&self, ping_after: Duration) -> Channel {
+        let caller = self.files.caller().unwrap().pinging_after(ping_after);
+        caller.channel_without(&self.address, Arc::default()).unwrap()
+    }
+
+    /// Does what [`Self::connect`] does, over this connection.
+    pub async fn connect_over(
+        &self,
+        channel: Channel,
+        hello: v1::Hello,
+    ) -> Result<Session, Status> {
+        let (out, outgoing) = mpsc::channel(64);
+        out.send(from_host(from_host::Message::Hello(hello))).await.unwrap();
+        let mut client = Grpc::new(channel)
+            .max_decoding_message_size(MESSAGE_MAX)
+            .max_encoding_message_size(MESSAGE_MAX);
+        client.ready().await.map_err(|e| Status::unavailable(e.to_string()))?;
+        let path = PathAndQuery::from_static("/grayfin.v1.HostAgentLink/Session");
+        let request = ReceiverStream::new(outgoing).into_streaming_request();
+        let mut incoming: Streaming<ToHost> =
+            client.streaming(request, path, Tongue(self.dialect())).await?.into_inner();
+        match incoming.message().await? {
+            Some(ToHost { message: Some(to_host::Message::Welcome(welcome)) }) => {
+                Ok((out, incoming, welcome))
+            }
+            other => Err(Status::internal(format!("no welcome: {other:?}"))),
+        }
+    }
+
+    /// Does what it is told until the session ends. Its first look that nobody has asked for comes after `first_look`.
+    pub async fn follow(
+        self: &Arc<Self>,
+        session: Session,
+        first_look: Duration,
+    ) -> Result<(), Status> {
+        let (out, mut incoming, welcome) = session;
+        if !welcome.leads {
+            return Err(Status::unavailable("another one leads"));
+        }
+        if self.dialect() == Dialect::Newer {
+            // A message of a kind that nobody knows here.
+            drop(out.send(FromHost { message: None }).await);
+        }
+        *self.told.lock().await = SentFacts::after(&welcome);
+        self.resend(&out, welcome.committed_position).await;
+        let goes: Arc<Goes> = Arc::default();
+        let mut work = tokio::task::JoinSet::new();
+        self.go_on(&mut work, &out, &goes).await;
+        let every = Duration::from_millis(welcome.look_interval_ms.into());
+        let mut looks = tokio::time::interval_at(tokio::time::Instant::now() + first_look, every);
+        loop {
+            let message = tokio::select! {
+                _ = looks.tick() => {
+                    self.send_facts(&out).await;
+                    if let Some(canary) = &self.disk.lock().await.writes {
+                        self.canary(canary, 0, &out).await;
+                    }
+                    continue;
+                }
+                () = self.replaced.notified() => return Ok(()),
+                message = incoming.message() => message?,
+            };
+            match message.and_then(|m| m.message) {
+                Some(to_host::Message::Observe(observe)) => self.observe(&observe, &out).await,
+                Some(to_host::Message::Promise(request)) => self.promise(request, &out).await,
+                Some(to_host::Message::Order(order)) => {
+                    self.order(order, &out).await;
+                    self.go_on(&mut work, &out, &goes).await;
+                }
+                Some(to_host::Message::Temporary(settings)) => {
+                    let asked: TemporarySettings =
+                        documents::read("settings", settings.document.as_ref()).unwrap();
+                    self.world.change(&self.host, |m| {
+                        if asked.version > m.asked.version {
+                            m.asked = asked;
+                        }
+                    });
+                    self.send_facts(&out).await;
+                }
+                Some(to_host::Message::Go(answer)) => {
+                    goes.send_modify(|all| {
+                        all.insert(answer.request, answer.allowed);
+                    });
+                }
+                Some(to_host::Message::Ping(echo)) => drop(self.echo.send_replace(echo.nonce)),
+                Some(
+                    to_host::Message::Committed(_)
+                    | to_host::Message::Prove(_)
+                    | to_host::Message::Welcome(_),
+                ) => {}
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Says what is true of its host.
+    pub async fn send_facts(&self, out: &Out) {
+        let (mut told, facts) = (self.told.lock().await, self.world.looked(&self.host));
+        let message = match self.dialect() {
+            Dialect::Same => told.message(facts),
+            other => from_host::Message::HostFacts(other.wrap(&facts)),
+        };
+        drop(out.send(from_host(message)).await);
+    }
+
+    async fn observe(&self, observe: &v1::Observe, out: &Out) {
+        let weighed = (observe.asked_ms, self.machine().backup_bytes);
+        let is_full = !observe.package_version.is_empty();
+        if is_full {
+            self.asked.lock().unwrap().insert(observe.package_version.clone());
+        }
+        if !is_full || !W::FULL_LOOK.is_zero() {
+            self.send_facts(out).await;
+        }
+        if observe.whole_cluster {
+            let facts = self.dialect().wrap(&self.world.observed(&self.host, observe));
+            drop(out.send(from_host(from_host::Message::ClusterFacts(facts))).await);
+        }
+        if is_full && !self.slow.load(Ordering::SeqCst) {
+            tokio::time::sleep(W::FULL_LOOK).await;
+            self.world.change(&self.host, |m| m.weighed = weighed);
+            self.send_facts(out).await;
+        }
+    }
+
+    async fn promise(&self, request: v1::PromiseRequest, out: &Out) {
+        let (promised, position) = self.world.change(&self.host, |m| {
+            if m.open_lock.is_some() || self.refuses.load(Ordering::SeqCst) {
+                return (false, m.position);
+            }
+            m.floor = m.floor.max(Token(request.token));
+            m.position += 1;
+            (true, m.position)
+        });
+        let answer = v1::PromiseAnswer {
+            cluster: request.cluster,
+            token: request.token,
+            promised,
+            code: if promised { String::new() } else { self.dialect().code().to_owned() },
+            why: String::new(),
+            ledger_position: position,
+            ledger_chain: String::new(),
+            authority: request.authority,
+        };
+        drop(out.send(from_host(from_host::Message::Promise(answer))).await);
+    }
+
+    async fn order(&self, order: v1::Order, out: &Out) {
+        let mut disk = self.disk.lock().await;
+        let last = self.machine().last_order;
+        if order.number > last {
+            let answer = self.take_up(&order, &mut disk, out).await;
+            disk.answer = Some(answer);
+        }
+        let answer = disk.answer.clone().filter(|a| a.number == order.number);
+        drop(disk);
+        if let Some(answer) = answer {
+            drop(out.send(from_host(from_host::Message::Order(answer))).await);
+        }
+        if matches!(order.kind(), OrderKind::CanaryStop | OrderKind::CanaryCheck) {
+            self.canary(&canary_order(&order), order.number, out).await;
+        }
+    }
+
+    /// Tells of the canary: in passing, or as the answer to an order.
+    async fn canary(&self, canary: &CanaryOrder, order: u64, out: &Out) {
+        let lost = self.lost.load(Ordering::SeqCst);
+        let status = CanaryStatus {
+            sent: 100,
+            acknowledged: 100,
+            verified: 100 - lost,
+            lost,
+            ..CanaryStatus::default()
+        };
+        let report = v1::CanaryReport {
+            cluster: self.world.cluster().to_string(),
+            rollout: canary.rollout.to_string(),
+            epoch: canary.epoch,
+            status: Some(self.dialect().wrap(&status)),
+            order,
+        };
+        drop(out.send(from_host(from_host::Message::Canary(report))).await);
+    }
+
+    async fn take_up(&self, order: &v1::Order, disk: &mut Disk, out: &Out) -> v1::OrderAnswer {
+        let token = Token(order.token);
+        let position = self.world.change(&self.host, |m| {
+            m.last_order = order.number;
+            m.position += 1;
+            match order.kind() {
+                OrderKind::Run | OrderKind::Lend => {
+                    m.open_lock = Some(token);
+                    m.floor = m.floor.max(token);
+                }
+                OrderKind::Close => m.open_lock = None,
+                _ => {}
+            }
+            m.position
+        });
+        let state = match order.kind() {
+            // A turn has no work of its own here.
+            OrderKind::Lend => Some(SequenceState::Lent),
+            OrderKind::Abort if disk.state == Some(SequenceState::Lent) => disk.state.clone(),
+            OrderKind::Retry if disk.state == Some(SequenceState::Lent) => Some(SequenceState::Up),
+            OrderKind::Run | OrderKind::Retry => Some(SequenceState::Running { step: Step::Guard }),
+            OrderKind::Close => Some(SequenceState::Closed),
+            _ => None,
+        };
+        disk.state.clone_from(&state);
+        match order.kind() {
+            OrderKind::Stage => {
+                self.report(disk, out, Token(0), Step::Stage, ReportKind::finished(1)).await;
+            }
+            OrderKind::Run => {
+                let plan: Plan = documents::read("plan", order.document.as_ref()).unwrap();
+                (disk.stopped, disk.target) = (0, Some(plan.target));
+            }
+            OrderKind::Lend => {
+                let happened = ReportKind::State { state: SequenceState::Lent };
+                self.report(disk, out, token, Step::Stop, happened).await;
+            }
+            OrderKind::CanaryStart => disk.writes = Some(canary_order(order)),
+            OrderKind::CanaryStop => disk.writes = None,
+            _ => {}
+        }
+        v1::OrderAnswer {
+            cluster: order.cluster.clone(),
+            number: order.number,
+            token: order.token,
+            accepted: true,
+            code: String::new(),
+            why: String::new(),
+            ledger_position: position,
+            ledger_chain: String::new(),
+            state: state.map(|s| self.dialect().wrap(&s)),
+        }
+    }
+
+    async fn report(
+        &self,
+        disk: &mut Disk,
+        out: &Out,
+        token: Token,
+        step: Step,
+        happened: ReportKind,
+    ) {
+        let position = self.world.change(&self.host, |m| {
+            m.position += 1;
+            m.position
+        });
+        let report = Report {
+            host: self.host.clone(),
+            token,
+            cluster: None,
+            step,
+            undo: false,
+            happened,
+            seen: String::new(),
+            position,
+            chain: String::new(),
+            at_ms: 1,
+        };
+        disk.reports.push(report.clone());
+        drop(out.send(from_host(from_host::Message::Report(self.dialect().wrap(&report)))).await);
+    }
+
+    async fn resend(&self, out: &Out, committed: u64) {
+        for report in self.disk.lock().await.reports.iter().filter(|r| r.position > committed) {
+            drop(
+                out.send(from_host(from_host::Message::Report(self.dialect().wrap(report)))).await,
+            );
+        }
+    }
+
+    /// Goes on with the sequence that is open, if one is.
+    async fn go_on(
+        self: &Arc<Self>,
+        work: &mut tokio::task::JoinSet<()>,
+        out: &Out,
+        goes: &Arc<Goes>,
+    ) {
+        let running = matches!(self.disk.lock().await.state, Some(SequenceState::Running { .. }));
+        if running && work.is_empty() {
+            let (agent, out, goes) = (Arc::clone(self), out.clone(), Arc::clone(goes));
+            work.spawn(async move { agent.sequence(&out, &goes).await });
+        } else if !running {
+            work.abort_all();
+            while work.join_next().await.is_some() {}
+        }
+    }
+
+    /// The host sequence: data node and DolphinDB agent, then the controller, each with a permit; then
+    /// everything comes up on the new version.
+    async fn sequence(&self, out: &Out, goes: &Goes) {
+        let token = self.machine().open_lock.unwrap();
+        // It lives as long as this does.
+        drop(self.stuck.subscribe().wait_for(|stuck| !*stuck).await);
+        let actions = [vec!["node", "agent"], vec!["ctl"]];
+        let done = self.disk.lock().await.stopped;
+        for action in actions.iter().skip(done) {
+            let aliases: Vec<_> = action.iter().map(|kind| alias(kind, &self.host)).collect();
+            loop {
+                let request = {
+                    let mut disk = self.disk.lock().await;
+                    disk.requests += 1;
+                    disk.requests
+                };
+                let ask = v1::GoRequest {
+                    cluster: self.world.cluster().to_string(),
+                    token: token.0,
+                    request,
+                    nodes: aliases.iter().map(ToString::to_string).collect(),
+                };
+                drop(out.send(from_host(from_host::Message::Go(ask))).await);
+                let mut answers = goes.subscribe();
+                let answered = answers.wait_for(|all| all.contains_key(&request)).await;
+                let Some(allowed) = answered.ok().and_then(|all| all.get(&request).copied()) else {
+                    return;
+                };
+                if allowed {
+                    break;
+                }
+                if self.yields.load(Ordering::SeqCst) {
+                    let (step, code) = (Step::Guard, Code::NoGo);
+                    let state = SequenceState::Refused { step, code, message: String::new() };
+                    let mut disk = self.disk.lock().await;
+                    disk.state = Some(state.clone());
+                    let happened = ReportKind::State { state };
+                    return self.report(&mut disk, out, token, step, happened).await;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            self.world.change(&self.host, |m| m.down.extend(aliases));
+            self.disk.lock().await.stopped += 1;
+        }
+        let mut disk = self.disk.lock().await;
+        self.world.change(&self.host, |m| {
+            m.version = disk.target.clone().unwrap();
+            m.down.clear();
+        });
+        disk.state = Some(SequenceState::Up);
+        let happened = ReportKind::State { state: SequenceState::Up };
+        self.report(&mut disk, out, token, Step::Join, happened).await;
+    }
+}

@@ -1,0 +1,105 @@
+//! What played host agents say of hosts and clusters that are well: the one sample of facts.
+//!
+//! Tests, the simulator and benchmarks write only the facts that they are about, and take the rest from here with
+//! `..fakes::host(…)`. So a new fact needs a value in this file, and in no other that does not care.
+
+use grayfin_types::{
+    ClusterId, Generation, HostId, LedgerId, Token,
+    cluster::ClusterFacts,
+    host::{AgentStatus, HostFacts, LicenceFacts, NodeFacts, NodeSpec, ProcessState},
+    known_problems::SettingsFacts,
+    proofs::FeaturesInUse,
+    reason::Observed,
+};
+
+/// A fact that every test has to play itself.
+fn not_played<T>() -> Observed<T> {
+    Observed::Unknown("it is not played".to_owned())
+}
+
+/// The id of a host's ledger.
+pub fn ledger(host: &HostId) -> LedgerId {
+    LedgerId::new(format!("ledger-{host}")).expect("a host's name is part of a good id")
+}
+
+/// A host without problems, and as yet without nodes, volumes and packages.
+pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
+    HostFacts {
+        cluster: cluster.clone(),
+        host: host.clone(),
+        boot_id: "boot".to_owned(),
+        look: 1,
+        asked_ms: None,
+        standing: AgentStatus {
+            version: "0.1.0".to_owned(),
+            generation: Generation(1),
+            ledger_id: ledger(host),
+            ledger_position: 1,
+            floor: Token(0),
+            open_lock: None,
+        },
+        server_dir: "/ddb/server".to_owned(),
+        installed: not_played(),
+        upgrade_mode: "native".to_owned(),
+        nodes: Vec::new(),
+        configured: Vec::new(),
+        nodes_digest: Observed::Known("digest".to_owned()),
+        volumes: Vec::new(),
+        packages: Vec::new(),
+        backup: Vec::new(),
+        licence: Observed::Known(LicenceFacts {
+            expires: Observed::Known("2099.12.31".to_owned()),
+            days_left: Observed::Known(1_000),
+            version_cap: Observed::Known(None),
+            product: String::new(),
+        }),
+        plugins: Observed::Known(Vec::new()),
+        memory: Observed::Known(Vec::new()),
+        settings: Observed::Known(SettingsFacts::of(Vec::new())),
+        problems: Vec::new(),
+        notes: Vec::new(),
+        other_tools: Vec::new(),
+        temporary: None,
+    }
+}
+
+/// A node that no unit starts, and that does not run yet.
+pub fn node(spec: NodeSpec) -> NodeFacts {
+    NodeFacts {
+        spec,
+        process: ProcessState::Absent,
+        version: not_played(),
+        ready: not_played(),
+        leader: None,
+        start_marker: None,
+        unit: String::new(),
+        lan_cluster: None,
+        last_words: String::new(),
+    }
+}
+
+/// A cluster with two replicas of each chunk, in which nothing is being recovered; as yet without nodes and chunks.
+pub fn cluster(cluster: &ClusterId, seen_from: &HostId) -> ClusterFacts {
+    ClusterFacts {
+        cluster: cluster.clone(),
+        seen_from: seen_from.clone(),
+        look: 1,
+        asked_ms: None,
+        leader: not_played(),
+        leader_votes: Vec::new(),
+        nodes: not_played(),
+        replication_factor: Observed::Known(2),
+        zones: Vec::new(),
+        reliability_level: Observed::Known(1),
+        recovery_wait_ms: Observed::Known(0),
+        restart_interval_s: Observed::Known(0),
+        election_tick: Observed::Known(800),
+        chunks: not_played(),
+        recovery_tasks: Observed::Known(0),
+        copies_to: Vec::new(),
+        raft_groups: Observed::Known(Vec::new()),
+        group_progress: None,
+        settings: Observed::Known(SettingsFacts::of(Vec::new())),
+        uses: Observed::Known(FeaturesInUse::default()),
+    }
+}

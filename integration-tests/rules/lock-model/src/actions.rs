@@ -1,0 +1,340 @@
+//! What happens at the coordinators, small, and the real command that it is.
+
+use std::collections::BTreeMap;
+
+use grayfin_coordinator_core::{
+    Cmd, State, operator_actions,
+    state::commands::{
+        Control, ControlAction, Enrol, LedgerClaims, OrderAnswered, PermitDecision,
+        PromiseAnswered, TurnChange,
+    },
+};
+use grayfin_types::{
+    Generation, Incarnation, LedgerId, OrderNumber, RolloutId, Term, Token,
+    host_sequence::{Report, ReportKind, Step},
+    rollout::RolloutState,
+};
+
+use crate::display::{CLUSTERS, GROUP, Told, cluster, host, rollout, rollout_of};
+
+/// A command, small. Of two numbers without names, the first is the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Deed {
+    /// A coordinator takes the lead, in the next term.
+    Lead,
+    /// An operator declares that the state was restored: the next incarnation.
+    Raise,
+    /// A host agent says hello.
+    Hello {
+        /// The host whose agent speaks.
+        host: u8,
+        /// The clusters that it serves, a bit each.
+        serves: u8,
+        /// Its certificate's generation.
+        generation: u8,
+        /// Its ledger.
+        ledger: u8,
+        /// The ledger's position.
+        position: u16,
+        /// Its last order of each cluster.
+        last_orders: [u8; CLUSTERS],
+        /// Tokens up to this one are refused there.
+        floor: u8,
+        /// The enrolment whose floor it has taken over, by its generation; 0 for none.
+        taken: u8,
+    },
+    /// A token is allotted for this host.
+    Allot(u8, u8),
+    /// The token is given up.
+    Abandon(u8),
+    /// The lock takes effect.
+    Grant(u8),
+    /// The held host is to close.
+    Close(u8),
+    /// A broken lock's host is to close.
+    CloseBroken(u8),
+    /// The turn of the tool is withdrawn, as if its client were silent.
+    Withdraw,
+    /// That turn has nothing left to do, and takes the next step to its end.
+    EndTurn,
+    /// An operator's act.
+    Operator(u8, Act),
+    /// A host agent answered a promise request.
+    Promise {
+        /// The host whose agent answers.
+        host: u8,
+        /// For which cluster.
+        of: u8,
+        /// The token.
+        token: u8,
+        /// It promised; otherwise it refused.
+        yes: bool,
+        /// The ledger's position then.
+        position: u16,
+    },
+    /// A host agent answered an order.
+    Answer {
+        /// The host whose agent answers.
+        host: u8,
+        /// Of which cluster.
+        of: u8,
+        /// The order.
+        number: u8,
+        /// Its token.
+        token: u8,
+        /// Taken up.
+        yes: bool,
+        /// The sequence's state then.
+        told: Option<Told>,
+        /// The ledger's position then.
+        position: u16,
+    },
+    /// A host agent reported; position 0 is not in its ledger.
+    Report {
+        /// The host whose agent reports.
+        host: u8,
+        /// The token.
+        token: u8,
+        /// Where the sequence stands.
+        told: Told,
+        /// Where in its ledger.
+        position: u16,
+    },
+    /// A go is asked for by this host.
+    Go(u8, u8),
+}
+
+/// What operators do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Act {
+    /// Begin no other host.
+    Pause,
+    /// Go on after a pause.
+    Resume,
+    /// End the rollout.
+    Abort,
+    /// Try the failed host again.
+    Retry,
+    /// Leave the held host out.
+    Skip,
+    /// Leave a host out that waits.
+    SkipHost(u8),
+    /// Roll the held host back.
+    Rollback,
+    /// Break the lock.
+    Break,
+    /// Attest that this host is powered off.
+    Attest(u8),
+    /// Give the host of the tool back.
+    GiveBack,
+    /// Start the second rollout.
+    Start,
+}
+
+/// Makes the real command.
+pub(crate) fn command(state: &State, deed: Deed) -> Option<Cmd> {
+    let held = |of: u8| state.locks.get(&cluster(of));
+    Some(match deed {
+        Deed::Lead => {
+            let term = state.lease.as_ref().map_or(Term(1), |lease| lease.term.next());
+            Cmd::Lease { coordinator: 1, term }
+        }
+        Deed::Raise => {
+            let incarnation = Incarnation(state.incarnation.0.saturating_add(1));
+            Cmd::Found { group: GROUP.to_owned(), incarnation }
+        }
+        Deed::Hello {
+            host: of,
+            serves,
+            generation,
+            ledger,
+            position,
+            last_orders,
+            floor,
+            taken,
+        } => {
+            let served =
+                || (0..).zip(last_orders).filter(|(number, _)| serves & (1 << number) != 0);
+            Cmd::Enrol(Enrol {
+                host: host(of),
+                clusters: served().map(|(number, _)| cluster(number)).collect(),
+                generation: Generation(generation.into()),
+                ledger_id: ledger_id(of, ledger),
+                ledger_position: position.into(),
+                agent_version: String::new(),
+                last_orders: served()
+                    .map(|(number, last)| (cluster(number), OrderNumber(last.into())))
+                    .collect(),
+                ledger: Some(LedgerClaims {
+                    chain: String::new(),
+                    proof: None,
+                    floor: Token(floor.into()),
+                    open_lock: None,
+                    readmitted: (taken > 0).then(|| act(taken)),
+                    own: Token(0),
+                    promised_for: BTreeMap::new(),
+                    lost: None,
+                }),
+            })
+        }
+        Deed::Allot(of, to) => {
+            let rollout = state.active(&cluster(of))?.id.clone();
+            Cmd::AllotToken { rollout, host: host(to) }
+        }
+        Deed::Abandon(of) => {
+            let held = held(of)?;
+            Cmd::AbandonToken { rollout: held.rollout.clone(), token: held.token }
+        }
+        Deed::Grant(of) => {
+            let held = held(of)?;
+            Cmd::Grant {
+                rollout: held.rollout.clone(),
+                host: held.host.clone(),
+                token: held.token,
+                reason: String::new(),
+                findings: Vec::new(),
+                skipped: Vec::new(),
+            }
+        }
+        Deed::Close(of) => {
+            let held = held(of)?;
+            let (rollout, host) = (held.rollout.clone(), held.host.clone());
+            Cmd::Close { rollout, host, token: held.token, soaked_ms: 1 }
+        }
+        Deed::CloseBroken(of) => {
+            let mut broken = state.broken.iter().filter(|b| b.cluster == cluster(of));
+            Cmd::CloseBroken { token: broken.find(|b| b.settled)?.token }
+        }
+        Deed::Withdraw => Cmd::Turn { rollout: turn_id(), change: TurnChange::Withdraw },
+        Deed::EndTurn => {
+            let rollout = turn_id();
+            let now = state.rollouts.get(&rollout)?.state;
+            if now == RolloutState::Aborting {
+                Cmd::FinishAbort { rollout }
+            } else if now == RolloutState::Verifying {
+                Cmd::Finish { rollout, versions: Vec::new(), ok: true }
+            } else {
+                Cmd::Verify { rollout }
+            }
+        }
+        Deed::Operator(of, act) => Cmd::Control(control(state, of, act)?),
+        Deed::Promise { .. } | Deed::Answer { .. } | Deed::Report { .. } => heard(deed)?,
+        Deed::Go(of, by) => {
+            let held = held(of)?;
+            Cmd::Go(PermitDecision {
+                rollout: held.rollout.clone(),
+                host: host(by),
+                token: held.token,
+                request: 1,
+                action: String::new(),
+                allowed: true,
+                reasons: Vec::new(),
+            })
+        }
+    })
+}
+
+/// Makes the real command of what a host agent said.
+fn heard(deed: Deed) -> Option<Cmd> {
+    Some(match deed {
+        Deed::Promise { host: by, of, token, yes, position } => {
+            Cmd::RecordPromise(PromiseAnswered {
+                host: host(by),
+                cluster: cluster(of),
+                token: Token(token.into()),
+                promised: yes,
+                code: None,
+                why: String::new(),
+                ledger_position: position.into(),
+                chain: String::new(),
+            })
+        }
+        Deed::Answer { host: by, of, number, token, yes, told, position } => {
+            Cmd::OrderAnswered(OrderAnswered {
+                host: host(by),
+                cluster: cluster(of),
+                number: OrderNumber(number.into()),
+                token: Token(token.into()),
+                accepted: yes,
+                code: None,
+                why: String::new(),
+                ledger_position: position.into(),
+                chain: String::new(),
+                state: told.map(Told::state),
+            })
+        }
+        Deed::Report { host: of, token, told, position } => Cmd::Reported {
+            report: Report {
+                host: host(of),
+                token: Token(token.into()),
+                cluster: None,
+                step: Step::Stop,
+                undo: false,
+                happened: ReportKind::State { state: told.state() },
+                seen: String::new(),
+                position: position.into(),
+                chain: String::new(),
+                at_ms: 0,
+            },
+        },
+        Deed::Lead
+        | Deed::Raise
+        | Deed::Hello { .. }
+        | Deed::Allot(..)
+        | Deed::Abandon(_)
+        | Deed::Grant(_)
+        | Deed::Close(_)
+        | Deed::CloseBroken(_)
+        | Deed::Withdraw
+        | Deed::EndTurn
+        | Deed::Operator(..)
+        | Deed::Go(..) => return None,
+    })
+}
+
+fn control(state: &State, of: u8, act: Act) -> Option<Control> {
+    let of = cluster(of);
+    let active = state.active(&of).map(|r| r.id.clone());
+    let action = match act {
+        Act::Pause => ControlAction::Pause,
+        Act::Resume => ControlAction::Resume,
+        Act::Abort => ControlAction::Abort,
+        Act::Retry => ControlAction::Retry,
+        Act::Skip => ControlAction::Skip { host: None },
+        Act::SkipHost(out) => ControlAction::Skip { host: Some(host(out)) },
+        Act::Rollback => ControlAction::RollbackHost,
+        Act::Break => ControlAction::BreakLock { token: state.locks.get(&of)?.token },
+        Act::Attest(gone) => {
+            let token = operator_actions::tokens_of(state, &host(gone)).into_iter().next()?;
+            ControlAction::AttestPoweredOff { host: host(gone), token }
+        }
+        Act::GiveBack => ControlAction::GiveBack,
+        Act::Start => return None,
+    };
+    // An abort or a retry of an ended rollout with a broken lock brings its host up.
+    let broken = || state.broken.iter().find(|b| b.cluster == of).map(|b| b.rollout.clone());
+    let any = || state.rollouts.values().find(|r| r.cluster == of).map(|r| r.id.clone());
+    let turn = (act == Act::GiveBack).then(turn_id);
+    let rollout = turn.or(active).or_else(broken).or_else(any)?;
+    Some(Control {
+        // Every act is a new wish; the memory of answers is taken out of the state below.
+        request_id: format!("{act:?}"),
+        rollout,
+        action,
+        reason: "because".to_owned(),
+        by: "ann".to_owned(),
+    })
+}
+
+fn turn_id() -> RolloutId {
+    rollout(rollout_of(0, false))
+}
+
+fn ledger_id(of: u8, ledger: u8) -> LedgerId {
+    format!("ledger-{of}-{ledger}").parse().expect("a word is a ledger's id")
+}
+
+/// Names an enrolment as the coordinators do.
+pub(crate) fn act(generation: u8) -> String {
+    format!("enrolment {generation}")
+}

@@ -1,0 +1,148 @@
+//! What strikes at a planned place ([`crate::deaths`]): each is a fault that seeds draw as well, put
+//! here to the one write, commit or moment that is its turn.
+
+use std::{fmt, str::FromStr};
+
+use grayfin_coordinator_core::{
+    Response,
+    state::{LockStage, commands::ControlAction},
+};
+use grayfin_types::host_sequence::Step;
+
+use crate::{
+    agent::What,
+    deaths::{Count, Place, Side},
+    world::World,
+};
+
+/// A host agent that is stopped stands still for so long: time enough to see it gone, break its lock and
+/// begin another rollout.
+const STOPPED_MS: u64 = 3_000;
+
+/// A helper that nobody ended goes on for so long at most: longer than its host agent is away.
+const HELPER_MS: u64 = 1_500;
+
+/// Who or what is struck.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Blow {
+    /// The host agent dies. In the middle of a step, what it had started lives on.
+    Agent,
+    /// The coordinator that leads dies with it.
+    AgentAndCoordinator,
+    /// The whole machine loses its power, and boots again with its vendor's units.
+    Machine,
+    /// The host agent is stopped (SIGSTOP), its lock is broken, the rollout goes on, and then so does it.
+    Stopped,
+    /// The host agent dies, and its ledger is gone.
+    Wiped,
+    /// The host agent dies, and its ledger is put back to an older copy.
+    PutBack,
+    /// The coordinator that leads dies.
+    Coordinator,
+    /// The agent of the held host dies with it.
+    CoordinatorAndAgent,
+}
+
+impl Blow {
+    /// All of them.
+    pub const ALL: [Self; 8] = [
+        Self::Agent,
+        Self::AgentAndCoordinator,
+        Self::Machine,
+        Self::Stopped,
+        Self::Wiped,
+        Self::PutBack,
+        Self::Coordinator,
+        Self::CoordinatorAndAgent,
+    ];
+
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Agent => "agent",
+            Self::AgentAndCoordinator => "agent+",
+            Self::Machine => "machine",
+            Self::Stopped => "stopped",
+            Self::Wiped => "wiped",
+            Self::PutBack => "put-back",
+            Self::Coordinator => "coordinator",
+            Self::CoordinatorAndAgent => "coordinator+",
+        }
+    }
+
+    /// Tells whether it strikes where coordinators commit, not where host agents work.
+    pub const fn at_commits(self) -> bool {
+        matches!(self, Self::Coordinator | Self::CoordinatorAndAgent)
+    }
+}
+
+impl fmt::Display for Blow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
+impl FromStr for Blow {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let found = Self::ALL.into_iter().find(|blow| blow.word() == text);
+        found.ok_or_else(|| anyhow::anyhow!("nothing that strikes is called `{text}`"))
+    }
+}
+
+impl World {
+    /// A host agent is about to go on with a step. True if it cannot.
+    pub(crate) fn struck_within(&mut self, h: usize, what: What, step: Step) -> bool {
+        if what == What::Check {
+            // It only looks.
+            return false;
+        }
+        self.deaths.within.push((what, step));
+        let Some(place) = self.planned(Count::Moments) else { return false };
+        self.strike_agent(h, place);
+        true
+    }
+
+    /// What is planned for a host agent strikes.
+    pub(crate) fn strike_agent(&mut self, h: usize, place: Place) {
+        let copies = place.side == Side::Within && self.copies(h);
+        match place.blow {
+            Blow::Agent | Blow::Coordinator | Blow::CoordinatorAndAgent => {}
+            Blow::AgentAndCoordinator => {
+                if let Some(leader) = self.groups[0].leader {
+                    self.kill_replica(0, leader);
+                }
+            }
+            Blow::Machine => self.fault_reboot(h),
+            Blow::Stopped => {
+                self.stand_still(h, self.now_ms + STOPPED_MS);
+                self.deaths.stopped = Some(h);
+                return;
+            }
+            Blow::Wiped => self.lose_ledger(h, true),
+            Blow::PutBack => self.lose_ledger(h, false),
+        }
+        self.kill_agent(h);
+        if copies && self.cluster.hosts[h].on {
+            let until = self.now_ms + self.dice.between(20, HELPER_MS);
+            self.cluster.hosts[h].helper_until = Some(until);
+            self.tally.note("helper outlives its host agent");
+        }
+    }
+
+    /// An operator sees a held host whose agent was stopped, and breaks its lock.
+    pub(crate) fn break_stopped(&mut self) {
+        let Some(h) = self.deaths.stopped else { return };
+        if self.agents[h].frozen_until <= self.now_ms {
+            self.deaths.stopped = None;
+            return;
+        }
+        let held = self.groups[0].state.locks.get(&self.cluster.id);
+        let held = held.filter(|x| x.host == self.agents[h].id && x.stage != LockStage::Asking);
+        let Some((rollout, token)) = held.map(|x| (x.rollout.clone(), x.token)) else { return };
+        if self.control(&rollout, ControlAction::BreakLock { token }) == Some(Response::Done) {
+            self.tally.note("lock of a host agent that stands still broken");
+            self.deaths.stopped = None;
+        }
+    }
+}

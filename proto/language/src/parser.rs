@@ -1,0 +1,482 @@
+//! Finds out how a line was put together: of which templates, with which facts, joined by which punctuation.
+//!
+//! Of all ways to read it, the one wins in which the templates' own letters explain most. A sentence is said as a whole
+//! or left as it came, never word by word: what DolphinDB or the system said must stay fit to be searched for.
+
+use std::{cmp::Reverse, collections::HashMap, rc::Rc};
+
+use crate::{
+    catalogue::{self, PlaceholderKind, Template, TemplateSegment},
+    quotes::MaskedLine,
+};
+
+/// A longer line is left as it came, and so is what lies within or behind more texts than this.
+const LINE_MAX: usize = 4_000;
+const DEPTH_MAX: usize = 60;
+
+/// After so many tries at one line, the rest of it is left as it came.
+const TRIES_MAX: usize = 200_000;
+
+/// A template with fewer letters, such as `{done} of {all}`, fits other people's sentences too. It takes only facts that
+/// are plain values, or that are understood in turn.
+const WEIGHT_SURE: usize = 12;
+
+/// What stands between texts, or at an end of one.
+const MARKS: [(char, &str); 4] = [(',', "，"), (';', "；"), (':', "："), ('.', "。")];
+
+/// What begins so is to be typed, also without backticks.
+const PROGRAMS: [&str; 4] = ["grayfin ", "grayfin-agent ", "sudo ", "systemctl "];
+
+/// Beside these no space is written.
+const WIDE_MARKS: &str = "，；：。、？！（）“”";
+
+/// One candidate parse of a part of a line.
+#[derive(Debug, Clone, Default)]
+struct Parse<'a> {
+    said: String,
+    facts: Vec<(&'static str, &'a str)>,
+    /// Letters that templates explain.
+    explained: usize,
+    /// Spaces in what was left as it came.
+    foreign: usize,
+    /// It is a plain value, or made of templates.
+    is_understood: bool,
+}
+
+impl Parse<'_> {
+    fn as_it_came(text: &str) -> Self {
+        // A list of names is a value too, and so are a date with its time, and a command.
+        let spaces = outside(text).as_bytes().windows(3).filter(|it| parts_words(it)).count();
+        let foreign = if is_command(text) && !text.contains([',', ';']) { 0 } else { spaces };
+        Self { said: text.to_owned(), foreign, is_understood: foreign == 0, ..Self::default() }
+    }
+
+    const fn worth(&self) -> (usize, Reverse<usize>) {
+        (self.explained, Reverse(self.foreign))
+    }
+
+    fn or_better(&mut self, other: Self) {
+        if other.explained > 0 && other.worth() > self.worth() {
+            *self = other;
+        }
+    }
+
+    fn or_as_good(&mut self, other: Self) {
+        if other.explained > 0 && other.worth() >= self.worth() {
+            *self = other;
+        }
+    }
+
+    fn then(&self, joint: &str, next: &Self) -> Self {
+        let mut said = self.said.clone();
+        if joint.starts_with("  ") || joint.contains('·') {
+            said.extend([joint, &next.said]);
+        } else {
+            append(&mut said, joint);
+            append(&mut said, &next.said);
+        }
+        Self {
+            said,
+            facts: [&self.facts[..], &next.facts[..]].concat(),
+            explained: self.explained + next.explained,
+            foreign: self.foreign + next.foreign + usize::from(!self.is_understood),
+            is_understood: self.is_understood && next.is_understood,
+        }
+    }
+}
+
+/// Adds words as Chinese is written: a space between its letters and Latin ones, and none elsewhere.
+fn append(said: &mut String, more: &str) {
+    let (before, after) = (said.trim_end(), more.trim_start());
+    let (Some(last), Some(first)) = (before.chars().next_back(), after.chars().next()) else {
+        return said.push_str(more);
+    };
+    if last.is_ascii() && first.is_ascii() {
+        return said.push_str(more);
+    }
+    let is_marked = WIDE_MARKS.contains(last) || WIDE_MARKS.contains(first);
+    let space = if last.is_ascii() != first.is_ascii() && !is_marked { " " } else { "" };
+    // A template may end with the mark that the joint brings.
+    let after =
+        after.strip_prefix(['。', '：']).filter(|_| "。？！：".contains(last)).unwrap_or(after);
+    *said = format!("{before}{space}{after}");
+}
+
+/// Returns a text with one backtick for each part that is in backticks.
+fn outside(text: &str) -> String {
+    text.split('`').step_by(2).collect::<Vec<_>>().join("`")
+}
+
+/// Tells whether three bytes are a space between two words.
+fn parts_words(three: &[u8]) -> bool {
+    !matches!(three, [b',', b' ', _] | [b'0'..=b'9', b' ', b'0'..=b'9' | b'+' | b'-'])
+        && three.get(1) == Some(&b' ')
+}
+
+fn is_command(text: &str) -> bool {
+    PROGRAMS.iter().any(|program| text.starts_with(program))
+}
+
+fn wide(mark: char) -> Option<&'static str> {
+    MARKS.iter().find(|(narrow, _)| *narrow == mark).map(|(_, wide)| *wide)
+}
+
+/// Tells whether a text begins with letters; a sentence may have been given a capital.
+fn begins<'a>(text: &'a str, letters: &str) -> Option<&'a str> {
+    let (head, rest) = text.split_at_checked(letters.len())?;
+    let is_same = head.eq_ignore_ascii_case(letters) && head.get(1..) == letters.get(1..);
+    is_same.then_some(rest)
+}
+
+/// A text, the punctuation behind it in Chinese, and what follows.
+type Conjunction<'a> = (&'a str, &'a str, &'a str);
+
+struct LineParser<'a> {
+    templates: Vec<&'static Template>,
+    /// Parts that were read, and whether as a whole sequence or as one sentence.
+    known: HashMap<(&'a str, bool), Rc<Parse<'a>>>,
+    tries: usize,
+    depth: usize,
+}
+
+impl<'a> LineParser<'a> {
+    fn of(line: &'a str) -> Rc<Parse<'a>> {
+        let templates =
+            if line.len() > LINE_MAX { Vec::new() } else { catalogue::candidates(line) };
+        Self { templates, known: HashMap::new(), tries: 0, depth: 0 }.read(line, true)
+    }
+
+    fn read(&mut self, text: &'a str, is_sequence: bool) -> Rc<Parse<'a>> {
+        let text = text.trim_matches(' ');
+        if let Some(known) = self.known.get(&(text, is_sequence)) {
+            return Rc::clone(known);
+        }
+        let mut best = Parse::as_it_came(text);
+        if !self.templates.is_empty() && self.tries < TRIES_MAX && self.depth < DEPTH_MAX {
+            self.depth += 1;
+            if is_sequence {
+                self.sequence(text, &mut best);
+            } else {
+                self.sentence(text, &mut best);
+            }
+            self.depth -= 1;
+        }
+        let best = Rc::new(best);
+        self.known.insert((text, is_sequence), Rc::clone(&best));
+        best
+    }
+
+    /// Texts with punctuation between them, and at the ends.
+    fn sequence(&mut self, text: &'a str, best: &mut Parse<'a>) {
+        let nothing = Parse::as_it_came("");
+        let mut letters = text.chars();
+        if let Some(mark) = letters.next().and_then(wide)
+            && letters.as_str().starts_with(' ')
+        {
+            return best.or_better(nothing.then(mark, &self.read(letters.as_str(), true)));
+        }
+        let mut letters = text.chars();
+        if let Some(mark) = letters.next_back().and_then(wide) {
+            return best.or_better(self.read(letters.as_str(), true).then(mark, &nothing));
+        }
+        best.or_better((*self.read(text, false)).clone());
+        if best.foreign == 0 && best.explained == 0 {
+            // `controller, data` may be words, but `db1, backup` are names.
+            let mut parts = text.split(", ");
+            if !parts.all(|part| self.read(part, false).explained > 0) {
+                return;
+            }
+        }
+        let mut joints = self.joints(text);
+        // What a text is about may have any names.
+        let is_name = |(before, joint, _): &Conjunction<'_>| {
+            matches!(*joint, "：" | " ") && Parse::as_it_came(before).is_understood
+        };
+        joints.drain(..joints.iter().position(|it| it.1 == "：" && is_name(it)).unwrap_or(0));
+        for whole @ (before, joint, after) in joints.into_iter().rev() {
+            self.tries += 1 + text.len() / 50;
+            if self.tries >= TRIES_MAX {
+                return;
+            }
+            let first = if is_name(&whole) {
+                Rc::new(Parse::as_it_came(before))
+            } else {
+                self.read(before, false)
+            };
+            if joint == " " && first.foreign > 0 {
+                continue;
+            }
+            let mut rest = self.read(after, true);
+            // A few words behind other people's are theirs too.
+            if first.foreign > 0 && rest.explained < WEIGHT_SURE && joint != "；" {
+                rest = Rc::new(Parse {
+                    foreign: after.len(),
+                    ..Parse::as_it_came(after.trim_start())
+                });
+            }
+            // Only a space between them: each must speak for itself.
+            let is_whole = rest.is_understood && rest.explained > 0 && after.contains(' ');
+            if joint == " " && !is_whole && rest.explained < WEIGHT_SURE {
+                continue;
+            }
+            // What was added to a text is not a part of its last fact. Behind a comma a list may go on.
+            let is_added =
+                rest.explained > 0 && joint != " " && (joint != "，" || self.opens(after));
+            let both = first.then(joint, &rest);
+            if is_added && first.explained > 0 {
+                best.or_as_good(both);
+            } else {
+                best.or_better(both);
+            }
+        }
+    }
+
+    /// Finds where one text may end and the next begin: not in backticks or brackets.
+    fn joints(&self, text: &'a str) -> Vec<Conjunction<'a>> {
+        let (mut joints, mut depth, mut is_quoted) = (Vec::new(), 0_usize, false);
+        for (at, letter) in text.char_indices() {
+            let (before, rest) = text.split_at(at);
+            let after = rest.get(letter.len_utf8()..).unwrap_or_default();
+            match letter {
+                '`' => is_quoted = !is_quoted,
+                _ if is_quoted => {}
+                '(' => depth += 1,
+                ')' => depth = depth.saturating_sub(1),
+                _ if depth > 0 || before.is_empty() || before.ends_with(' ') => {}
+                ' ' if after.starts_with([' ', '·']) => {
+                    let after = rest.trim_start_matches([' ', '·']);
+                    joints.push((before, rest.split_at(rest.len() - after.len()).0, after));
+                }
+                ' ' if self.is_seam(before, after) => joints.push((before, " ", after)),
+                _ if after.starts_with(' ') && !after.starts_with("  ") => {
+                    joints.extend(wide(letter).map(|mark| (before, mark, after)));
+                }
+                _ => {}
+            }
+        }
+        joints
+    }
+
+    /// Tells whether a text begins with the first words of a template.
+    fn opens(&self, text: &str) -> bool {
+        let text = text.trim_start();
+        self.templates.iter().any(|template| match template.english.first() {
+            Some(TemplateSegment::Letters(letters)) => {
+                letters.contains(' ') && begins(text, letters).is_some()
+            }
+            Some(TemplateSegment::Fact(..)) | None => false,
+        })
+    }
+
+    /// Tells whether a space may be all that joins two texts: after a time, a code or a bracket, or before a template.
+    fn is_seam(&self, before: &str, after: &str) -> bool {
+        let is_value = |last: char| last.is_ascii_digit() || matches!(last, '?' | ')' | '`');
+        !before.ends_with(MARKS.map(|(mark, _)| mark))
+            && !PROGRAMS.iter().any(|it| is_command(before) || it.trim_end() == before)
+            && (before.ends_with(is_value) || self.opens(after))
+    }
+
+    /// One template, perhaps with something in brackets behind it.
+    fn sentence(&mut self, text: &'a str, best: &mut Parse<'a>) {
+        for template in self.templates.clone().into_iter().filter(|_| !is_command(text)) {
+            self.fit(template, &template.english, text, &mut Vec::new(), best);
+        }
+        let Some(open) = text.strip_suffix(')') else { return };
+        for (at, _) in open.match_indices('(') {
+            let (before, inside) = open.split_at(at);
+            let inside = inside.get(1..).unwrap_or_default();
+            let is_whole = inside.matches('(').count() == inside.matches(')').count();
+            if is_whole && (before.is_empty() || before.ends_with(' ')) {
+                let both = self.read(before, false).then("（", &self.read(inside, true));
+                best.or_as_good(Parse { said: format!("{}）", both.said), ..both });
+            }
+        }
+    }
+
+    /// Tries each way in which a text fits what is left of a template. `taken` are the facts so far.
+    fn fit(
+        &mut self,
+        template: &'static Template,
+        pieces: &'static [TemplateSegment],
+        text: &'a str,
+        taken: &mut Vec<(PlaceholderKind, &'static str, &'a str)>,
+        best: &mut Parse<'a>,
+    ) {
+        match pieces {
+            _ if self.tries >= TRIES_MAX => {}
+            [] if text.is_empty() => best.or_better(self.fill(template, taken).unwrap_or_default()),
+            [] => {}
+            [TemplateSegment::Letters(letters), more @ ..] => {
+                if let Some(rest) = begins(text, letters) {
+                    self.fit(template, more, rest, taken, best);
+                }
+            }
+            [TemplateSegment::Fact(kind, name), more @ ..] => {
+                let mut before = template.english.iter().rev().skip(pieces.len());
+                let is_word = |it: &TemplateSegment| matches!(it, TemplateSegment::Letters(it) if it.contains(char::is_alphabetic));
+                // Words that come first in both languages stay where they are, whatever they take in.
+                let stays = *kind == PlaceholderKind::Words
+                    && taken.is_empty()
+                    && matches!(template.chinese.first(), Some(TemplateSegment::Fact(_, it)) if it == name);
+                let is_first = !before.any(is_word) && !stays;
+                self.tries += 1 + text.len() / 50;
+                for (value, rest) in self.splits(text, more.first()) {
+                    let differs = taken.iter().any(|it| it.1 == name && it.2 != value);
+                    if holds(*kind, value)
+                        && !(is_first && has_joint(value))
+                        && (*kind == PlaceholderKind::Grammar || !differs)
+                    {
+                        taken.push((*kind, name, value));
+                        self.fit(template, more, rest, taken, best);
+                        taken.pop();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Finds where a fact may end, given what follows it in its template.
+    fn splits(&self, text: &'a str, next: Option<&TemplateSegment>) -> Vec<(&'a str, &'a str)> {
+        let places = text.char_indices().map(|(at, _)| at).chain([text.len()]);
+        let all = places.map(|at| text.split_at(at));
+        // Between two facts there is punctuation, or the second one begins as a template does.
+        let may_end = |(value, rest): &(&str, &str)| {
+            let is_marked = rest.starts_with(MARKS.map(|it| it.0)) && rest.get(1..2) == Some(" ");
+            let is_spaced = rest.starts_with(' ') || value.ends_with(' ');
+            let is_apart =
+                || !value.trim().contains(' ') || rest.starts_with(" (") || self.opens(rest);
+            value.is_empty()
+                || rest.is_empty()
+                || is_marked
+                || value.ends_with(": ")
+                || is_spaced && is_apart()
+        };
+        match next {
+            None => vec![(text, "")],
+            Some(TemplateSegment::Letters(letters)) => {
+                all.filter(|it| it.1.starts_with(letters.as_str())).collect()
+            }
+            // The second one is the one that may be empty.
+            Some(TemplateSegment::Fact(..)) => all.rev().filter(may_end).collect(),
+        }
+    }
+
+    /// Puts facts into the Chinese template, unless they are too strange for it.
+    fn fill(
+        &mut self,
+        template: &'static Template,
+        taken: &[(PlaceholderKind, &'static str, &'a str)],
+    ) -> Option<Parse<'a>> {
+        let mut all = Parse { explained: template.weight, is_understood: true, ..Parse::default() };
+        // Its plural is as much its own as `hosts` is that of the word.
+        all.explained +=
+            taken.iter().filter(|it| it.0 == PlaceholderKind::Grammar && it.2 == "s").count();
+        let mut said = HashMap::new();
+        for (kind, name, value) in
+            taken.iter().copied().filter(|it| it.0 != PlaceholderKind::Grammar)
+        {
+            // No name is like `3 hosts`.
+            let is_amount =
+                value.split_once(' ').is_some_and(|it| holds(PlaceholderKind::Number, it.0));
+            let kind = if is_amount { PlaceholderKind::Words } else { kind };
+            let read = if kind == PlaceholderKind::Words {
+                self.read(value, true)
+            } else {
+                Rc::new(Parse::as_it_came(value))
+            };
+            if !read.is_understood && template.weight < WEIGHT_SURE && !is_set_off(template, name) {
+                return None;
+            }
+            all.explained += read.explained;
+            all.foreign += read.foreign;
+            all.facts.extend((!value.is_empty()).then_some((name, value.trim_matches(' '))));
+            all.facts.extend(&read.facts);
+            let text = if read.explained == 0 { value } else { &read.said };
+            said.insert(name, (kind, text.to_owned()));
+        }
+        let mut follows_words = false;
+        for piece in &template.chinese {
+            let (is_words, text) = match piece {
+                TemplateSegment::Letters(letters) => (false, letters),
+                TemplateSegment::Fact(_, name) => {
+                    said.get(name.as_str()).map(|it| (it.0 == PlaceholderKind::Words, &it.1))?
+                }
+            };
+            if is_words || follows_words {
+                append(&mut all.said, text);
+            } else {
+                all.said.push_str(text);
+            }
+            follows_words = is_words;
+        }
+        Some(all)
+    }
+}
+
+/// Tells whether a fact stands behind a colon or in quotes, where anything may.
+fn is_set_off(template: &Template, name: &str) -> bool {
+    template.english.windows(2).any(|pair| match pair {
+        [TemplateSegment::Letters(before), TemplateSegment::Fact(_, it)] => {
+            it == name && (before.ends_with(": ") || before.ends_with(['`', '"']))
+        }
+        _ => false,
+    })
+}
+
+/// No word stands before some facts. Such a one must not take in what was said before: `86  canary: 0 lost`.
+fn has_joint(value: &str) -> bool {
+    let outside = outside(value) + " ";
+    let is_list = || {
+        let ends_with_count =
+            value.rsplit_once(' ').is_some_and(|it| holds(PlaceholderKind::Number, it.1));
+        Parse::as_it_came(value).is_understood && !ends_with_count
+    };
+    [": ", "; ", ". ", "  "].iter().any(|joint| outside.trim_start().contains(joint))
+        || outside.contains(", ") && !is_list()
+}
+
+fn holds(kind: PlaceholderKind, value: &str) -> bool {
+    let deeper = |depth: usize, letter| match letter {
+        '(' => Some(depth + 1),
+        ')' => depth.checked_sub(1),
+        _ => Some(depth),
+    };
+    match kind {
+        // It closes no quote and no bracket that was opened before it.
+        PlaceholderKind::Kept | PlaceholderKind::Words => {
+            value.matches('`').count().is_multiple_of(2)
+                && value.chars().try_fold(0, deeper).is_some()
+        }
+        PlaceholderKind::Number => {
+            value.ends_with(|it: char| it.is_ascii_digit())
+                && value.matches('.').count() <= 1
+                && value.chars().all(|it| it.is_ascii_digit() || matches!(it, ',' | '.'))
+        }
+        PlaceholderKind::Grammar => value.chars().all(|it| it.is_ascii_alphabetic()),
+    }
+}
+
+/// Says a line in Chinese.
+pub(crate) fn line(line: &str) -> String {
+    let text = line.trim_start_matches(' ');
+    let covered = MaskedLine::of(text);
+    let reading = LineParser::of(&covered.line);
+    if reading.explained == 0 {
+        return line.to_owned();
+    }
+    let (indent, _) = line.split_at(line.len() - text.len());
+    let (_, behind) = text.split_at(covered.line.trim_end_matches(' ').len());
+    let is_closed = reading.said.ends_with(|last| WIDE_MARKS.contains(last));
+    let behind = if is_closed { "" } else { behind };
+    covered.uncover(format!("{indent}{}{behind}", reading.said.trim()))
+}
+
+/// Returns the facts of a line, in their order.
+pub(crate) fn facts(line: &str) -> Vec<(&'static str, &str)> {
+    let covered = MaskedLine::of(line).line;
+    let uncovered = |(name, value): &(&'static str, &str)| {
+        let at = covered.find(value)?;
+        Some((*name, line.get(at..at + value.len())?))
+    };
+    LineParser::of(&covered).facts.iter().filter_map(uncovered).collect()
+}

@@ -1,0 +1,583 @@
+//! Channels to coordinators, with keepalive. Whose certificate was revoked is no coordinator.
+//!
+//! A connection is not used before the coordinator has spoken: only then it is known that it took the
+//! caller's certificate. What goes wrong until then is a [`ConnectError`] with the reason in it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error as StdError,
+    io,
+    net::{Ipv6Addr, SocketAddr},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use grayfin_types::text;
+use hyper_util::rt::TokioIo;
+use rustix::net::sockopt::set_tcp_user_timeout;
+use rustls::{AlertDescription, Error as Tls, pki_types::ServerName};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    net::TcpStream,
+    time::{Instant, timeout},
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::{
+    certificate_files::{
+        self, Error, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, TlsFiles, is_of_another_ca, is_over,
+    },
+    certificates::{self, Identity},
+    dial,
+};
+
+/// For a connection with its handshake, once it is known where the name leads.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+
+/// Offered beside `h2` by the command line, and never chosen. A coordinator whose certificate is not accepted never sees
+/// the caller's: by this it tells a person from a host agent.
+pub(crate) const PERSON: &[u8] = b"grayfin-person";
+
+/// A coordinator speaks first, right after the handshake. One that does not is spoken to all the same.
+const FIRST_WORD_MAX: Duration = Duration::from_millis(500);
+
+/// A TLS stream that the server accepted. The buffer keeps the bytes read while checking that.
+type AcceptedStream = BufReader<TlsStream<TcpStream>>;
+
+/// For the other machine to acknowledge what was sent, where pings are seldom.
+const ACKNOWLEDGED_MAX_MS: u32 = 5_000;
+
+/// Connects to coordinators over mTLS. It holds a snapshot of the TLS files: later changes do not affect it.
+#[derive(Debug, Clone)]
+pub struct Connector {
+    config: Arc<rustls::ClientConfig>,
+    ca: String,
+    cert: String,
+    ends_ms: u64,
+    ping_after: Duration,
+}
+
+impl Connector {
+    /// Asks a silent coordinator whether it lives after this time, if that is later than usual. A machine or a link that
+    /// is gone is noticed all the same, when it does not acknowledge what is sent.
+    #[must_use]
+    pub fn pinging_after(self, time: Duration) -> Self {
+        Self { ping_after: time.max(KEEPALIVE_INTERVAL), ..self }
+    }
+
+    /// Makes a lazily connecting channel to a coordinator at `address` (host:port). One whose certificate has one of
+    /// these serial numbers is refused.
+    pub fn channel_without(
+        &self,
+        address: &str,
+        revoked: Arc<BTreeSet<String>>,
+    ) -> Result<Channel, Error> {
+        let endpoint = endpoint(address)?.http2_keep_alive_interval(self.ping_after);
+        let told = Arc::new(ConnectErrorContext {
+            address: address.to_owned(),
+            ca: self.ca.clone(),
+            cert: self.cert.clone(),
+            ends_ms: self.ends_ms,
+        });
+        let (config, is_seldom) = (Arc::clone(&self.config), self.ping_after > KEEPALIVE_INTERVAL);
+        Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
+            let (config, told) = (Arc::clone(&config), Arc::clone(&told));
+            let revoked = Arc::clone(&revoked);
+            async move {
+                let stream = dial(config, &told, &revoked).await?;
+                if is_seldom {
+                    // Without it the pings notice, later.
+                    set_tcp_user_timeout(stream.get_ref().get_ref().0, ACKNOWLEDGED_MAX_MS).ok();
+                }
+                Ok::<_, ConnectError>(TokioIo::new(stream))
+            }
+        })))
+    }
+}
+
+impl TlsFiles {
+    /// Reads the files once, for all channels that are made with them.
+    pub fn caller(&self) -> Result<Connector, Error> {
+        Ok(Connector {
+            config: Arc::new(self.client()?),
+            ca: format!("`{}`", self.ca.display()),
+            cert: self.cert.display().to_string(),
+            ends_ms: self.lifetime().map_or(0, |life| life.until_ms),
+            ping_after: KEEPALIVE_INTERVAL,
+        })
+    }
+
+    /// Makes a lazily connecting channel to a coordinator at `address` (host:port).
+    pub fn channel(&self, address: &str) -> Result<Channel, Error> {
+        self.channel_without(address, Arc::default())
+    }
+
+    /// The same; a coordinator whose certificate has one of these serial numbers is refused.
+    pub fn channel_without(
+        &self,
+        address: &str,
+        revoked: Arc<BTreeSet<String>>,
+    ) -> Result<Channel, Error> {
+        self.caller()?.channel_without(address, revoked)
+    }
+
+    pub(crate) fn client(&self) -> Result<rustls::ClientConfig, Error> {
+        let setup = |e: rustls::Error| Error::Setup(e.to_string());
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut config = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(setup)?
+            .with_root_certificates(self.roots()?)
+            .with_client_auth_cert(self.chain()?, self.private_key()?)
+            .map_err(setup)?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        if let Ok(Identity::Operator(_) | Identity::Viewer(_)) = self.own_identity() {
+            config.alpn_protocols.push(PERSON.to_vec());
+        }
+        // Each connection shows the certificate anew.
+        config.resumption = rustls::client::Resumption::disabled();
+        Ok(config)
+    }
+}
+
+/// What channels have in common. The connection that is made for one speaks TLS; to the layers above it is
+/// a plain one.
+pub(crate) fn endpoint(address: &str) -> Result<Endpoint, Error> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|_| Error::Address { address: address.to_owned() })?;
+    Ok(endpoint
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_while_idle(true))
+}
+
+/// Connects, and waits until the other side has accepted the connection.
+pub(crate) async fn dial(
+    config: Arc<rustls::ClientConfig>,
+    told: &ConnectErrorContext,
+    revoked: &BTreeSet<String>,
+) -> Result<AcceptedStream, ConnectError> {
+    let places = find_name(&told.address).await.map_err(|error| {
+        let may_pass = error.kind() == io::ErrorKind::TimedOut;
+        if may_pass { told.silent(&error.to_string()) } else { told.nameless(&error) }
+    })?;
+    let shaken = timeout(CONNECT_MAX, shake(config, told, &places)).await;
+    let stream = shaken.map_err(|_| told.silent(&late().to_string()))??;
+    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let serial = certificates.first().map(|der| certificates::serial(der));
+    if serial.is_some_and(|serial| revoked.contains(&serial)) {
+        return Err(ConnectError::Revoked { address: told.address.clone() });
+    }
+    let mut stream = BufReader::new(stream);
+    let speaks = match timeout(FIRST_WORD_MAX, stream.fill_buf()).await {
+        Ok(first) => first.map(|bytes| !bytes.is_empty()).map_err(|e| told.of_handshake(&e))?,
+        Err(_) => true,
+    };
+    if speaks { Ok(stream) } else { Err(told.hung_up()) }
+}
+
+async fn shake(
+    config: Arc<rustls::ClientConfig>,
+    told: &ConnectErrorContext,
+    places: &[SocketAddr],
+) -> Result<TlsStream<TcpStream>, ConnectError> {
+    let silent = |why: &dyn std::fmt::Display| told.silent(&why.to_string());
+    let name = ServerName::try_from(crate::COORDINATOR_NAME).map_err(|e| silent(&e))?;
+    let stream = connect(places).await.map_err(|e| silent(&e))?;
+    stream.set_nodelay(true).map_err(|e| silent(&e))?;
+    let connecting = TlsConnector::from(config).connect(name, stream);
+    connecting.await.map_err(|e| told.of_handshake(&e))
+}
+
+/// Connects to the first place that answers. Each has its share of the time that is left: a server has addresses in
+/// several networks, and a firewall may swallow what is sent to one of them.
+async fn connect(places: &[SocketAddr]) -> io::Result<TcpStream> {
+    let ends = Instant::now() + CONNECT_MAX;
+    let mut left = u32::try_from(places.len()).unwrap_or(u32::MAX);
+    let mut failed = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    for place in places {
+        let share = ends.saturating_duration_since(Instant::now()) / left;
+        left -= 1;
+        match timeout(share, dial::connect(place)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => failed = error,
+            Err(_) => failed = late(),
+        }
+    }
+    Err(failed)
+}
+
+fn late() -> io::Error {
+    let text = format!("no answer in {} s", CONNECT_MAX.as_secs());
+    io::Error::new(io::ErrorKind::TimedOut, text)
+}
+
+// ----
+// Why a coordinator cannot be spoken to, in words that name what to mend.
+//
+// TLS tells each side something else: who refuses knows why, and the other side gets a number. Both are
+// put into words here, so that a person reads the same wherever it goes wrong.
+
+/// Why a connection to a coordinator failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectError {
+    /// The name leads nowhere.
+    #[error("this machine does not know the name `{host}`: {why}")]
+    Nameless {
+        /// The name.
+        host: String,
+        /// The resolver's words.
+        why: String,
+    },
+    /// Nothing answers. That may change by itself.
+    #[error("`{address}` does not answer: {why}")]
+    Silent {
+        /// The coordinator's address, as it was called.
+        address: String,
+        /// The system's words.
+        why: String,
+    },
+    /// Something else answers.
+    #[error("what answers at `{address}` is not a Grayfin coordinator")]
+    Other {
+        /// The coordinator's address, as it was called.
+        address: String,
+    },
+    /// The coordinator's certificate is not from the caller's CA.
+    #[error("`{address}` was not certified by {ca}: these coordinators have another one")]
+    OtherCa {
+        /// The coordinator's address, as it was called.
+        address: String,
+        /// The caller's CA, in words.
+        ca: String,
+    },
+    /// The coordinator's own certificate has ended.
+    #[error(
+        "the certificate of the coordinator at `{address}` has ended, or the clock of this machine is wrong"
+    )]
+    CoordinatorEnded {
+        /// The coordinator's address, as it was called.
+        address: String,
+    },
+    /// The coordinator's certificate was revoked.
+    #[error("GF0103: the certificate of the coordinator at `{address}` was revoked")]
+    Revoked {
+        /// The coordinator's address, as it was called.
+        address: String,
+    },
+    /// The coordinator does not take the caller's certificate.
+    #[error("`{address}` refused the certificate `{cert}`: {why}")]
+    Refused {
+        /// The coordinator's address, as it was called.
+        address: String,
+        /// The caller's certificate.
+        cert: String,
+        /// What is wrong with that certificate.
+        why: CertRejection,
+    },
+    /// Nobody can join here.
+    #[error(
+        "`{address}` lets nobody join: its `grayfin` is older, or `issuer_dir` is not set in its coordinator.toml"
+    )]
+    Closed {
+        /// The coordinator's address, as it was called.
+        address: String,
+    },
+}
+
+/// Why a coordinator rejected our certificate.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CertRejection {
+    /// It has ended.
+    #[error("it ended on {0}")]
+    Ended(String),
+    /// It was revoked.
+    #[error("it was revoked")]
+    Revoked,
+    /// Another CA made it.
+    #[error("it is from another CA")]
+    OtherCa,
+    /// The connection was closed without a word.
+    #[error("the connection was closed at once; the coordinator's log says why")]
+    Unsaid,
+}
+
+/// Writes an error with everything that caused it, as a person reads it in one line.
+pub fn error_chain(error: &(dyn StdError + 'static)) -> String {
+    let mut text = error.to_string();
+    let mut next = error.source();
+    while let Some(cause) = next {
+        text.push_str(": ");
+        text.push_str(&cause.to_string());
+        next = cause.source();
+    }
+    text
+}
+
+impl ConnectError {
+    /// Finds it among the causes of an error.
+    pub fn find<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
+        let mut next = Some(error);
+        while let Some(error) = next {
+            if let Some(found) = error.downcast_ref::<Self>() {
+                return Some(found);
+            }
+            next = error.source();
+        }
+        None
+    }
+
+    /// Tells whether waiting mends nothing.
+    pub const fn lasts(&self) -> bool {
+        // Whoever hangs up may be ending itself.
+        !matches!(self, Self::Silent { .. } | Self::Refused { why: CertRejection::Unsaid, .. })
+    }
+
+    /// Tells whether one side refuses the other one: they found each other.
+    pub const fn is_refusal(&self) -> bool {
+        !matches!(self, Self::Silent { .. } | Self::Nameless { .. } | Self::Other { .. })
+    }
+}
+
+/// The address and files that a [`ConnectError`]'s message names.
+#[derive(Debug)]
+pub(crate) struct ConnectErrorContext {
+    pub(crate) address: String,
+    pub(crate) ca: String,
+    pub(crate) cert: String,
+    /// When the caller's certificate ends, in milliseconds since 1970.
+    pub(crate) ends_ms: u64,
+}
+
+impl ConnectErrorContext {
+    fn silent(&self, why: &str) -> ConnectError {
+        ConnectError::Silent { address: self.address.clone(), why: why.to_owned() }
+    }
+
+    fn nameless(&self, error: &io::Error) -> ConnectError {
+        let host = host_of(&self.address).to_owned();
+        ConnectError::Nameless { host, why: error.to_string() }
+    }
+
+    /// The other side accepted the handshake and closed the connection.
+    fn hung_up(&self) -> ConnectError {
+        self.refused(CertRejection::Unsaid)
+    }
+
+    fn refused(&self, why: CertRejection) -> ConnectError {
+        ConnectError::Refused { address: self.address.clone(), cert: self.cert.clone(), why }
+    }
+
+    /// Reads what went wrong in a handshake, or right after it.
+    fn of_handshake(&self, error: &io::Error) -> ConnectError {
+        let address = self.address.clone();
+        let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>());
+        let Some(inner) = inner else { return self.silent(&error.to_string()) };
+        if let Tls::AlertReceived(alert) = inner {
+            return self.of_alert(*alert);
+        }
+        if let Tls::InvalidCertificate(why) = inner {
+            return if is_over(why) {
+                ConnectError::CoordinatorEnded { address }
+            } else if is_of_another_ca(why) {
+                ConnectError::OtherCa { address, ca: self.ca.clone() }
+            } else {
+                ConnectError::Other { address }
+            };
+        }
+        if matches!(inner, Tls::InvalidMessage(_)) {
+            return ConnectError::Other { address };
+        }
+        self.silent(&inner.to_string())
+    }
+
+    fn of_alert(&self, alert: AlertDescription) -> ConnectError {
+        if alert == AlertDescription::NoApplicationProtocol {
+            return ConnectError::Closed { address: self.address.clone() };
+        }
+        let why = if alert == AlertDescription::CertificateExpired {
+            CertRejection::Ended(certificate_files::day(self.ends_ms))
+        } else if alert == AlertDescription::CertificateRevoked {
+            CertRejection::Revoked
+        } else if [AlertDescription::UnknownCA, AlertDescription::DecryptError].contains(&alert) {
+            CertRejection::OtherCa
+        } else {
+            return self.silent(&format!("it ended the handshake ({alert:?})"));
+        };
+        self.refused(why)
+    }
+}
+
+// ----
+// Where the names of coordinators lead. A host agent has to find them also while a DNS server is slow or away.
+
+/// For a name that was never found: if the first DNS server is dead, the next one is asked after five seconds. Callers
+/// give up after eight, and should hear before that it is the name.
+const FIRST_MAX: Duration = Duration::from_secs(7);
+
+/// For one that was: then its last addresses do.
+const AGAIN_MAX: Duration = Duration::from_millis(500);
+
+/// What each name led to when it was last found.
+static KNOWN: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
+
+fn known() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
+    KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns where `host:port` leads. If that cannot be found out now, it is what it was before.
+async fn find_name(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let before = known().get(address).cloned();
+    let patience = if before.is_some() { AGAIN_MAX } else { FIRST_MAX };
+    // It goes on when nobody waits any more: the next call has its answer.
+    let asking = tokio::spawn(look_up(address.to_owned()));
+    let found = match timeout(patience, asking).await {
+        Ok(Ok(found)) => found,
+        Ok(Err(panic)) => Err(io::Error::other(panic)),
+        Err(_) => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "its name is still being looked up; see whether the DNS servers in /etc/resolv.conf answer",
+        )),
+    };
+    found.or_else(|error| before.ok_or(error))
+}
+
+async fn look_up(address: String) -> io::Result<Vec<SocketAddr>> {
+    let found: Vec<SocketAddr> = tokio::net::lookup_host(&address).await?.collect();
+    known().insert(address, found.clone());
+    Ok(found)
+}
+
+// ----
+// `host:port`, as people write it.
+
+/// Where coordinators listen unless somebody chooses.
+pub const PORT: u16 = 7430;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct AddressError(String);
+
+/// Reads an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. Without a port it is [`PORT`].
+pub fn read_address(text: &str) -> Result<String, AddressError> {
+    let typed = text::plain(text);
+    let text = typed.trim();
+    if let Some((_, rest)) = text.split_once("://") {
+        let rest = rest.trim_end_matches('/');
+        let rest = if rest.is_empty() { "db1:7430" } else { rest };
+        return Err(AddressError(format!("write the address as `{rest}`, without `https://`")));
+    }
+    let bad = || AddressError(format!("`{text}` is not an address: write it as `db1:7430`"));
+    let (host, port) = if text.parse::<Ipv6Addr>().is_ok() {
+        return Ok(format!("[{text}]:{PORT}"));
+    } else if text.ends_with(']') {
+        (text, None)
+    } else {
+        text.rsplit_once(':').map_or((text, None), |(host, port)| (host, Some(port)))
+    };
+    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+    let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let named = match inner {
+        Some(inner) => inner.parse::<Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && host.chars().all(plain),
+    };
+    let port = port.map_or(Ok(PORT), str::parse::<u16>).ok().filter(|port| *port != 0);
+    match port {
+        Some(port) if named => Ok(format!("{host}:{port}")),
+        Some(_) | None => Err(bad()),
+    }
+}
+
+/// Returns an address without its port.
+pub fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CertificateError;
+
+    use super::*;
+
+    fn told() -> ConnectErrorContext {
+        ConnectErrorContext {
+            address: "db1:7430".to_owned(),
+            ca: "`ca.pem`".to_owned(),
+            cert: "ann.pem".to_owned(),
+            ends_ms: 1_797_700_000_000,
+        }
+    }
+
+    fn words(error: Tls) -> String {
+        let trouble = told().of_handshake(&io::Error::new(io::ErrorKind::InvalidData, error));
+        assert!(trouble.lasts(), "{trouble}");
+        trouble.to_string()
+    }
+
+    #[test]
+    fn each_side_reads_what_is_wrong() {
+        let alert = |alert| words(Tls::AlertReceived(alert));
+        let refused = "`db1:7430` refused the certificate `ann.pem`: ";
+        for (text, end) in [
+            (alert(AlertDescription::CertificateExpired), "it ended on 2026-12-19"),
+            (alert(AlertDescription::CertificateRevoked), "it was revoked"),
+            (alert(AlertDescription::UnknownCA), "it is from another CA"),
+            (alert(AlertDescription::DecryptError), "it is from another CA"),
+        ] {
+            assert_eq!(text, format!("{refused}{end}"));
+        }
+        let other = words(Tls::InvalidCertificate(CertificateError::BadSignature));
+        assert!(other.starts_with("`db1:7430` was not certified by `ca.pem`"), "{other}");
+        let ended = words(Tls::InvalidCertificate(CertificateError::Expired));
+        assert!(ended.contains("has ended"), "{ended}");
+        let closed = alert(AlertDescription::NoApplicationProtocol);
+        assert!(closed.contains("`issuer_dir`"), "{closed}");
+    }
+
+    #[test]
+    fn what_may_pass_is_told_from_what_lasts() {
+        let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
+        let silent = told().of_handshake(&refused);
+        assert!(!silent.lasts() && !silent.is_refusal(), "{silent}");
+        let nameless = told().nameless(&refused);
+        assert!(nameless.lasts() && !nameless.is_refusal(), "{nameless}");
+        let hung_up = told().hung_up();
+        assert!(hung_up.is_refusal() && !hung_up.lasts(), "{hung_up}");
+        let wrapped = Box::new(silent.clone());
+        assert_eq!(ConnectError::find(&*wrapped), Some(&silent));
+    }
+
+    #[tokio::test]
+    async fn a_name_that_cannot_be_found_any_more_leads_where_it_led() {
+        // Without a port no resolver is asked.
+        let (name, place) = ("a name of no use", SocketAddr::from(([127, 0, 0, 1], 7430)));
+        assert!(find_name(name).await.is_err());
+        known().insert(name.to_owned(), vec![place]);
+        assert_eq!(find_name(name).await.unwrap(), [place]);
+    }
+
+    #[test]
+    fn addresses_are_read_as_people_write_them() {
+        for (text, address) in [
+            ("db1:7430", "db1:7430"),
+            (" db1.example:1 ", "db1.example:1"),
+            ("db1", "db1:7430"),
+            ("db1：9", "db1:9"),
+            ("10.0.0.1", "10.0.0.1:7430"),
+            ("fd00::1", "[fd00::1]:7430"),
+            ("[fd00::1]", "[fd00::1]:7430"),
+            ("[fd00::1]:9", "[fd00::1]:9"),
+        ] {
+            assert_eq!(read_address(text).as_deref(), Ok(address), "{text}");
+        }
+        assert_eq!(host_of("[fd00::1]:9"), "fd00::1");
+        assert_eq!(host_of("db1:7430"), "db1");
+        for bad in ["", ":7430", "db1:", "db1:0", "db1:x", "db1:99999", "a b:1", "a/b:1", "a,b"] {
+            assert!(read_address(bad).unwrap_err().to_string().contains("`db1:7430`"), "{bad}");
+        }
+        let schemed = read_address("https://db7:7430/").unwrap_err();
+        assert_eq!(schemed.to_string(), "write the address as `db7:7430`, without `https://`");
+    }
+}

@@ -1,0 +1,47 @@
+//! The wall clock, for display and for maintenance windows. Ages and deadlines use monotonic clocks.
+
+use std::{
+    fs,
+    path::PathBuf,
+    sync::OnceLock,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use grayfin_types::{rule::TestSwitch, text::millis};
+
+/// How wrong a test lets the clock be ([`TestSwitch::ClockOffset`]): milliseconds, or the path of a file that holds them and
+/// may change at any time.
+#[derive(Debug)]
+enum ClockOffset {
+    Fixed(i64),
+    File(PathBuf),
+}
+
+/// Returns milliseconds since 1970; 0 if the clock stands before that. It may jump.
+pub fn wall_ms() -> u64 {
+    system_ms().saturating_add_signed(offset_ms())
+}
+
+/// The same by the clock that certificates are checked by, which no test changes.
+pub fn system_ms() -> u64 {
+    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn offset_ms() -> i64 {
+    static WRONG: OnceLock<ClockOffset> = OnceLock::new();
+    let wrong = WRONG.get_or_init(|| {
+        let text = TestSwitch::ClockOffset.value().unwrap_or_default();
+        if text.starts_with('/') {
+            ClockOffset::File(PathBuf::from(text))
+        } else {
+            ClockOffset::Fixed(text.parse().unwrap_or(0))
+        }
+    });
+    match wrong {
+        ClockOffset::Fixed(offset) => *offset,
+        ClockOffset::File(file) => {
+            let text = fs::read_to_string(file).unwrap_or_default();
+            text.trim().parse().unwrap_or(0)
+        }
+    }
+}

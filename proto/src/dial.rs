@@ -1,0 +1,222 @@
+//! Outgoing connections that keep off the ports of DolphinDB's nodes.
+//!
+//! The kernel gives an outgoing connection any port of its range that is free, and on some sites the nodes' ports are
+//! in that range. While a node is down its port is free. A connection that got it, and lives for days, would keep the
+//! node from starting. So the host agent chooses ports itself there, and never has one of these, not even for a moment.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    hash::{BuildHasher, RandomState},
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    ops::RangeInclusive,
+    sync::{PoisonError, RwLock},
+    time::Duration,
+};
+
+use tokio::{
+    net::{TcpSocket, TcpStream, ToSocketAddrs, lookup_host},
+    task::JoinSet,
+    time::timeout,
+};
+
+/// What the kernel chooses from, and what it leaves out: two numbers, and ranges with commas between them.
+const RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
+const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
+
+/// Ports that are tried for one connection, at most.
+const TRIES: usize = 2_000;
+
+/// The nodes' ports. They hold for all connections of this process, whoever makes them.
+static NODES: RwLock<BTreeSet<u16>> = RwLock::new(BTreeSet::new());
+
+/// Keeps all later connections of this process off these ports.
+pub fn keep_off(ports: impl IntoIterator<Item = u16>) {
+    let new: Vec<u16> = {
+        let known = NODES.read().unwrap_or_else(PoisonError::into_inner);
+        ports.into_iter().filter(|port| !known.contains(port)).collect()
+    };
+    if !new.is_empty() {
+        NODES.write().unwrap_or_else(PoisonError::into_inner).extend(new);
+    }
+}
+
+/// How long an address is tried alone. Then the next one is tried beside it: a server may have an IPv6 address that
+/// leads nowhere, and healthy nodes would seem silent.
+const ALONE: Duration = Duration::from_millis(250);
+
+/// Connects to the first address that accepts, from a port that is no node's. Whoever calls this sets a limit.
+///
+/// # Errors
+/// Why the last address cannot be connected to.
+pub async fn connect(to: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    let mut failed = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let places: Vec<SocketAddr> = lookup_host(to).await?.collect();
+    let (mut left, mut trying) = (places.into_iter(), JoinSet::new());
+    loop {
+        let next = left.next();
+        if let Some(place) = next {
+            trying.spawn(one(place));
+        }
+        let patience = if left.len() == 0 { Duration::MAX } else { ALONE };
+        match timeout(patience, trying.join_next()).await {
+            Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
+            Ok(Some(Ok(Err(error)))) => failed = error,
+            Ok(Some(Err(panic))) => failed = io::Error::other(panic),
+            Ok(None) if next.is_none() => return Err(failed),
+            Ok(None) | Err(_) => {}
+        }
+    }
+}
+
+async fn one(place: SocketAddr) -> io::Result<TcpStream> {
+    match SourcePorts::now() {
+        Some(free) => free.connect(place).await,
+        None => TcpStream::connect(place).await,
+    }
+}
+
+/// The local ports that outgoing connections may use.
+#[derive(Debug)]
+struct SourcePorts {
+    range: RangeInclusive<u16>,
+    not: Vec<RangeInclusive<u16>>,
+}
+
+impl SourcePorts {
+    /// None where the kernel would give no node's port away.
+    fn now() -> Option<Self> {
+        let nodes = NODES.read().unwrap_or_else(PoisonError::into_inner).clone();
+        if nodes.is_empty() {
+            return None;
+        }
+        let reserved = fs::read_to_string(RESERVED).unwrap_or_default();
+        Self::of(&nodes, &fs::read_to_string(RANGE).ok()?, &reserved)
+    }
+
+    fn of(nodes: &BTreeSet<u16>, range: &str, reserved: &str) -> Option<Self> {
+        let mut ends = range.split_ascii_whitespace().map(str::parse::<u16>);
+        let (Some(Ok(first)), Some(Ok(last))) = (ends.next(), ends.next()) else { return None };
+        let range = first..=last;
+        let mut not: Vec<RangeInclusive<u16>> =
+            reserved.trim().split(',').filter_map(range_of).collect();
+        let given = |port: &&u16| range.contains(port) && !not.iter().any(|it| it.contains(port));
+        let own: Vec<u16> = nodes.iter().filter(given).copied().collect();
+        if own.is_empty() {
+            return None;
+        }
+        not.extend(own.into_iter().map(|port| port..=port));
+        Some(Self { range, not })
+    }
+
+    /// The ports, beginning anywhere: those at the beginning of the range would soon be used up.
+    fn ports(&self) -> impl Iterator<Item = u16> {
+        let count = self.range.clone().count().max(1);
+        let anywhere = usize::try_from(RandomState::new().hash_one(0) >> 33).unwrap_or(0) % count;
+        let all = self.range.clone().chain(self.range.clone()).skip(anywhere).take(count);
+        all.filter(|port| !self.not.iter().any(|it| it.contains(port)))
+    }
+
+    async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let any: IpAddr =
+            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let is_used = |error: &io::Error| {
+            matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::AddrNotAvailable)
+        };
+        for port in self.ports().take(TRIES) {
+            let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+            // What is left of an earlier connection is in nobody's way.
+            socket.set_reuseaddr(true)?;
+            let made = match socket.bind(SocketAddr::new(any, port)) {
+                Ok(()) => socket.connect(to).await,
+                Err(error) => Err(error),
+            };
+            match made {
+                Err(error) if is_used(&error) => {}
+                made => return made,
+            }
+        }
+        let text = "no port is free for it but those of DolphinDB's nodes";
+        Err(io::Error::new(io::ErrorKind::AddrNotAvailable, text))
+    }
+}
+
+/// `8920` or `8920-8929`.
+fn range_of(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn ports_are_chosen_only_where_the_kernel_would_give_a_nodes_port_away() {
+        let nodes = BTreeSet::from([8920, 8921]);
+        let free = |range: &str, reserved: &str| SourcePorts::of(&nodes, range, reserved);
+        assert!(free("32768\t60999\n", "\n").is_none());
+        assert!(free("8900\t8999\n", "8920-8922,9000\n").is_none());
+        assert!(free("", "").is_none());
+        let free = free("8918\t8925\n", "8923,8925-8930\n").unwrap();
+        let mut ports: Vec<u16> = free.ports().collect();
+        ports.sort_unstable();
+        assert_eq!(ports, [8918, 8919, 8922, 8924]);
+    }
+
+    /// Accepts nothing, and has no room for anybody who waits: as an address behind which nobody is.
+    async fn silent_place() -> (Vec<TcpStream>, TcpListener, SocketAddr) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let place = listener.local_addr().unwrap();
+        let mut waiting = Vec::new();
+        while let Ok(stream) = timeout(ALONE, TcpStream::connect(place)).await {
+            waiting.push(stream.unwrap());
+        }
+        (waiting, listener, place)
+    }
+
+    #[tokio::test]
+    async fn an_address_that_never_answers_silences_no_other_one() {
+        let good = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (_waiting, _listener, dead) = silent_place().await;
+        let once = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let closed = once.local_addr().unwrap();
+        drop(once);
+        let address = good.local_addr().unwrap();
+        let places = [dead, closed, address];
+        let found = timeout(Duration::from_secs(60), connect(&places[..])).await.unwrap().unwrap();
+        assert_eq!(found.peer_addr().unwrap(), address);
+        let refused = connect(closed).await.unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn a_connection_never_has_a_nodes_port() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let to = server.local_addr().unwrap();
+        // Two ports that are free, and the first is a node's. Somebody else may have the second: others are tried then.
+        let mut made = 0;
+        let mut first = 0;
+        for _ in 0..1_000 {
+            first = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+            let free =
+                SourcePorts { range: first..=first.saturating_add(1), not: vec![first..=first] };
+            let Ok(stream) = free.connect(to).await else { continue };
+            assert_eq!(stream.local_addr().unwrap().port(), first + 1);
+            made += 1;
+            if made == 20 {
+                break;
+            }
+        }
+        assert_eq!(made, 20);
+        let none = SourcePorts { range: first..=first, not: vec![first..=first] };
+        let error = none.connect(to).await.unwrap_err();
+        assert!(error.to_string().contains("DolphinDB's nodes"), "{error}");
+        assert!(connect(to).await.is_ok());
+    }
+}

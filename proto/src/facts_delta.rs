@@ -1,0 +1,60 @@
+//! What a look at a host found, on the wire. Thousands of host agents find every few seconds what they found before, and
+//! say only that: reading all of it again would take more of a coordinator than everything else.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{ClusterId, host::HostFacts};
+
+use crate::{
+    documents,
+    v1::{LookedAgain, Welcome, from_host::Message},
+};
+
+/// The facts last sent in one session, as the base of the next delta.
+#[derive(Debug, Default)]
+pub struct SentFacts {
+    takes_looked_again: bool,
+    /// The look that began last, as coordinators keep it.
+    newest: BTreeMap<ClusterId, HostFacts>,
+}
+
+impl SentFacts {
+    /// Begins with a session.
+    pub fn after(welcome: &Welcome) -> Self {
+        Self { takes_looked_again: welcome.takes_looked_again, newest: BTreeMap::new() }
+    }
+
+    /// Makes the message of a look. Each must be sent, in this order.
+    pub fn message(&mut self, facts: HostFacts) -> Message {
+        let known = self.newest.get_mut(&facts.cluster);
+        if !self.takes_looked_again || known.as_ref().is_some_and(|known| known.look > facts.look) {
+            return Message::HostFacts(documents::wrap(&facts));
+        }
+        if let Some(known) = known {
+            let again = LookedAgain {
+                cluster: facts.cluster.to_string(),
+                same_as: known.look,
+                look: facts.look,
+                asked_ms: facts.asked_ms,
+                free_bytes: facts.volumes.iter().map(|volume| volume.free_bytes).collect(),
+            };
+            again.renew(known);
+            if *known == facts {
+                return Message::LookedAgain(again);
+            }
+        }
+        let message = Message::HostFacts(documents::wrap(&facts));
+        self.newest.insert(facts.cluster.clone(), facts);
+        message
+    }
+}
+
+impl LookedAgain {
+    /// Makes the facts of the look before those of this one.
+    pub fn renew(&self, facts: &mut HostFacts) {
+        (facts.look, facts.asked_ms) = (self.look, self.asked_ms);
+        for (volume, free_bytes) in facts.volumes.iter_mut().zip(&self.free_bytes) {
+            volume.free_bytes = *free_bytes;
+        }
+    }
+}

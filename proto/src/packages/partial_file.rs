@@ -1,0 +1,120 @@
+//! A file that arrives in pieces and goes on where it stopped, whichever process took the piece before.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::{FileExt, MetadataExt},
+};
+
+use data_encoding::HEXLOWER;
+use rustix::fs::Advice;
+use sha2::{Digest, Sha256};
+
+/// One piece at most; what the contract allows.
+pub const PIECE: usize = 1 << 20;
+
+/// So much is written before it is made durable. A disk that has more to write lets others wait for their
+/// turn: the coordinators' log, the database.
+const FLUSHED: u64 = 4 << 20;
+
+/// A file whose transfer can be resumed.
+#[derive(Debug)]
+pub struct PartialFile {
+    file: File,
+    bytes: u64,
+    have: u64,
+}
+
+impl PartialFile {
+    /// Goes on with a file, open for reading and writing, that is to have so many bytes. One that has more
+    /// is of something else, and begins anew.
+    pub fn new(file: File, bytes: u64) -> io::Result<Self> {
+        let mut have = file.metadata()?.size();
+        if have > bytes {
+            file.set_len(0)?;
+            have = 0;
+        }
+        Ok(Self { file, bytes, have })
+    }
+
+    /// Returns how much is there: the next piece begins here.
+    pub const fn have(&self) -> u64 {
+        self.have
+    }
+
+    /// Tells whether all of it is there.
+    pub const fn is_whole(&self) -> bool {
+        self.have == self.bytes
+    }
+
+    /// Takes a piece in. One that does not begin where the file ends, or would make it too long, changes
+    /// nothing: it came twice, or another sender was quicker. Returns how much is there then.
+    pub fn take(&mut self, offset: u64, data: &[u8]) -> io::Result<u64> {
+        let end = offset.saturating_add(data.len() as u64);
+        if offset != self.have || end > self.bytes || data.is_empty() {
+            return Ok(self.have);
+        }
+        self.file.write_all_at(data, offset)?;
+        if offset / FLUSHED != end / FLUSHED {
+            self.file.sync_data()?;
+            self.forget();
+        }
+        self.have = end;
+        Ok(end)
+    }
+
+    /// Makes it durable, reads all of it again from the beginning, and returns its SHA-256 in hex.
+    pub fn finish(&self) -> io::Result<String> {
+        self.file.sync_all()?;
+        let mut hash = Sha256::new();
+        let mut buffer = vec![0; PIECE];
+        let mut at = 0;
+        loop {
+            let count = match self.file.read_at(&mut buffer, at) {
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+                other => other?,
+            };
+            let Some(read) = buffer.get(..count).filter(|read| !read.is_empty()) else { break };
+            hash.update(read);
+            at += count as u64;
+        }
+        self.forget();
+        Ok(HEXLOWER.encode(&hash.finalize()))
+    }
+
+    /// Nobody reads it again soon: the memory is better used by the database.
+    fn forget(&self) {
+        // Advice only.
+        rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed).unwrap_or_default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(path: &std::path::Path) -> File {
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false).open(path).unwrap()
+    }
+
+    #[test]
+    fn pieces_that_come_twice_early_or_too_long_change_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("part");
+        let mut file = PartialFile::new(open(&path), 7).unwrap();
+        assert_eq!(file.take(0, b"abc").unwrap(), 3);
+        assert_eq!(file.take(0, b"xyz").unwrap(), 3, "it came twice");
+        assert_eq!(file.take(5, b"fg").unwrap(), 3, "it came early");
+        assert_eq!(file.take(3, b"defgh").unwrap(), 3, "it would be too long");
+        assert!(!file.is_whole());
+        // Another process goes on.
+        let mut file = PartialFile::new(open(&path), 7).unwrap();
+        assert_eq!((file.have(), file.take(3, b"defg").unwrap()), (3, 7));
+        assert!(file.is_whole());
+        assert_eq!(std::fs::read(&path).unwrap(), b"abcdefg");
+        let expected = HEXLOWER.encode(&Sha256::digest(b"abcdefg"));
+        assert_eq!(file.finish().unwrap(), expected);
+        assert_eq!(PartialFile::new(open(&path), 3).unwrap().have(), 0, "it is of something else");
+    }
+}

@@ -1,0 +1,775 @@
+//! The TLS side of the gRPC server: concurrent handshakes, limits per client, and closing connections whose
+//! certificate is revoked. Rejected clients are remembered for a while.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    future::Future,
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
+
+use arc_swap::ArcSwap;
+use rustix::net::sockopt;
+use rustls::{
+    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore,
+    ServerConfig, SignatureScheme,
+    client::danger::HandshakeSignatureValid,
+    crypto::CryptoProvider,
+    pki_types::{CertificateDer, UnixTime},
+    server::{
+        Acceptor, WebPkiClientVerifier,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+};
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
+
+use crate::{
+    certificate_files::{Error, Reloadable, TlsFiles, Validity, day, is_of_another_ca, is_over},
+    certificates::{self, Identity},
+    client, joining,
+};
+
+impl TlsFiles {
+    /// Makes the server side, which demands client certificates of the CA.
+    pub fn server(&self) -> Result<TlsServer, Error> {
+        self.server_for(Connections::new(CONNECTIONS_MAX))
+    }
+
+    /// Makes one for so many connections of browsers, which have no certificate: whoever serves them asks who they are.
+    pub fn server_for_browsers(&self, connections_max: usize) -> Result<TlsServer, Error> {
+        let verifier = WebPkiClientVerifier::no_client_auth();
+        self.server_with(Arc::new(Connections::new(connections_max)), verifier)
+    }
+
+    /// The same with other limits.
+    fn server_for(&self, guests: Connections) -> Result<TlsServer, Error> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let guests = Arc::new(guests);
+        let verifier = guests.verifier(self.roots()?, &provider)?;
+        self.server_with(guests, verifier)
+    }
+
+    fn server_with(
+        &self,
+        guests: Arc<Connections>,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<TlsServer, Error> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let resolver = Arc::new(Reloadable {
+            files: self.clone(),
+            current: ArcSwap::from_pointee(self.certified()?),
+        });
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|e| Error::Setup(e.to_string()))?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(
+                Arc::clone(&resolver) as Arc<dyn rustls::server::ResolvesServerCert>
+            );
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let joining = Some(Arc::new(joining::server(&resolver)?));
+        let doors = TlsAcceptors { members: Arc::new(config), joining };
+        let secret = Arc::new(KeyMaterial::from(self.secret()?));
+        Ok(TlsServer { doors, resolver, guests, secret })
+    }
+}
+
+/// The server side of TLS; certificates can be renewed without a restart.
+#[derive(Debug, Clone)]
+pub struct TlsServer {
+    doors: TlsAcceptors,
+    resolver: Arc<Reloadable>,
+    guests: Arc<Connections>,
+    secret: Arc<KeyMaterial>,
+}
+
+/// The server's current private key, from which other keys are derived.
+pub struct KeyMaterial(ArcSwap<Vec<u8>>);
+
+impl KeyMaterial {
+    /// Returns them.
+    pub fn bytes(&self) -> Arc<Vec<u8>> {
+        self.0.load_full()
+    }
+}
+
+impl From<Vec<u8>> for KeyMaterial {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(ArcSwap::from_pointee(bytes))
+    }
+}
+
+impl fmt::Debug for KeyMaterial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Secret").finish_non_exhaustive()
+    }
+}
+
+impl TlsServer {
+    /// Reads certificate and key again; new connections get the new one, streams go on.
+    pub fn reload(&self) -> Result<(), Error> {
+        let (certified, secret) = (self.resolver.files.certified()?, self.resolver.files.secret()?);
+        self.secret.0.store(Arc::new(secret));
+        self.resolver.current.store(Arc::new(certified));
+        Ok(())
+    }
+
+    /// Returns its key, which changes with each [`TlsServer::reload`].
+    pub fn secret(&self) -> Arc<KeyMaterial> {
+        Arc::clone(&self.secret)
+    }
+
+    /// Tells whether new connections get the certificate that is in the file now.
+    pub fn is_current(&self) -> Result<bool, Error> {
+        Ok(self.resolver.current.load().cert == self.resolver.files.chain()?)
+    }
+
+    /// Refuses certificates with these serial numbers from now on, and ends their connections.
+    pub fn revoke(&self, serials: BTreeSet<String>) {
+        self.guests.revoke(serials);
+    }
+
+    /// Accepts connections until the returned stream is dropped. The stream suits tonic's
+    /// `serve_with_incoming_shutdown`.
+    pub fn incoming(&self, listener: TcpListener) -> ReceiverStream<io::Result<ClientConnection>> {
+        self.members(listener).members
+    }
+
+    /// The same; nobody comes without a certificate.
+    pub fn members(&self, listener: TcpListener) -> Incoming {
+        self.guests.incoming(TlsAcceptors { joining: None, ..self.doors.clone() }, listener)
+    }
+
+    /// The same, and lets those in who have no certificate yet, on a stream of their own: whatever serves it
+    /// is all that they reach. See [`crate::joining`].
+    pub fn arrivals(&self, listener: TcpListener) -> Incoming {
+        self.guests.incoming(self.doors.clone(), listener)
+    }
+
+    /// Returns whom TLS has turned away lately.
+    pub fn turned_away(&self) -> Vec<RejectedClient> {
+        self.guests.turned_away()
+    }
+}
+
+/// A client that does not finish its handshake in this time is dropped.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+
+/// Handshakes that may be under way at the same time, of one address and of all. Further ones are dropped; the
+/// client may try again. Each takes an open file, and those who are there already need theirs.
+const HANDSHAKES_MAX: usize = 256;
+const ALL_HANDSHAKES_MAX: usize = 4_096;
+
+/// Connections of one identity. A host agent has two, an operator one for each command that runs.
+const CONNECTIONS_MAX: usize = 1_024;
+
+/// Connections without a certificate, of one address and of all. Each is good for one short call; a browser's counts until
+/// it shows a login.
+const JOINING_MAX: usize = 16;
+const ALL_JOINING_MAX: usize = 256;
+
+/// However busy the coordinators are, such a call has its answer by then.
+const JOINING_LASTS: Duration = Duration::from_secs(30);
+
+/// Revoked serial numbers, and host agents whose certificates are all revoked.
+pub(crate) type RevocationList = ArcSwap<BTreeSet<String>>;
+
+/// One TLS acceptor for clients with a certificate, one for those that join.
+#[derive(Debug, Clone)]
+struct TlsAcceptors {
+    /// Those who have a certificate.
+    members: Arc<ServerConfig>,
+    /// Those who join; none where nobody can.
+    joining: Option<Arc<ServerConfig>>,
+}
+
+/// The streams of accepted connections, for tonic to serve.
+#[derive(Debug)]
+pub struct Incoming {
+    /// With a certificate of the CA.
+    pub members: ReceiverStream<io::Result<ClientConnection>>,
+    /// Without one.
+    pub joining: ReceiverStream<io::Result<ClientConnection>>,
+}
+
+/// Connection limits, revocations and recent rejections of one listener.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    handshakes: Arc<ConcurrencyLimits>,
+    connections: Arc<ConcurrencyLimits>,
+    /// So many of them may have the same holder.
+    connections_max: usize,
+    revoked: Arc<RevocationList>,
+    memory: Arc<RecentRejections>,
+    complaints: RejectionLog,
+}
+
+/// The sending side of [`Incoming`].
+#[derive(Debug, Clone)]
+struct ConnectionSenders {
+    members: mpsc::Sender<io::Result<ClientConnection>>,
+    joining: mpsc::Sender<io::Result<ClientConnection>>,
+}
+
+impl Connections {
+    /// Lets everybody have so many connections.
+    pub(crate) fn new(connections_max: usize) -> Self {
+        Self {
+            handshakes: Arc::default(),
+            connections: Arc::default(),
+            connections_max,
+            revoked: Arc::default(),
+            memory: Arc::default(),
+            complaints: RejectionLog::default(),
+        }
+    }
+
+    /// Refuses these certificates from now on; their open connections end.
+    fn revoke(&self, serials: BTreeSet<String>) {
+        if **self.revoked.load() != serials {
+            self.revoked.store(Arc::new(serials));
+        }
+    }
+
+    /// Returns whom TLS has turned away lately.
+    fn turned_away(&self) -> Vec<RejectedClient> {
+        self.memory.all()
+    }
+
+    /// Makes what looks at clients' certificates.
+    fn verifier(
+        &self,
+        roots: RootCertStore,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Arc<ClientVerifier>, Error> {
+        let (revoked, memory) = (Arc::clone(&self.revoked), Arc::clone(&self.memory));
+        ClientVerifier::new(roots, provider, revoked, memory).map(Arc::new)
+    }
+
+    /// Accepts connections until the returned streams are dropped. Handshakes run side by side, so a
+    /// stalled peer holds up nobody.
+    fn incoming(self: &Arc<Self>, doors: TlsAcceptors, listener: TcpListener) -> Incoming {
+        let (members, from_members) = mpsc::channel(32);
+        let (joining, from_joining) = mpsc::channel(JOINING_MAX);
+        let (guests, inside) = (Arc::clone(self), ConnectionSenders { members, joining });
+        tokio::spawn(async move {
+            loop {
+                let accepted = tokio::select! {
+                    accepted = listener.accept() => accepted,
+                    () = inside.members.closed() => return,
+                };
+                let Ok((stream, peer)) = accepted else {
+                    // Out of file descriptors, most likely: give others a moment to close some.
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    continue;
+                };
+                let address = peer.ip();
+                let of_this = guests.handshakes.take(&address.to_string(), HANDSHAKES_MAX);
+                let of_all = guests.handshakes.take("all", ALL_HANDSHAKES_MAX);
+                let (Some(of_this), Some(of_all)) = (of_this, of_all) else {
+                    tracing::debug!(%peer, "too many handshakes are under way");
+                    continue;
+                };
+                if let Err(error) = stream.set_nodelay(true) {
+                    tracing::debug!(%peer, %error, "set TCP_NODELAY");
+                }
+                let (doors, inside) = (doors.clone(), inside.clone());
+                let guests = Arc::clone(&guests);
+                tokio::spawn(async move {
+                    let shaking = guests.let_in(&doors, stream, address, &inside);
+                    let shaken = tokio::time::timeout(HANDSHAKE_MAX, shaking).await;
+                    drop((of_this, of_all));
+                    match shaken {
+                        // A send error means that the server is gone: nobody is left to tell.
+                        Ok(Ok((connection, to))) => drop(to.send(Ok(connection)).await),
+                        // Load balancers do so every few seconds, to see whether the port is open.
+                        Ok(Err(error)) if has_left(&error) => tracing::debug!(%peer, "hung up"),
+                        Ok(Err(error)) => guests.complain(peer, &error),
+                        Err(_) => guests.complain(peer, &"the TLS handshake timed out"),
+                    }
+                });
+            }
+        });
+        Incoming {
+            members: ReceiverStream::new(from_members),
+            joining: ReceiverStream::new(from_joining),
+        }
+    }
+
+    /// Writes into the log that somebody was refused: again and again the same would fill the disk.
+    fn complain(&self, peer: SocketAddr, error: &dyn fmt::Display) {
+        if let Some(unsaid) = self.complaints.due(peer.ip(), Instant::now()) {
+            tracing::warn!(%peer, %error, unsaid, "connection refused");
+        }
+    }
+
+    /// Shakes hands, and says where the connection goes.
+    async fn let_in<'a>(
+        &self,
+        doors: &TlsAcceptors,
+        stream: TcpStream,
+        address: IpAddr,
+        inside: &'a ConnectionSenders,
+    ) -> io::Result<(ClientConnection, &'a mpsc::Sender<io::Result<ClientConnection>>)> {
+        let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let named = begun.client_hello().alpn();
+        let joins = named.is_some_and(|mut all| all.any(|it| it == joining::PROTOCOL));
+        if let Some(config) = doors.joining.as_ref().filter(|_| joins) {
+            let stream = begun.into_stream(Arc::clone(config)).await?;
+            return Ok((self.admit_joining(stream, address)?, &inside.joining));
+        }
+        let person = begun.client_hello().alpn();
+        let person = person.is_some_and(|mut all| all.any(|it| it == client::PERSON));
+        let shaking = begun.into_stream(Arc::clone(&doors.members));
+        let stream = self.memory.shake(address, person, shaking).await?;
+        Ok((self.admit(stream, address)?, &inside.members))
+    }
+
+    fn admit(&self, stream: TlsStream<TcpStream>, address: IpAddr) -> io::Result<ClientConnection> {
+        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let der = certificates.first().map(AsRef::as_ref).unwrap_or_default();
+        let names = RevocationKeys::of(der);
+        let who = &names.holder;
+        if names.are_in(&self.revoked) {
+            let why = format!("the certificate {} of `{who}` was revoked", names.serial);
+            return Err(refused(why));
+        }
+        let anonymous = if der.is_empty() {
+            let places = self.anonymous_places(address);
+            places.ok_or_else(|| refused("too many connections have shown no login".to_owned()))?
+        } else {
+            Vec::new()
+        };
+        let max = self.connections_max;
+        let place = self.connections.take(who, max);
+        let place =
+            place.ok_or_else(|| refused(format!("`{who}` has {max} connections open already")))?;
+        if !der.is_empty()
+            && let Err(error) = probe_when_silent(stream.get_ref().0)
+        {
+            tracing::debug!(who, %error, "set SO_KEEPALIVE");
+        }
+        let revoked = Arc::clone(&self.revoked);
+        Ok(ClientConnection { stream, names, revoked, ends: None, anonymous, _place: Some(place) })
+    }
+
+    fn admit_joining(
+        &self,
+        stream: TlsStream<TcpStream>,
+        address: IpAddr,
+    ) -> io::Result<ClientConnection> {
+        let anonymous = self.anonymous_places(address);
+        let anonymous = anonymous.ok_or_else(|| refused("too many join at once".to_owned()))?;
+        let (names, revoked) = (RevocationKeys::default(), Arc::clone(&self.revoked));
+        let ends = Some(Box::pin(tokio::time::sleep(JOINING_LASTS)));
+        Ok(ClientConnection { stream, names, revoked, ends, anonymous, _place: None })
+    }
+
+    /// Counts a connection of somebody who has not shown who he is, unless there are too many.
+    fn anonymous_places(&self, address: IpAddr) -> Option<Vec<CallSlot>> {
+        let of_this = self.connections.take(&format!("joining from {address}"), JOINING_MAX)?;
+        Some(vec![of_this, self.connections.take("joining", ALL_JOINING_MAX)?])
+    }
+}
+
+/// Has the kernel end a connection whose other machine has been gone for 9 s. That wakes nobody here, as a ping would;
+/// and a host agent that tells of a look every 5 s is never asked.
+fn probe_when_silent(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(6))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(1))?;
+    sockopt::set_tcp_keepcnt(stream, 3)?;
+    sockopt::set_socket_keepalive(stream, true)
+}
+
+/// Tells whether a client has gone away by itself.
+fn has_left(error: &io::Error) -> bool {
+    [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset].contains(&error.kind())
+}
+
+fn refused(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
+}
+
+/// The names under which a certificate can appear in the [`RevocationList`].
+#[derive(Debug, Default)]
+pub(crate) struct RevocationKeys {
+    serial: String,
+    /// Who has it: all certificates of a host agent's generation are revoked together.
+    holder: String,
+}
+
+impl RevocationKeys {
+    /// Reads them from a certificate.
+    pub(crate) fn of(der: &[u8]) -> Self {
+        let serial = certificates::serial(der);
+        // Who has none is told so by the call that it makes.
+        let holder =
+            certificates::of_certificate(der).map_or_else(|_| serial.clone(), |it| it.to_string());
+        Self { serial, holder }
+    }
+
+    fn are_in(&self, revoked: &RevocationList) -> bool {
+        let revoked = revoked.load();
+        revoked.contains(&self.serial) || revoked.contains(&self.holder)
+    }
+}
+
+/// An accepted connection. It is closed when its certificate is revoked; that of a joining client has none, and times
+/// out soon.
+pub struct ClientConnection {
+    stream: TlsStream<TcpStream>,
+    names: RevocationKeys,
+    revoked: Arc<RevocationList>,
+    ends: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// What counts it for its address, if it has no certificate.
+    anonymous: Vec<CallSlot>,
+    _place: Option<CallSlot>,
+}
+
+impl ClientConnection {
+    /// Takes what counts a connection without a certificate for its address. Drop that once its client has shown who he is.
+    pub fn take_anonymous_places(&mut self) -> Vec<CallSlot> {
+        std::mem::take(&mut self.anonymous)
+    }
+}
+
+impl fmt::Debug for ClientConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("names", &self.names).finish_non_exhaustive()
+    }
+}
+
+impl Connected for ClientConnection {
+    type ConnectInfo = TlsConnectInfo<TcpConnectInfo>;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        self.stream.connect_info()
+    }
+}
+
+impl AsyncRead for ClientConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.names.are_in(&self.revoked) {
+            let why = "the certificate was revoked";
+            return Poll::Ready(Err(refused(why.to_owned())));
+        }
+        if self.ends.as_mut().is_some_and(|ends| ends.as_mut().poll(cx).is_ready()) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for ClientConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+// ----
+// Who was turned away by TLS, and why: otherwise only the other side would know, in a log that nobody reads.
+
+/// Whoever was not seen for so long does not try any more. A host agent that is refused tries at least every
+/// half minute.
+const REMEMBERED: Duration = Duration::from_secs(150);
+
+/// How many are remembered.
+const KEPT: usize = 256;
+
+/// Why a client's handshake failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RejectionReason {
+    /// The certificate has ended.
+    #[error("its certificate ended on {0}")]
+    Ended(String),
+    /// The certificate was revoked.
+    #[error("its certificate was revoked")]
+    Revoked,
+    /// Another CA made the certificate.
+    #[error("its certificate is from another CA")]
+    OtherCa,
+    /// The other side does not take this coordinator's certificate.
+    #[error("it does not accept the certificate of these coordinators: it has another CA")]
+    RefusesUs,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RejectedClient {
+    /// From where.
+    pub address: IpAddr,
+    /// Who it says that it is: the certificate was not accepted, so nothing proves it.
+    pub who: Option<Identity>,
+    /// What was wrong with the certificate.
+    pub reason: RejectionReason,
+    /// How often.
+    pub times: u32,
+}
+
+/// The clients that were rejected lately, for status output.
+#[derive(Debug, Default)]
+pub(crate) struct RecentRejections {
+    seen: Mutex<BTreeMap<(IpAddr, String), (RejectedClient, Instant)>>,
+}
+
+impl RecentRejections {
+    /// Shakes hands with somebody at this address. Whoever is turned away, or turns away, is noted; not a `person`, who
+    /// reads it on the spot.
+    async fn shake<T>(
+        &self,
+        address: IpAddr,
+        person: bool,
+        shaking: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let shaken = FROM.scope(address, shaking).await;
+        if !person && shaken.as_ref().is_err_and(refuses_us) {
+            self.note(address, None, RejectionReason::RefusesUs);
+        }
+        shaken
+    }
+
+    fn note(&self, address: IpAddr, who: Option<Identity>, reason: RejectionReason) {
+        let name = who.as_ref().map(ToString::to_string).unwrap_or_default();
+        let now = Instant::now();
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.retain(|_, (_, at)| now.duration_since(*at) < REMEMBERED);
+        if let Some((known, at)) = seen.get_mut(&(address, name.clone())) {
+            *known = RejectedClient { address, who, reason, times: known.times.saturating_add(1) };
+            *at = now;
+        } else if seen.len() < KEPT {
+            seen.insert((address, name), (RejectedClient { address, who, reason, times: 1 }, now));
+        }
+    }
+
+    pub(crate) fn all(&self) -> Vec<RejectedClient> {
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let lately = seen.values().filter(|(_, at)| at.elapsed() < REMEMBERED);
+        lately.map(|(turned, _)| turned.clone()).collect()
+    }
+}
+
+/// Between two lines of the log about the same address.
+const SAID_EVERY: Duration = Duration::from_secs(60);
+
+/// Limits the logging of rejections to one line per minute and address. Beyond a number of addresses, the rest share
+/// one.
+#[derive(Debug, Default)]
+struct RejectionLog {
+    said: Mutex<BTreeMap<Option<IpAddr>, (Instant, u32)>>,
+}
+
+impl RejectionLog {
+    /// Tells whether a line is due, and how many were left out before it.
+    fn due(&self, address: IpAddr, now: Instant) -> Option<u32> {
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        // Whoever comes back soon is told what was left out.
+        said.retain(|_, (at, _)| now.duration_since(*at) < SAID_EVERY * 2);
+        let own = Some(address).filter(|own| said.len() < KEPT || said.contains_key(&Some(*own)));
+        match said.get_mut(&own) {
+            Some((at, unsaid)) if now.duration_since(*at) < SAID_EVERY => {
+                *unsaid = unsaid.saturating_add(1);
+                None
+            }
+            Some((at, unsaid)) => {
+                *at = now;
+                Some(std::mem::take(unsaid))
+            }
+            None => {
+                said.insert(own, (now, 0));
+                Some(0)
+            }
+        }
+    }
+}
+
+tokio::task_local! {
+    /// From where the client of this handshake calls. TLS does not tell it to the doorkeeper.
+    static FROM: IpAddr;
+}
+
+/// Tells whether the other side did not take our certificate.
+fn refuses_us(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    let Some(rustls::Error::AlertReceived(alert)) = inner else { return false };
+    matches!(alert, AlertDescription::UnknownCA | AlertDescription::DecryptError)
+}
+
+/// Says why a certificate was refused, if somebody can mend it.
+fn reason(certificate: &[u8], why: &CertificateError) -> Option<RejectionReason> {
+    if is_over(why) {
+        let ends_ms = Validity::of(certificate).map_or(0, |life| life.until_ms);
+        Some(RejectionReason::Ended(day(ends_ms)))
+    } else if matches!(why, CertificateError::Revoked) {
+        Some(RejectionReason::Revoked)
+    } else {
+        is_of_another_ca(why).then_some(RejectionReason::OtherCa)
+    }
+}
+
+/// Verifies client certificates, checks revocation, and records rejections.
+#[derive(Debug)]
+pub(crate) struct ClientVerifier {
+    inner: Arc<dyn ClientCertVerifier>,
+    revoked: Arc<RevocationList>,
+    memory: Arc<RecentRejections>,
+}
+
+impl ClientVerifier {
+    pub(crate) fn new(
+        roots: RootCertStore,
+        provider: &Arc<CryptoProvider>,
+        revoked: Arc<RevocationList>,
+        memory: Arc<RecentRejections>,
+    ) -> Result<Self, Error> {
+        let provider = Arc::clone(provider);
+        let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let inner = built.map_err(|e| Error::Setup(e.to_string()))?;
+        Ok(Self { inner, revoked, memory })
+    }
+
+    fn note(&self, certificate: &[u8], error: &rustls::Error) {
+        if let rustls::Error::InvalidCertificate(why) = error
+            && let Some(reason) = reason(certificate, why)
+            && let Ok(address) = FROM.try_get()
+        {
+            self.memory.note(address, certificates::of_certificate(certificate).ok(), reason);
+        }
+    }
+
+    fn is_revoked(&self, certificate: &[u8]) -> bool {
+        !self.revoked.load().is_empty() && RevocationKeys::of(certificate).are_in(&self.revoked)
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn offer_client_auth(&self) -> bool {
+        self.inner.offer_client_auth()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.inner.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verified = self.inner.verify_client_cert(own, others, now);
+        let verified = verified.and_then(|verified| {
+            let revoked = rustls::Error::InvalidCertificate(CertificateError::Revoked);
+            if self.is_revoked(own) { Err(revoked) } else { Ok(verified) }
+        });
+        verified.inspect_err(|error| self.note(own, error))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
+
+// ----
+// How many of something each client has.
+
+/// Counts the slots in use per client.
+#[derive(Debug, Default)]
+pub struct ConcurrencyLimits {
+    taken: Mutex<BTreeMap<String, usize>>,
+}
+
+impl ConcurrencyLimits {
+    /// Takes one, unless this client has so many already.
+    pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<CallSlot> {
+        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = taken.get(who).copied().unwrap_or_default();
+        if count >= max {
+            return None;
+        }
+        taken.insert(who.to_owned(), count + 1);
+        Some(CallSlot { places: Arc::clone(self), who: who.to_owned() })
+    }
+}
+
+/// A slot in the caller's concurrency limit, released on drop.
+#[derive(Debug)]
+pub struct CallSlot {
+    places: Arc<ConcurrencyLimits>,
+    who: String,
+}
+
+impl Drop for CallSlot {
+    fn drop(&mut self) {
+        let mut taken = self.places.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = taken.get_mut(&self.who) {
+            *count = count.saturating_sub(1);
+            if *count == 0 {
+                taken.remove(&self.who);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

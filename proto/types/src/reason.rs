@@ -1,0 +1,387 @@
+//! Why something waits, is refused or is not known: [`Code`], [`Reason`], [`Observed`], and what a gate says.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+
+/// A probed fact: known, or unknown with the reason. Unknown never counts as healthy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Observed<T> {
+    /// It was seen.
+    Known(T),
+    /// It could not be found out; the text says why, in a person's words.
+    Unknown(String),
+}
+
+impl<T> Observed<T> {
+    /// Returns the value if it is known.
+    pub const fn known(&self) -> Option<&T> {
+        match self {
+            Self::Known(value) => Some(value),
+            Self::Unknown(_) => None,
+        }
+    }
+
+    /// Returns the reason if it is unknown.
+    pub fn why_unknown(&self) -> Option<&str> {
+        match self {
+            Self::Known(_) => None,
+            Self::Unknown(why) => Some(why),
+        }
+    }
+}
+
+/// Who can resolve a [`Reason`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Responsible {
+    /// Nobody has to do anything.
+    Itself,
+    /// Whoever runs the rollout.
+    You,
+    /// Whoever administers the host.
+    HostAdmin,
+    /// Whoever administers DolphinDB.
+    DatabaseAdmin,
+    /// The vendor of DolphinDB.
+    Vendor,
+    /// Not known to this reader.
+    #[serde(other)]
+    Somebody,
+}
+
+impl Responsible {
+    /// Returns it in words.
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::Itself => "by itself",
+            Self::You => "you",
+            Self::HostAdmin => "host admin",
+            Self::DatabaseAdmin => "DolphinDB admin",
+            Self::Vendor => "vendor",
+            Self::Somebody => "somebody",
+        }
+    }
+}
+
+// ----
+// Error codes. Each has a page `docs/errors/GFnnnn.md`; a test compares this list with the folder.
+//
+// Groups: 01 configuration and identity, 02 looking (facts), 03 gates before a rollout, 04 gates
+// during it, 05 host steps, 06 lock and fencing, 07 coordinator and wire, 08 backup and restore, from
+// GF0811 on fleets, 09 canary.
+
+macro_rules! codes {
+    ($($(#[$doc:meta])* $name:ident = $code:literal, $who:ident, $title:literal;)*) => {
+        /// A reason that has a page of its own.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Code {
+            $($(#[$doc])* #[doc = ""] #[doc = $title] $name,)*
+        }
+
+        impl Code {
+            /// Every code, in order.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            /// Returns the text of the code: `GF0301`.
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $code,)* }
+            }
+
+            /// Says who can clear a reason with this code.
+            pub const fn who(self) -> Responsible {
+                match self { $(Self::$name => Responsible::$who,)* }
+            }
+
+            /// Returns one line that says what it means.
+            pub const fn title(self) -> &'static str {
+                match self { $(Self::$name => $title,)* }
+            }
+
+            /// Returns its page, for servers have no `docs`. A code without a page does not compile.
+            pub const fn page(self) -> &'static str {
+                match self {
+                    $(Self::$name => {
+                        include_str!(concat!("../../../docs/errors/", $code, ".md"))
+                    })*
+                }
+            }
+
+            /// Returns the same in Chinese.
+            pub const fn chinese_page(self) -> &'static str {
+                match self {
+                    $(Self::$name => {
+                        include_str!(concat!("../../../docs/zh/errors/", $code, ".md"))
+                    })*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    ConfigUnreadable = "GF0101", HostAdmin, "a configuration file cannot be read or has a bad line";
+    NodesDiffer = "GF0102", DatabaseAdmin, "cluster.nodes differs between hosts or from the live configuration";
+    BadIdentity = "GF0103", HostAdmin, "a certificate does not match the host, role or generation";
+    ForbiddenName = "GF0104", HostAdmin, "a user, path or argument contains `dolphindb`, so the vendor's stop script would kill it";
+    AgentLocked = "GF0105", HostAdmin, "another host agent works on this ledger or installation";
+    JoinRefused = "GF0106", You, "the coordinators did not let somebody join";
+    CredentialsRefused = "GF0201", DatabaseAdmin, "DolphinDB refused the user name or password";
+    RightMissing = "GF0202", DatabaseAdmin, "the database account lacks a right";
+    FactUnknown = "GF0203", Itself, "a needed fact is unknown";
+    FactStale = "GF0204", Itself, "a needed fact is too old";
+    AgentMissing = "GF0205", HostAdmin, "a host agent is not connected";
+    NodeUnclaimed = "GF0206", HostAdmin, "a running node is claimed by no host agent, or by two";
+    NodeDown = "GF0207", DatabaseAdmin, "a node is down";
+    SharedHost = "GF0208", DatabaseAdmin, "several DolphinDB controllers of one cluster share a host";
+    UnknownVersion = "GF0301", You, "the new version is unknown or not written correctly";
+    CompatRisk = "GF0302", You, "the vendor does not publish rolling upgrade for this pair of versions";
+    PackageMissing = "GF0303", HostAdmin, "the package is not in the host's package folder";
+    PackageCorrupt = "GF0304", HostAdmin, "the package is damaged or unusable";
+    PackageWrongVersion = "GF0305", HostAdmin, "the package has another version than its name says";
+    PackageDiffers = "GF0306", HostAdmin, "the package is not the same on all hosts";
+    DiskTooSmall = "GF0307", HostAdmin, "a volume has too little room";
+    LicenceExpired = "GF0308", Vendor, "the licence has expired: a stopped node would not start again";
+    LicenceCap = "GF0309", Vendor, "the licence does not cover the target version";
+    VariantMismatch = "GF0310", You, "the installed and the target build variants differ";
+    PluginMismatch = "GF0311", DatabaseAdmin, "an installed plugin does not match the target version";
+    Downgrade = "GF0312", You, "the target is older than what is installed";
+    MajorLine = "GF0314", You, "servers of different major lines do not talk to each other";
+    StartBlocked = "GF0315", DatabaseAdmin, "the target version would not start as the cluster is configured";
+    MayNotRestart = "GF0316", HostAdmin, "a node that runs could not be started again, or not as the same node";
+    InitScriptHidden = "GF0317", HostAdmin, "an old copy of dolphindb.dos would hide the new one";
+    MountForgotten = "GF0319", HostAdmin, "a volume of the database is not mounted again after a reboot";
+    SettingsSaved = "GF0320", HostAdmin, "a node would start with other settings than it runs with";
+    StagingWatched = "GF0321", Itself, "one host was prepared first, and its nodes are watched";
+    StagingDisturbed = "GF0322", You, "nodes were restarted where a host was prepared";
+    RootScript = "GF0323", HostAdmin, "a script that accounts other than root can change would run as root";
+    CertificateEnds = "GF0324", HostAdmin, "a certificate ends soon";
+    StartAtRisk = "GF0325", HostAdmin, "a node may be late to start again, or its start may not be seen";
+    InitScriptChanged = "GF0326", HostAdmin, "the upgrade would replace what was added to dolphindb.dos";
+    BackupsExposed = "GF0327", HostAdmin, "accounts other than root can change the backups of a host";
+    UnitsStopToo = "GF0328", HostAdmin, "systemd stops other units together with a node";
+    ProofNew = "GF0330", You, "another cluster has proven this upgrade, and nobody has relied on that yet";
+    PackageTravels = "GF0331", Itself, "the package is on its way to the host";
+    QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
+    ReplicaAtRisk = "GF0402", DatabaseAdmin, "a chunk would have no current replica on another host";
+    GroupAtRisk = "GF0403", DatabaseAdmin, "a streaming or MVCC Raft group would lose its majority";
+    PartitionCapacity = "GF0404", You, "too few data nodes would stay for new partitions";
+    ChunksRecovering = "GF0405", Itself, "chunks are recovering";
+    ReplicasMissing = "GF0406", Itself, "chunks have too few replicas";
+    RecoveryRunning = "GF0407", Itself, "recovery tasks are running";
+    LeaderUnclear = "GF0408", Itself, "the DolphinDB controllers do not agree on a leader";
+    NotCaughtUp = "GF0409", Itself, "a DolphinDB controller has not caught up";
+    VersionNotReached = "GF0410", Itself, "a node does not answer with the target version";
+    MemoryLoss = "GF0411", You, "a restart would lose something that is only in memory";
+    RecoveryWait = "GF0412", You, "the host would be down longer than DolphinDB waits before it copies its chunks";
+    BaselineTooLarge = "GF0413", DatabaseAdmin, "too many chunks already differ from the replication factor";
+    Soaking = "GF0414", Itself, "the cluster is healthy, but not for long enough yet";
+    ClusterBusy = "GF0415", You, "another rollout of this cluster is not finished";
+    WindowClosed = "GF0416", Itself, "no maintenance window is open";
+    DebtOpen = "GF0417", Itself, "a DolphinDB controller does not have its temporary settings, or is not restored yet";
+    GroupBehind = "GF0418", Itself, "a member of a Raft group of data nodes has not caught up";
+    OtherTool = "GF0419", Itself, "another tool is about to take a host down, or changes its software";
+    TurnInDoubt = "GF0420", You, "nothing proves that the command of a turn has ended";
+    TurnNotRenewed = "GF0421", Itself, "nobody waits for a turn any more";
+    TurnLost = "GF0422", You, "a command has lost its turn while it ran";
+    StepTimeout = "GF0501", You, "a step took longer than its limit";
+    StopFailed = "GF0502", You, "a process did not end";
+    ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
+    UpgradeFailed = "GF0504", You, "the software was not replaced as it should be";
+    StartFailed = "GF0505", You, "a node did not start";
+    JoinFailed = "GF0506", You, "a node started but did not become ready with the target version";
+    GuardRefused = "GF0507", You, "the host agent's own check refused to take a node down";
+    NoGo = "GF0508", You, "the leading coordinator gave no permission to stop a node";
+    UndoFailed = "GF0509", You, "a failed step could not be undone";
+    UndoImpossible = "GF0510", You, "the new version may have been started, so the upgrade cannot be undone";
+    ScriptFailed = "GF0511", You, "the site's script failed or did not do what it says";
+    HostRestarted = "GF0512", You, "the machine restarted in the middle of an upgrade";
+    StopScriptTooWide = "GF0513", HostAdmin, "the stop script would match processes beyond this installation";
+    Aborted = "GF0514", You, "an operator aborted the rollout";
+    VolumeSilent = "GF0515", HostAdmin, "a step waits for a volume that does not answer";
+    HookFailed = "GF0521", You, "a hook of the site failed";
+    PromiseMissing = "GF0601", Itself, "a host agent has not promised the token";
+    TokenStale = "GF0602", You, "an order or a command is out of date";
+    LockOpen = "GF0603", Itself, "a lock is open";
+    StaleLedger = "GF0604", You, "a host agent's ledger was lost or replaced by an older copy";
+    LedgerCorrupt = "GF0605", HostAdmin, "the ledger is damaged";
+    LockBroken = "GF0606", You, "an operator broke the lock";
+    PoweredOff = "GF0607", You, "an operator declared the host dead";
+    TurnTaken = "GF0608", Itself, "another tool has the turn of a host";
+    StateDiverged = "GF0609", You, "a coordinator lacks the state that was restored";
+    NotLeader = "GF0701", Itself, "this coordinator does not lead";
+    NoQuorum = "GF0702", Itself, "the coordinators have no majority: the outcome is unknown";
+    BadRequest = "GF0703", You, "the request is not valid";
+    NoSuchObject = "GF0704", You, "there is no such cluster, host or rollout";
+    WrongState = "GF0705", You, "the rollout's state does not allow this";
+    Unreachable = "GF0706", You, "no coordinator could be reached";
+    StoreDamaged = "GF0707", You, "the coordinator's store is damaged";
+    NotAllowed = "GF0708", You, "the certificate's role does not allow this";
+    GroupChange = "GF0709", You, "the coordinators' group cannot be changed in this way";
+    CoordinatorRefused = "GF0710", You, "a coordinator belongs to an older group";
+    TooManyHosts = "GF0711", You, "the coordinator serves no more host agents";
+    NoticeFailed = "GF0721", You, "a notice could not be sent";
+    BackupIncomplete = "GF0801", You, "a backup is incomplete or damaged";
+    BackupSourceChanged = "GF0802", You, "a source changed while it was copied";
+    RestoreRefused = "GF0803", You, "a restore in place is not allowed now";
+    RestoreUnfinished = "GF0804", You, "a restore in place was interrupted";
+    PartnerBusy = "GF0811", Itself, "a cluster that is never upgraded at the same time is being upgraded";
+    CampaignHeld = "GF0812", You, "the campaign is paused, or has a problem";
+    TurnToCome = "GF0813", Itself, "the cluster's turn in the campaign has not come";
+    ApprovalMissing = "GF0814", You, "a wave waits for a person's approval";
+    CanaryLoss = "GF0901", You, "an acknowledged row of the canary is missing";
+    CanaryDown = "GF0902", Itself, "the canary cannot write";
+    LossUnacknowledged = "GF0903", You, "rows were lost, and nobody has acknowledged that";
+    Internal = "GF9999", You, "a fault in Grayfin itself";
+}
+
+impl Code {
+    /// Finds a code by its text.
+    pub fn from_text(text: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|code| code.as_str() == text)
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl Serialize for Code {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
+}
+
+impl<'de> Deserialize<'de> for Code {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        // A newer party may know codes that we do not; its words still count.
+        Ok(Self::from_text(&text).unwrap_or(Self::Internal))
+    }
+}
+
+// ----
+// Gates: named checks that pass, wait or block, always with reasons.
+//
+// What is done about a reason depends on its `Code` and on what is seen, never on its texts: those are for people.
+
+/// Why something waits or is refused: the one object that every surface shows.
+///
+/// The texts travel with the code, and are not made from it where they are shown. Coordinators, host agents and command
+/// lines of different versions work together: each must be able to show a reason whose code it does not know. It reads
+/// such a code as [`Code::Internal`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reason {
+    /// The code, with a page in `docs/errors`.
+    pub code: Code,
+    /// What it is about: a host, node, chunk path, file with line.
+    pub subject: String,
+    /// What was seen.
+    pub evidence: String,
+    /// What clears it, with the exact command where there is one.
+    pub remedy: String,
+    /// The facts of which evidence and remedy are made, by name. A coordinator names them when it hands the reason out.
+    /// They are not stored: what a command makes of the state must not depend on a build's catalogue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub facts: Option<BTreeMap<String, String>>,
+}
+
+/// A document with reasons in it.
+pub trait HasReasons {
+    /// Returns all of them.
+    fn reasons_mut(&mut self) -> Vec<&mut Reason>;
+}
+
+impl HasReasons for Finding {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        match &mut self.decision {
+            Decision::Pass => Vec::new(),
+            Decision::Wait { reasons } | Decision::Block { reasons } => {
+                reasons.iter_mut().collect()
+            }
+        }
+    }
+}
+
+impl<T: HasReasons> HasReasons for Vec<T> {
+    fn reasons_mut(&mut self) -> Vec<&mut Reason> {
+        self.iter_mut().flat_map(T::reasons_mut).collect()
+    }
+}
+
+/// The subject of a reason. It is opaque, and only compared with another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReasonKey<'a>(&'a str);
+
+impl Reason {
+    /// Makes one.
+    pub fn new(
+        code: Code,
+        subject: impl Into<String>,
+        evidence: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        let (subject, evidence, remedy) = (subject.into(), evidence.into(), remedy.into());
+        Self { code, subject, evidence, remedy, facts: None }
+    }
+
+    /// Returns what it is about, to tell it from others with the same code.
+    pub const fn about(&self) -> ReasonKey<'_> {
+        ReasonKey(self.subject.as_str())
+    }
+}
+
+/// The answer of a gate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "decision")]
+pub enum Decision {
+    /// Nothing stands against it.
+    #[serde(rename = "go")]
+    Pass,
+    /// Wait and look again: it may clear by itself.
+    #[serde(rename = "hold")]
+    Wait {
+        /// Why; never empty.
+        reasons: Vec<Reason>,
+    },
+    /// It will not clear without a person.
+    #[serde(rename = "stop")]
+    Block {
+        /// Why; never empty.
+        reasons: Vec<Reason>,
+    },
+}
+
+impl Decision {
+    /// Tells whether the way is free.
+    pub const fn passes(&self) -> bool {
+        matches!(self, Self::Pass)
+    }
+
+    /// Returns the reasons, none for [`Decision::Pass`].
+    pub fn reasons(&self) -> &[Reason] {
+        match self {
+            Self::Pass => &[],
+            Self::Wait { reasons } | Self::Block { reasons } => reasons,
+        }
+    }
+}
+
+/// One gate's result, as preflight and `explain` list it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// The gate's name, e.g. `controller-quorum`.
+    pub gate: String,
+    /// The safety rule it serves, e.g. `S4`.
+    pub rule: String,
+    /// What it says.
+    pub decision: Decision,
+    /// An operator set it aside, with this reason.
+    pub overridden: Option<String>,
+    /// What people should know although the gate passes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+}
