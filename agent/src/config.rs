@@ -38,7 +38,6 @@ pub struct AgentConfig {
     pub coordinators: Vec<String>,
     /// Time between two looks until a coordinator says otherwise.
     pub look_interval: Duration,
-    /// Certificate files.
     pub tls: certificate_files::TlsFiles,
     /// The DolphinDB installations of this host, one per cluster; never empty.
     pub installations: Vec<Arc<Installation>>,
@@ -238,12 +237,10 @@ fn forbid(what: &str, text: &str, remedy: &'static str) -> Result<(), Error> {
 /// Why the configuration is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file could not be read.
     #[error("read `{file}`")]
     Read {
         /// The configuration file.
         file: PathBuf,
-        /// What the operating system says.
         #[source]
         source: std::io::Error,
     },
@@ -257,14 +254,12 @@ pub enum Error {
         /// What is wrong in that line.
         why: String,
     },
-    /// A value is not acceptable.
     #[error("`{file}` line {line}: `{key}` {why}")]
     Value {
         /// The configuration file.
         file: PathBuf,
         /// Line, from 1.
         line: usize,
-        /// The key.
         key: String,
         /// Why, and what to do.
         why: String,
@@ -279,7 +274,6 @@ pub enum Error {
         /// What to do.
         remedy: &'static str,
     },
-    /// The certificate belongs to somebody else.
     #[error(
         "`{file}` says host `{host}`, but the certificate is {found}. Correct `host` if that is wrong; otherwise run `sudo grayfin-agent join --replace`, or issue one with `grayfin pki issue --dir CA --out FILE agent {host}` and name it in `[tls]`"
     )]

@@ -1,4 +1,5 @@
-//! What one call of a step does with files: which of it hangs, and that nothing is changed once the call is over.
+//! Tracks the file IO of one step invocation: it names an access that hangs, and refuses changes after the invocation
+//! has ended.
 //!
 //! A thread that waits for a silent volume cannot be ended. It is left behind, and wakes up hours later beside nodes that
 //! run again. So it asks before each change whether its call still counts. A change that has begun cannot be taken back
@@ -113,7 +114,6 @@ impl IoTracker {
         self.open.send_modify(|open| open.is_over = true);
     }
 
-    /// Tells whether it is.
     pub fn is_over(&self) -> bool {
         self.open.borrow().is_over
     }

@@ -22,12 +22,10 @@ use crate::{
 /// Why the host agent ended.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The state folder cannot be made.
     #[error("make the state folder `{folder}`")]
     StateDir {
         /// The folder that was to be made.
         folder: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },

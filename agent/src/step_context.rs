@@ -44,7 +44,6 @@ impl<T: Into<String>> From<T> for StepSummary {
     }
 }
 
-/// Why a step refused or failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct StepError {
@@ -70,13 +69,11 @@ pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The plan and identities that all steps of one sequence share.
 #[derive(Debug, Clone)]
 pub struct StepInput {
-    /// This host.
     pub host: HostId,
     /// The installation that is worked on.
     pub installation: Arc<Installation>,
     /// The other ones of this host, which go down with it in the turn of another tool.
     pub beside: Vec<Arc<Installation>>,
-    /// The rollout.
     pub rollout: RolloutId,
     /// The lock's token; 0 while staging.
     pub token: Token,
@@ -248,12 +245,10 @@ impl Context {
         &self.work
     }
 
-    /// Returns the installation.
     pub fn installation(&self) -> &Arc<Installation> {
         &self.work.installation
     }
 
-    /// Returns the plan.
     pub fn plan(&self) -> &Plan {
         &self.work.plan
     }

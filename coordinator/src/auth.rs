@@ -1,4 +1,4 @@
-//! What every call to a coordinator passes: who may call, how many at once, and how errors are said.
+//! Authentication, authorization and concurrency limits of gRPC calls.
 
 use std::{
     convert::Infallible, future::Future, net::SocketAddr, pin::Pin, sync::Arc, time::Duration,

@@ -74,19 +74,14 @@ const HOST_AGENTS_MAX: u32 = 10_000;
 /// Why the configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file could not be read.
     #[error("read configuration `{}`", file.display())]
     Read {
-        /// Which file.
         file: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },
-    /// A line is not what it should be.
     #[error("`{}` line {line}{}: {why}", file.display(), shown(text))]
     Line {
-        /// Which file.
         file: PathBuf,
         /// Which line, from 1.
         line: usize,
@@ -95,17 +90,13 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// A value is outside of what works.
     #[error("`{}` field `{field}`: {why}", file.display(), field = text::cut(.field))]
     Value {
-        /// Which file.
         file: PathBuf,
-        /// Which field.
         field: String,
         /// What is wrong with it and what would do.
         why: String,
     },
-    /// A certificate or key cannot be used.
     #[error("the `[tls]` section of `{}`", file.display())]
     Tls {
         /// Which configuration file.
@@ -177,7 +168,6 @@ struct RawWebConfig {
 /// `[web]` of the configuration.
 #[derive(Debug, Clone)]
 pub struct WebConfig {
-    /// Where it listens.
     pub listen: SocketAddr,
     /// Where browsers reach it, without a slash at the end.
     pub url: String,
@@ -255,7 +245,6 @@ pub struct Config {
     pub id: u64,
     /// Log, state and events are kept here.
     pub state_dir: PathBuf,
-    /// Where it listens.
     pub listen: SocketAddr,
     /// Where others reach it.
     pub advertise: String,
@@ -280,7 +269,6 @@ pub struct Config {
     /// Where the CA is with which it renews certificates of host agents, and its own one; none if it
     /// renews none.
     pub issuer_dir: Option<PathBuf>,
-    /// Certificate files.
     pub tls: certificate_files::TlsFiles,
     /// Timing of the Raft engine.
     pub raft: RaftConfig,

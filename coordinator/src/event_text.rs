@@ -1,4 +1,4 @@
-//! What happens in rollouts, in words; and the coordinator's own log of it: each event, once, in one place.
+//! Describes rollout events in words, and writes each to the coordinator's log once.
 
 use std::collections::BTreeMap;
 
@@ -216,7 +216,6 @@ pub(crate) fn joined(waits: &[Wait]) -> String {
 // ----
 // Words that the terminal and the page share.
 
-/// Says which rollout it is.
 pub(crate) fn title(status: &RolloutStatus) -> String {
     match &status.turn {
         Some(turn) => format!("{}, {turn}", status.cluster),

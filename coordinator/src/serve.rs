@@ -45,30 +45,23 @@ pub enum Error {
     /// The configuration cannot be used.
     #[error(transparent)]
     Config(#[from] config::Error),
-    /// The state folder cannot be used.
     #[error("open the state folder")]
     Store(#[from] raft::Error),
-    /// TLS cannot be set up.
     #[error("set up TLS")]
     Tls(#[from] certificate_files::Error),
-    /// Certificate and key do not belong together.
     #[error("GF0103: {0}")]
     Misfit(#[from] certificate_files::CertMismatch),
-    /// The address cannot be bound.
     #[error("listen on `{address}`")]
     Listen {
         /// The address, as the configuration names it.
         address: String,
-        /// What the operating system says.
         #[source]
         source: std::io::Error,
     },
-    /// The system refused something else.
     #[error("{what}")]
     System {
         /// What was tried.
         what: &'static str,
-        /// What the operating system says.
         #[source]
         source: std::io::Error,
     },
@@ -83,7 +76,6 @@ pub enum Error {
         /// The words of a member of the group.
         said: String,
     },
-    /// The server ended with an error.
     #[error("serve")]
     Serve(#[from] tonic::transport::Error),
 }
@@ -188,7 +180,6 @@ impl CoordinatorHandle {
         &self.shared
     }
 
-    /// Returns its store.
     pub const fn store(&self) -> &ReplicatedStore {
         &self.store
     }

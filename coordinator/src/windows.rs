@@ -204,7 +204,6 @@ impl Windows {
     }
 }
 
-/// Tells the view.
 pub(crate) fn update_view(view: &mut View, openings: Option<OpenWindows>) {
     view.fleet.wall_ms = wall_ms();
     if let Some(openings) = openings {

@@ -61,41 +61,31 @@ pub struct TlsFiles {
 /// Why TLS could not be set up. The key's content is never part of it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file could not be read.
     #[error("read `{file}`")]
     Read {
-        /// Which file.
         file: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },
-    /// A file could not be written.
     #[error("write `{file}`")]
     Write {
-        /// Which file.
         file: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },
-    /// A file is not what it should be.
     #[error("`{file}` holds no usable {what}: {why}")]
     Content {
-        /// Which file.
         file: PathBuf,
         /// `certificate` or `private key`.
         what: &'static str,
         /// What is wrong with its content.
         why: String,
     },
-    /// An address is none.
     #[error("`{address}` is not an address of the form host:port")]
     Address {
         /// As given.
         address: String,
     },
-    /// The engine refused.
     #[error("set up TLS: {0}")]
     Setup(String),
 }
@@ -227,30 +217,24 @@ pub enum CertMismatch {
     /// A file cannot be used.
     #[error(transparent)]
     Files(#[from] Error),
-    /// The files were mixed up.
     #[error(
         "`{0}` is a private key, and a certificate is needed here: the file that ends in `.pem`"
     )]
     KeyAsCertificate(PathBuf),
-    /// The files were mixed up.
     #[error(
         "`{0}` is a certificate, and a private key is needed here: the file that ends in `.key`"
     )]
     CertificateAsKey(PathBuf),
-    /// The key is that of another certificate.
     #[error("`{key}` does not belong to `{cert}`")]
     OtherKey {
-        /// The key.
         key: PathBuf,
         /// The certificate.
         cert: PathBuf,
     },
-    /// Another CA made the certificate.
     #[error("`{cert}` was not issued by `{ca}`")]
     OtherCa {
         /// The certificate.
         cert: PathBuf,
-        /// The CA.
         ca: PathBuf,
     },
 }
@@ -341,7 +325,6 @@ pub enum RenewalError {
     Names {
         /// The old certificate.
         cert: PathBuf,
-        /// These names.
         names: String,
     },
     /// A file cannot be read or written, or the new certificate is of no use.

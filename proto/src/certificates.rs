@@ -23,21 +23,17 @@ use sha2::{Digest, Sha256};
 /// Why a certificate could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file is there already; nothing is overwritten.
     #[error("`{0}` exists already: choose another folder, or move it away first")]
     Exists(PathBuf),
-    /// A file could not be read or written.
     #[error("{what} `{file}`")]
     File {
         /// `read`, `write`.
         what: &'static str,
         /// The certificate or key that was read or written.
         file: PathBuf,
-        /// What the operating system says.
         #[source]
         source: std::io::Error,
     },
-    /// The CA's files are no CA.
     #[error("`{file}` cannot be used as a CA: {why}")]
     NotACa {
         /// The file that cannot be used.
@@ -48,7 +44,6 @@ pub enum Error {
     /// A certificate that is to be renewed is none of ours.
     #[error("the certificate cannot be renewed: {0}")]
     NotOurs(String),
-    /// The generator refused.
     #[error("make a certificate: {0}")]
     Generate(#[from] rcgen::Error),
 }
@@ -163,7 +158,6 @@ pub fn renew(ca_dir: &Path, certificate: &[u8], life: Duration) -> Result<String
 pub struct KeyAndCsr {
     /// The key. It stays where it was made.
     pub key: String,
-    /// The request.
     pub request: String,
 }
 
@@ -244,7 +238,6 @@ pub enum Identity {
     Coordinator(u64),
     /// A host agent, bound to one host and one enrolment generation.
     HostAgent {
-        /// The host.
         host: HostId,
         /// The generation; an older one is refused.
         generation: Generation,
@@ -258,12 +251,10 @@ pub enum Identity {
 /// Why a certificate is not accepted as an identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    /// The peer showed none.
     #[error(
         "the peer showed no client certificate: point GRAYFIN_CERT and GRAYFIN_KEY at one made by `grayfin pki`"
     )]
     NoCertificate,
-    /// It is not one of ours.
     #[error("the certificate carries no Grayfin identity (URI name `urn:grayfin:…`): {0}")]
     NotOurs(String),
 }

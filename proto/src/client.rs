@@ -1,4 +1,5 @@
-//! Channels to coordinators, with keepalive. Whose certificate was revoked is no coordinator.
+//! The gRPC client: mTLS channels to coordinators, with keepalive. It rejects a coordinator whose certificate is
+//! revoked.
 //!
 //! A connection is not used before the coordinator has spoken: only then it is known that it took the
 //! caller's certificate. What goes wrong until then is a [`ConnectError`] with the reason in it.
@@ -222,7 +223,6 @@ fn late() -> io::Error {
 /// Why a connection to a coordinator failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// The name leads nowhere.
     #[error("this machine does not know the name `{host}`: {why}")]
     Nameless {
         /// The name.
@@ -230,7 +230,6 @@ pub enum ConnectError {
         /// The resolver's words.
         why: String,
     },
-    /// Nothing answers. That may change by itself.
     #[error("`{address}` does not answer: {why}")]
     Silent {
         /// The coordinator's address, as it was called.
@@ -238,7 +237,6 @@ pub enum ConnectError {
         /// The system's words.
         why: String,
     },
-    /// Something else answers.
     #[error("what answers at `{address}` is not a Grayfin coordinator")]
     Other {
         /// The coordinator's address, as it was called.
@@ -252,7 +250,6 @@ pub enum ConnectError {
         /// The caller's CA, in words.
         ca: String,
     },
-    /// The coordinator's own certificate has ended.
     #[error(
         "the certificate of the coordinator at `{address}` has ended, or the clock of this machine is wrong"
     )]
@@ -260,13 +257,11 @@ pub enum ConnectError {
         /// The coordinator's address, as it was called.
         address: String,
     },
-    /// The coordinator's certificate was revoked.
     #[error("GF0103: the certificate of the coordinator at `{address}` was revoked")]
     Revoked {
         /// The coordinator's address, as it was called.
         address: String,
     },
-    /// The coordinator does not take the caller's certificate.
     #[error("`{address}` refused the certificate `{cert}`: {why}")]
     Refused {
         /// The coordinator's address, as it was called.
@@ -276,7 +271,6 @@ pub enum ConnectError {
         /// What is wrong with that certificate.
         why: CertRejection,
     },
-    /// Nobody can join here.
     #[error(
         "`{address}` lets nobody join: its `grayfin` is older, or `issuer_dir` is not set in its coordinator.toml"
     )]
@@ -289,16 +283,12 @@ pub enum ConnectError {
 /// Why a coordinator rejected our certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertRejection {
-    /// It has ended.
     #[error("it ended on {0}")]
     Ended(String),
-    /// It was revoked.
     #[error("it was revoked")]
     Revoked,
-    /// Another CA made it.
     #[error("it is from another CA")]
     OtherCa,
-    /// The connection was closed without a word.
     #[error("the connection was closed at once; the coordinator's log says why")]
     Unsaid,
 }

@@ -48,20 +48,16 @@ pub const TOKEN: &str = "GRAYFIN_TOKEN";
 /// Why no join token could be read.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenInputError {
-    /// None was given, and nobody can be asked.
     #[error(
         "no token was given, and there is no terminal to ask on: set `{TOKEN}` (`sudo` does not pass it on), or use `--token-file`"
     )]
     Missing,
-    /// The file cannot be read.
     #[error("read the token from `{}`: {source}", file.display())]
     File {
         /// The file that was named.
         file: PathBuf,
-        /// What the system says.
         source: io::Error,
     },
-    /// The terminal cannot be read.
     #[error("ask for the token: {0}")]
     Terminal(#[from] io::Error),
     /// It is none.

@@ -12,7 +12,6 @@ use crate::v1::Document;
 /// Why a document could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The writer is newer than we are.
     #[error(
         "a `{what}` document has schema {found}, this build reads up to {known}: upgrade this side"
     )]
@@ -24,7 +23,6 @@ pub enum Error {
         /// The newest schema that this build reads.
         known: u32,
     },
-    /// It is not there.
     #[error("a `{0}` document is missing")]
     Missing(&'static str),
     /// A request has a key that this build would not act on.
@@ -37,7 +35,6 @@ pub enum Error {
         /// The path of the key, with dots.
         key: String,
     },
-    /// It is not what it should be.
     #[error("a `{what}` document is malformed")]
     Malformed {
         /// Which document.

@@ -1,5 +1,5 @@
-//! What a look at a host found, on the wire. Thousands of host agents find every few seconds what they found before, and
-//! say only that: reading all of it again would take more of a coordinator than everything else.
+//! Delta encoding of host facts. Thousands of host agents report the same facts every few seconds, and parsing all of
+//! them would be most of a coordinator's load.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ impl SentFacts {
 }
 
 impl LookedAgain {
-    /// Makes the facts of the look before those of this one.
+    /// Applies this delta to the previous facts.
     pub fn renew(&self, facts: &mut HostFacts) {
         (facts.look, facts.asked_ms) = (self.look, self.asked_ms);
         for (volume, free_bytes) in facts.volumes.iter_mut().zip(&self.free_bytes) {

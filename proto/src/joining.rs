@@ -70,7 +70,6 @@ impl ResolvesServerCert for ChainResolver {
     }
 }
 
-/// The error of each coordinator that was tried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", listed(.0))]
 pub struct UnreachableCoordinators(pub Vec<String>);
@@ -253,19 +252,16 @@ pub struct JoinToken {
 /// Why a text is no token. The text is never part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It looks like something else.
     #[error("that is not a token: one begins with `{PREFIX}`, and `grayfin token create` makes it")]
     NoToken,
     /// A part is missing, or a letter is another one.
     #[error("the token is not complete, or a letter in it is wrong: copy it once more")]
     Damaged,
-    /// A newer build made it.
     #[error("the token is of a newer Grayfin: install the same version here")]
     Newer,
 }
 
 impl Fingerprint {
-    /// Returns that of a certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Self {
         let hash = Sha256::digest(certificate);
         Self(hash.iter().copied().take(FINGERPRINT).collect())

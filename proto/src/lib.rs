@@ -20,7 +20,7 @@ pub mod server;
 pub mod service;
 
 /// Messages and services generated from `proto/grayfin.proto`.
-#[allow(missing_docs, unreachable_pub, clippy::all, clippy::allow_attributes, reason = "generated")]
+#[allow(unreachable_pub, clippy::all, clippy::allow_attributes, reason = "generated")]
 #[allow(
     clippy::large_futures,
     clippy::or_fun_call,

@@ -29,13 +29,10 @@ const SCHEMES: [SignatureScheme; 4] = [
 /// Why an act is not signed or not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Certificate or key cannot be used.
     #[error("read the operator's certificate and key")]
     Files(#[from] certificate_files::Error),
-    /// The certificate is not an operator's.
     #[error("`{0}` is not an operator")]
     NotOperator(Identity),
-    /// The certificate is none of ours.
     #[error("the signer's certificate")]
     Identity(#[from] certificates::IdentityError),
     /// The act or its signature is not what it should be.

@@ -30,18 +30,15 @@ const SHIPPED: &str = "/opt/grayfin/bin/";
 /// Why a service is not as it should be.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file cannot be written or removed.
     #[error("{action} `{}`", file.display())]
     File {
         /// `write`, `remove`.
         action: &'static str,
         /// The file that it was done to.
         file: PathBuf,
-        /// What the system says.
         #[source]
         source: io::Error,
     },
-    /// The service manager refused.
     #[error("`{command}` failed: {why}")]
     Refused {
         /// What was asked.

@@ -62,7 +62,6 @@ pub enum EntryBody {
     Promised {
         /// For which cluster it was asked.
         cluster: ClusterId,
-        /// The token.
         token: Token,
         /// Who asked.
         authority: Authority,
@@ -80,7 +79,6 @@ pub enum EntryBody {
     },
     /// An order was taken up or refused; its number is used up.
     Ordered {
-        /// The order.
         order: Box<Order>,
         /// What was answered, and is answered again to repeats.
         answer: OrderResponse,
@@ -89,26 +87,17 @@ pub enum EntryBody {
     },
     /// The preparation of a rollout went on.
     Staging {
-        /// For which cluster.
         cluster: ClusterId,
-        /// For which order.
         number: OrderNumber,
         /// What happened.
         event: StagingEvent,
     },
     /// A canary order was carried out and its report was handed over.
-    CanaryAnswered {
-        /// The cluster.
-        cluster: ClusterId,
-        /// The order.
-        number: OrderNumber,
-    },
+    CanaryAnswered { cluster: ClusterId, number: OrderNumber },
     /// Intent: the controller of this host is about to get these temporary settings, or to be restored (S10).
     /// Without changes: it is restored.
     Temporary {
-        /// The cluster.
         cluster: ClusterId,
-        /// What was asked for.
         asked: TemporarySettings,
         /// What is changed on the controller from here on, or may be, with what was there before.
         changed: Vec<TemporarySetting>,
@@ -116,7 +105,6 @@ pub enum EntryBody {
     /// The intent of an older host agent to change a setting on every controller, or to restore it. It is not
     /// written any more.
     Effect {
-        /// The cluster.
         cluster: ClusterId,
         /// The setting, and what was there before.
         debt: LegacySettingOrder,
@@ -202,7 +190,6 @@ pub struct Order {
     pub number: OrderNumber,
     /// The lock's token; 0 where none is needed.
     pub token: Token,
-    /// The rollout.
     pub rollout: RolloutId,
     /// What to do.
     pub task: Task,
@@ -213,15 +200,9 @@ pub struct Order {
 #[serde(rename_all = "snake_case", tag = "task")]
 pub enum Task {
     /// Check, fetch and unpack the package.
-    Stage {
-        /// The plan.
-        plan: Box<Plan>,
-    },
+    Stage { plan: Box<Plan> },
     /// Run the host sequence under the token.
-    Run {
-        /// The plan.
-        plan: Box<Plan>,
-    },
+    Run { plan: Box<Plan> },
     /// Go on after a failure.
     Retry,
     /// Take back what was done, as S12 allows.
@@ -290,12 +271,10 @@ pub struct OrderResponse {
 }
 
 impl OrderResponse {
-    /// Says yes.
     pub const fn yes(state: Option<SequenceState>) -> Self {
         Self { accepted: true, code: None, why: String::new(), state }
     }
 
-    /// Says no.
     pub fn no(code: Code, why: impl Into<String>) -> Self {
         Self { accepted: false, code: Some(code), why: why.into(), state: None }
     }
@@ -312,7 +291,6 @@ pub enum StagingEvent {
     },
     /// The package is here, verified and unpacked.
     Finished {
-        /// What was seen.
         seen: String,
         /// How long it took.
         took_ms: u64,
@@ -332,7 +310,6 @@ pub enum StagingEvent {
 pub enum Event {
     /// Intent: the step is about to be done.
     Started {
-        /// The step.
         step: Step,
         /// Which attempt, from 1; a crash makes another one.
         attempt: u32,
@@ -341,9 +318,7 @@ pub enum Event {
     FirstStart,
     /// The step is done and verified.
     Finished {
-        /// The step.
         step: Step,
-        /// What was seen.
         seen: String,
         /// How long it took.
         took_ms: u64,
@@ -356,7 +331,6 @@ pub enum Event {
     },
     /// The step refused or failed.
     Failed {
-        /// The step.
         step: Step,
         /// The error code, which has a page.
         code: Code,
@@ -366,7 +340,6 @@ pub enum Event {
     /// Intent: the step is about to be undone. Of the step `start` this is the question whether it has changed
     /// anything: the executable is held again, and the metadata are compared with the backup.
     UndoStarted {
-        /// The step.
         step: Step,
         /// Which attempt, from 1.
         attempt: u32,
@@ -378,16 +351,13 @@ pub enum Event {
     /// The step is undone; its journal is empty again. Of the step `start`: nothing of the new version can have run
     /// that the old one could not follow, and there is a way back again (S12).
     Undone {
-        /// The step.
         step: Step,
-        /// What was seen.
         seen: String,
         /// How long it took.
         took_ms: u64,
     },
     /// The step could not be undone.
     UndoFailed {
-        /// The step.
         step: Step,
         /// The error code, which has a page.
         code: Code,
@@ -398,16 +368,13 @@ pub enum Event {
     Captured {
         /// Its name.
         key: String,
-        /// The value.
         value: Value,
     },
     /// A line of a step's journal.
     Journal {
-        /// The step.
         step: Step,
         /// What kind of line.
         key: String,
-        /// The value.
         value: Value,
     },
     /// Intent: these nodes go down now, with a fresh permit. The host is disturbed from here on.

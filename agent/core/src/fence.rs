@@ -16,7 +16,6 @@ use crate::{
 /// Why something is refused without leaving a trace in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// The code.
     pub code: Code,
     /// In words.
     pub why: String,

@@ -19,13 +19,9 @@ use crate::entries::{BACKUP_TAKEN, Event, UNITS_DOWN};
 /// An open lock: the right, and the duty, to bring this host through.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostLock {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The token.
     pub token: Token,
-    /// The rollout.
     pub rollout: RolloutId,
-    /// The plan.
     pub plan: Arc<Plan>,
     /// The boot id that the sequence last knew.
     pub boot_id: String,
@@ -51,9 +47,7 @@ pub struct HostLock {
     /// An operator retries although undoing has failed. Meanwhile somebody may have started the old version by hand, so
     /// the backup may lack what its nodes have written.
     pub backup_may_be_old: bool,
-    /// Captured values.
     pub captured: BTreeMap<String, Value>,
-    /// Journals of the steps.
     pub journal: Vec<(Step, String, Value)>,
 }
 
@@ -101,7 +95,6 @@ pub enum OperatorRequest {
 /// The step that failed, with its error code and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepFailure {
-    /// In which step.
     pub step: Step,
     /// The error code, which has a page.
     pub code: Code,
@@ -619,7 +612,6 @@ pub enum PrecheckResult {
 /// How a step went well.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Success {
-    /// What was seen.
     pub seen: String,
     /// How long it took.
     pub took_ms: u64,
@@ -639,7 +631,6 @@ pub enum NextAction {
     Run {
         /// What to write to the ledger first, in this order.
         intents: Vec<Event>,
-        /// The step.
         step: Step,
         /// Only verify.
         already: bool,
@@ -650,7 +641,6 @@ pub enum NextAction {
     Undo {
         /// What to write to the ledger first.
         intent: Event,
-        /// The step.
         step: Step,
         /// Which attempt, from 1.
         attempt: u32,

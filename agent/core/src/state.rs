@@ -80,7 +80,6 @@ pub struct Cluster {
 /// The last order of a cluster, as far as a repeat must be told from another order with its number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastOrder {
-    /// Its number.
     pub number: OrderNumber,
     /// What it was; none where only its number is known.
     pub taken: Option<OrderFingerprint>,
@@ -95,7 +94,6 @@ pub struct OrderFingerprint {
     pub incarnation: Incarnation,
     /// The lock's token.
     pub token: Token,
-    /// The rollout.
     pub rollout: RolloutId,
     /// What to do.
     pub task: Arc<Task>,
@@ -127,11 +125,8 @@ pub enum CanaryTask {
 /// A preparation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staging {
-    /// The order.
     pub number: OrderNumber,
-    /// The rollout.
     pub rollout: RolloutId,
-    /// The plan.
     pub plan: Arc<Plan>,
     /// Where it stands.
     pub stage: StagingState,
@@ -185,7 +180,6 @@ impl State {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("ledger entry {position} cannot follow: {why}")]
 pub struct IllegalTransition {
-    /// Its position.
     pub position: u64,
     /// Which rule of the ledger the entry would break.
     pub why: String,

@@ -1,4 +1,4 @@
-//! Taking a backup and proving it.
+//! Creates a backup and verifies it.
 
 use std::{
     collections::HashMap,
@@ -49,7 +49,6 @@ pub struct BackupHeader {
     pub cluster: ClusterId,
     /// The host that is backed up.
     pub host: HostId,
-    /// For which rollout.
     pub rollout: RolloutId,
     /// Under which lock.
     pub token: Token,
@@ -66,10 +65,8 @@ pub struct BackupHeader {
 /// A part as it was copied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartCopied {
-    /// The part.
     #[serde(flatten)]
     pub part: BackupSource,
-    /// It was there.
     pub present: bool,
     /// Bytes of its files.
     pub bytes: u64,
@@ -87,7 +84,6 @@ pub struct ManifestLine {
 
 /// Sources and destination of a backup.
 pub struct BackupRequest<'a> {
-    /// The disk.
     pub disk: &'a dyn Disk,
     /// Stop flag and progress.
     pub control: &'a IoControl,
@@ -222,7 +218,6 @@ fn clear_others(disk: &dyn Disk, tree: &Path, header: &BackupHeader) -> Result<(
     Ok(())
 }
 
-/// The entries of one part.
 pub(super) fn entries_of(lines: &[ManifestLine], part: usize) -> Vec<TreeEntry> {
     lines.iter().filter(|line| line.part == part).map(|line| line.entry.clone()).collect()
 }
@@ -274,7 +269,6 @@ struct PrecopyLine(usize, String, FileStamp, String, String, u64, Attributes);
 
 /// Sources and destination of the precopy, which runs while the nodes are still up to shorten the downtime.
 pub struct PrecopyRequest<'a> {
-    /// The disk.
     pub disk: &'a dyn Disk,
     /// Stop flag, progress and pace.
     pub control: &'a IoControl,
@@ -286,7 +280,6 @@ pub struct PrecopyRequest<'a> {
     pub cluster: &'a ClusterId,
     /// Under which lock.
     pub token: Token,
-    /// The parts of the backup.
     pub parts: &'a [BackupSource],
     /// Bytes that stay free: what would take them is left to the backup.
     pub floor_bytes: u64,
@@ -306,7 +299,6 @@ impl std::fmt::Debug for PrecopyRequest<'_> {
 pub struct PrecopySummary {
     /// Number of files.
     pub files: u64,
-    /// Their bytes.
     pub bytes: u64,
 }
 

@@ -53,10 +53,8 @@ pub enum Error {
         /// What is wrong, with the path.
         why: String,
     },
-    /// There is none of this name.
     #[error("there is no backup `{name}` in `{}`", folder.display())]
     Missing {
-        /// Its name.
         name: String,
         /// Where it was looked for.
         folder: PathBuf,
@@ -66,7 +64,6 @@ pub enum Error {
     SourceMissing {
         /// Where it should be.
         path: PathBuf,
-        /// What it is.
         what: String,
         /// The node, or `the installation`.
         owner: String,
@@ -74,7 +71,6 @@ pub enum Error {
     /// A source is not what it was when it was copied.
     #[error("a source changed while it was backed up: {0}; something still writes there")]
     SourceChanged(String),
-    /// Restoring in place is not allowed now.
     #[error("the backup `{name}` cannot be restored in place: {why}")]
     Refused {
         /// The backup's name.
@@ -135,7 +131,6 @@ fn bad_manifest(name: &str) -> impl FnOnce(ManifestError) -> Error + '_ {
 /// The folder that holds an installation's backups.
 #[derive(Debug)]
 pub struct BackupStore<'a> {
-    /// The disk.
     pub disk: &'a dyn Disk,
     /// Where backups go.
     pub folder: &'a Path,
@@ -190,7 +185,6 @@ impl RestorePreconditions<'_> {
 /// A backup part that was restored next to its destination, ready to be renamed into place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredCopy {
-    /// Its id.
     pub id: String,
     /// Where it belongs.
     pub path: PathBuf,
@@ -222,7 +216,6 @@ pub const CATCH_UP: &str = "a controller whose metadata was restored is behind t
     catch up from the leader before it counts, and what was written since the backup is not in it";
 
 impl<'a> BackupStore<'a> {
-    /// Opens a backup by name.
     pub fn open(&self, name: &str) -> Result<Backup, Error> {
         let plain = !name.is_empty() && !name.contains('/') && !name.starts_with('.');
         let path = self.folder.join(name);

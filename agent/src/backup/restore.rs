@@ -24,7 +24,6 @@ pub struct RestoreWrites {
     pub place: PathBuf,
     /// Number of files.
     pub files: usize,
-    /// Their bytes.
     pub bytes: u64,
 }
 

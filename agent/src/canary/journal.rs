@@ -55,21 +55,18 @@ pub enum JournalEntry {
 /// Why a journal cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk refused.
     #[error("{action} the canary's journal `{}`", path.display())]
     Io {
         /// What was being done.
         action: &'static str,
         /// The journal's file.
         path: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },
     /// It is damaged: which rows were sent is not known, so none is sent again in its epoch.
     #[error("{0}")]
     Damaged(String),
-    /// It belongs to another order.
     #[error("the canary's journal `{}` is of another order", path.display())]
     OtherOrder {
         /// The journal's file.

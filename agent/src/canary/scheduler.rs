@@ -1,4 +1,4 @@
-//! When the next rows are due, and which partition they go to.
+//! Rate limiting and partitioning of the canary's rows.
 
 use std::time::{Duration, Instant};
 

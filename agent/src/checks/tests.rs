@@ -376,7 +376,7 @@ fn a_c_library_of_the_sites_own_is_missed_in_the_package() {
 #[test]
 fn a_port_that_another_program_took_is_found() {
     use crate::checks::network::{Listener, all_listeners, is_in_the_way, listeners, ports};
-    // As the kernel writes it on a machine with small ends first.
+    // As the kernel writes it on a little-endian machine.
     let text = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
            0: 0100007F:22D8 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 4711 1 0 100\n\
            1: 0100007F:22D8 0100007F:D430 03 00000000:00000000 01:00000063 00000000     0        0 0 1 0\n\

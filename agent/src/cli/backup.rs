@@ -56,7 +56,6 @@ pub(super) enum BackupCommand {
     Move(MoveArgs),
 }
 
-/// Runs a verb.
 pub(super) fn run(verb: &BackupCommand) -> Result<(), CliError> {
     match verb {
         BackupCommand::List { chosen, json } => list(chosen, *json),

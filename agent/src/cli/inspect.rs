@@ -1,4 +1,4 @@
-//! The commands that only look: `doctor` and `canary check`.
+//! The read-only commands: `doctor` and `canary check`.
 
 use std::{
     io::{self, Write},

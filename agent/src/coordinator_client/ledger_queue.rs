@@ -1,5 +1,5 @@
-//! What a session needs of the ledger's disk, one thing after the other. Meanwhile the session goes on: it answers
-//! pings, and tells what is seen and which volume hangs.
+//! Serializes a session's ledger IO off the session's task. While a write hangs, the session still answers pings and
+//! reports facts, among them the hung volume.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Looks for the coordinator: side by side, each kind at most once at a time.
+//! Runs the probes that the coordinator requests: concurrently, but one of each kind at a time.
 
 use std::{
     collections::BTreeMap,
@@ -34,13 +34,18 @@ const LOOK_MAX: Duration = Duration::from_secs(30);
 /// The subject of a probe. One probe of each kind runs per cluster at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProbeKind {
-    /// This host.
     Host,
     /// The whole cluster, with a chunk scan or without. The coordinator has the scan with this number, and may want
     /// a list to be compared with.
-    Cluster { chunks: bool, known_scan: u64, list: Option<BaselineRequest> },
+    Cluster {
+        chunks: bool,
+        known_scan: u64,
+        list: Option<BaselineRequest>,
+    },
     /// This host, with the package of this version and the backup's weight.
-    Package { version: String },
+    Package {
+        version: String,
+    },
 }
 
 impl ProbeKind {

@@ -104,7 +104,6 @@ struct NewLeader {
     temporary: Vec<v1::TemporarySettings>,
 }
 
-/// One session.
 pub(super) struct Session<'a, L> {
     link: &'a Arc<Link>,
     looks: &'a Arc<ProbeScheduler<L>>,
@@ -151,7 +150,6 @@ impl<'a, L: FactSource> Session<'a, L> {
         }
     }
 
-    /// Runs to its end.
     pub(super) async fn run(&mut self, address: &str) -> SessionEnd {
         match self.whole(address).await {
             Ok(never) => match never {},

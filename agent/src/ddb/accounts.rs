@@ -34,7 +34,6 @@ const REST: Duration = Duration::from_secs(600);
 /// Why no database login is available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialsError {
-    /// The file cannot be used.
     #[error("{0}")]
     File(String),
     /// The server refused it; it is not tried again until the file changes.

@@ -29,7 +29,6 @@ const FLAG_URGENT: u32 = 1;
 pub struct Login {
     /// The user name.
     pub user: String,
-    /// The password.
     password: String,
 }
 

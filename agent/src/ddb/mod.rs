@@ -129,7 +129,6 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// The deadline passed.
     #[error("`{endpoint}` did not {what} within {}", duration(millis(*after)))]
     Timeout {
         /// The node.
@@ -174,7 +173,6 @@ pub enum Error {
     Form {
         /// The node.
         endpoint: Endpoint,
-        /// The function.
         function: &'static str,
         /// What was looked for and is not there.
         lacks: String,

@@ -29,7 +29,6 @@ pub enum Data {
     Unread(usize),
 }
 
-/// A vector.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Vector {
     /// The type of the elements.
@@ -38,7 +37,6 @@ pub struct Vector {
     pub data: Data,
 }
 
-/// A dictionary.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Dictionary {
     /// Its keys, in the order in which they came.
@@ -67,9 +65,7 @@ pub enum Value {
     Vector(Vector),
     /// A matrix. Nobody reads what is in one.
     Matrix,
-    /// A dictionary.
     Dictionary(Box<Dictionary>),
-    /// A table.
     Table(Table),
 }
 
@@ -252,7 +248,6 @@ impl Value {
         }
     }
 
-    /// Returns the scalar.
     pub const fn scalar(&self) -> Option<&Vector> {
         if let Self::Scalar(vector) = self { Some(vector) } else { None }
     }
@@ -272,12 +267,10 @@ impl Value {
         self.scalar().and_then(|vector| vector.boolean(0))
     }
 
-    /// Returns the table.
     pub const fn table(&self) -> Option<&Table> {
         if let Self::Table(table) = self { Some(table) } else { None }
     }
 
-    /// Returns the dictionary.
     pub const fn dictionary(&self) -> Option<&Dictionary> {
         if let Self::Dictionary(dictionary) = self { Some(dictionary) } else { None }
     }
@@ -329,7 +322,6 @@ pub(super) fn widened<T: Into<i64> + PartialEq>(number: T, null: T) -> i64 {
 /// A data type of DolphinDB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "the names are DolphinDB's own type names")]
 pub enum DataType {
     Void = 0,
     Bool = 1,

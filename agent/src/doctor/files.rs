@@ -26,7 +26,6 @@ use crate::{
 /// that sites choose.
 const CONFIG: [&str; 5] =
     ["clusterDemo/config", "server/clusterDemo/config", "config", "server/config", ""];
-/// The files of a cluster.
 const CLUSTER_FILES: [&str; 4] = ["cluster.nodes", "controller.cfg", "agent.cfg", "cluster.cfg"];
 /// Where plugins lie, each in a folder of its own or all in one.
 const PLUGINS: [&str; 3] = ["plugins", "server/plugins", ""];
@@ -34,10 +33,8 @@ const PLUGINS: [&str; 3] = ["plugins", "server/plugins", ""];
 /// Why a folder says nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// There is none.
     #[error("the folder `{}` does not exist", .0.display())]
     Missing(PathBuf),
-    /// It cannot be listed.
     #[error("`{}` cannot be read: {why}", folder.display())]
     Unreadable {
         /// The folder that was to be listed.
@@ -45,10 +42,8 @@ pub enum Error {
         /// What the operating system says.
         why: io::Error,
     },
-    /// A file was named.
     #[error("`{}` is a file: name the folder that it lies in", .0.display())]
     File(PathBuf),
-    /// Nothing of DolphinDB's is there.
     #[error(
         "`{}` holds no configuration and no plugin of DolphinDB: name the folder `server`, or one with `controller.cfg` or `cluster.nodes`",
         .0.display()

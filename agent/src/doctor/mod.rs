@@ -104,36 +104,28 @@ const FILE_MAX: u64 = 64 << 20;
 /// Why a report was not written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nothing is overwritten.
     #[error("`{}` exists already: name a new file", .0.display())]
     Exists(PathBuf),
-    /// The file system says no.
     #[error("{what} `{}`", file.display())]
     Io {
         /// `write`, `read`.
         what: &'static str,
-        /// The file.
         file: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },
     /// Names could not be taken out, so nothing was written.
     #[error("no report was written, for the names in it could not be masked")]
     Unmasked(#[source] serde_json::Error),
-    /// It is something else.
     #[error("`{}` is not a report of `grayfin-agent doctor --report FILE`", file.display())]
     Other {
-        /// The file.
         file: PathBuf,
         /// Where it stops being one.
         #[source]
         source: serde_json::Error,
     },
-    /// It comes from a newer build.
     #[error("`{}` was written by grayfin-agent {grayfin}: read it with that one", file.display())]
     Newer {
-        /// The file.
         file: PathBuf,
         /// The version that wrote it.
         grayfin: String,
@@ -171,7 +163,6 @@ pub fn write_report(file: &Path, record: &DoctorReport, users: &[String]) -> Res
     })
 }
 
-/// Reads a report.
 pub fn read_report(file: &Path) -> Result<DoctorReport, Error> {
     let failed = |source| Error::Io { what: "read", file: file.to_owned(), source };
     let mut bytes = Vec::new();
@@ -212,7 +203,6 @@ const DETAIL: usize = 72;
 pub struct Findings {
     /// A rollout can rely on everything.
     pub well: bool,
-    /// The cluster.
     pub cluster: String,
     /// The host that looked.
     pub host: String,

@@ -31,7 +31,6 @@ const SEND: &str =
 pub enum RowCategory {
     /// A question to DolphinDB.
     Call,
-    /// This host.
     Host,
     /// The whole cluster.
     Cluster,
@@ -40,13 +39,10 @@ pub enum RowCategory {
 /// One thing that a rollout relies on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Row {
-    /// What it is about.
     pub part: RowCategory,
     /// The thing: a function, a file, a node, a fact.
     pub about: String,
-    /// What was expected.
     pub expected: String,
-    /// What came.
     pub came: String,
     /// A rollout can rely on it.
     pub rely: bool,
@@ -430,7 +426,6 @@ enum RowVerdict {
     Good(&'static str),
     /// Nobody can rely on it.
     Bad {
-        /// What came.
         came: String,
         /// What to do.
         remedy: String,

@@ -259,7 +259,6 @@ const LEVELS_MAX: usize = 64;
 pub struct TreeEntry {
     /// Path below the tree's root, written by [`encode_path`]; empty for the root itself.
     pub path: String,
-    /// What it is.
     #[serde(flatten)]
     pub kind: FileKind,
     /// What belongs to it.
@@ -270,7 +269,6 @@ pub struct TreeEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum FileKind {
-    /// A folder.
     Folder,
     /// A regular file.
     File {

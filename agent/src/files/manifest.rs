@@ -35,7 +35,6 @@ pub enum ManifestError {
     /// It could not be read.
     #[error(transparent)]
     Files(#[from] Error),
-    /// It is not whole or not ours.
     #[error("the manifest `{}` is damaged at line {line}: {why}", path.display())]
     Damaged {
         /// The manifest.
@@ -213,7 +212,6 @@ pub struct ComparisonResult {
     pub differences: Vec<Difference>,
     /// Files whose content was hashed.
     pub files: u64,
-    /// Their bytes.
     pub bytes: u64,
 }
 

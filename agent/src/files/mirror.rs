@@ -51,7 +51,6 @@ impl std::fmt::Debug for Tree<'_> {
 /// changed since.
 pub type CopyCache<'a> = &'a dyn Fn(usize, &WalkEntry, &Metadata) -> Option<Content>;
 
-/// What was copied.
 #[derive(Debug, Clone, Default)]
 pub struct Copied {
     /// Every name with its attributes and hash, parents before children; the root is the first.
@@ -170,7 +169,6 @@ impl<'a> Mirror<'a> {
         changed.map_or(Ok(()), Err)
     }
 
-    /// Returns what was copied.
     fn copied(self) -> Vec<Copied> {
         let bytes = |entry: &TreeEntry| entry.kind.bytes();
         let copied =
@@ -486,7 +484,6 @@ pub struct Precopy {
     pub path: String,
     /// The copy's: tells whether somebody touched it since.
     pub copy: FileStamp,
-    /// What is in it.
     pub content: Content,
 }
 

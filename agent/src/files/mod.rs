@@ -65,7 +65,6 @@ pub(crate) fn shown(path: &Path) -> String {
 /// Why something with files did not work.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The operating system said no.
     #[error("{action} `{}`", path.display())]
     Io {
         /// What was being done, in a person's words: `read`, `create the file`.
@@ -84,13 +83,11 @@ pub enum Error {
         /// What differs.
         what: String,
     },
-    /// What was written is not what was read.
     #[error("`{}` reads back with another content than was written", path.display())]
     ReadBack {
         /// The copy.
         path: PathBuf,
     },
-    /// Somebody asked to stop.
     #[error("stopped on request")]
     Stopped,
     /// A tree has more entries or is deeper than anything sensible.
@@ -98,7 +95,6 @@ pub enum Error {
     TooMuch {
         /// The tree.
         path: PathBuf,
-        /// The limit.
         limit: usize,
         /// `entries` or `levels`.
         what: &'static str,

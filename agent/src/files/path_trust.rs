@@ -1,4 +1,4 @@
-//! Who can change what a path leads to, and what is ours in a folder that others can change.
+//! Which users can redirect a path, and which files are ours in a folder that others can write to.
 
 use std::{
     collections::BTreeSet,

@@ -137,7 +137,6 @@ pub struct SpaceRequirement {
 /// A volume that is too small.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortage {
-    /// A path on it.
     pub path: PathBuf,
     /// What would be put there, with bytes.
     pub needs: Vec<(String, u64)>,
@@ -148,7 +147,6 @@ pub struct Shortage {
 }
 
 impl Shortage {
-    /// Bytes that are missing.
     pub fn missing_bytes(&self) -> u64 {
         let needed = self.needs.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
         needed.saturating_add(self.floor_bytes).saturating_sub(self.free_bytes)

@@ -1,4 +1,4 @@
-//! Hearing that somebody writes to a file.
+//! Wakes a poll early when a file is written, by inotify.
 
 use std::{collections::BTreeSet, os::fd::OwnedFd, path::Path};
 

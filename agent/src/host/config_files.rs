@@ -782,7 +782,6 @@ pub(crate) type SeenSites = BTreeMap<NodeRole, Option<NodeAddress>>;
 pub struct ForeignConfig {
     /// `controller.cfg` or `agent.cfg`.
     pub file: PathBuf,
-    /// Whose address it has.
     pub address: String,
 }
 

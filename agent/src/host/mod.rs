@@ -36,7 +36,6 @@ use crate::{
 /// A DolphinDB process of the installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeProcess {
-    /// Which process.
     pub identity: ProcessIdentity,
     /// Its role, from `-mode`.
     pub role: Option<NodeRole>,
@@ -219,7 +218,6 @@ fn ms_since_1970(ticks: u64) -> Option<i64> {
 pub struct RunningNode {
     /// Which node, and where it keeps its state.
     pub source: NodeSource,
-    /// Its process.
     pub process: ProcessIdentity,
     /// The systemd unit that would start it; none if a script does, or its DolphinDB agent.
     pub unit: Option<UnitDefinition>,

@@ -374,7 +374,6 @@ const EXECUTABLE: &str = "executable";
 /// A node and where it keeps its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSource {
-    /// The node.
     pub spec: NodeSpec,
     /// What `getHomeDir()` says: `…/data` for a controller or DolphinDB agent, `…/data/<alias>` for
     /// the others.
@@ -394,7 +393,6 @@ pub struct InstallationSource {
     pub work_dir: PathBuf,
     /// Folders inside the installation that are not software: packages, backups.
     pub apart: Vec<PathBuf>,
-    /// Unit files.
     pub unit_files: Vec<PathBuf>,
 }
 

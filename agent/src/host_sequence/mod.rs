@@ -55,15 +55,12 @@ pub use lost_state::{LedgerTrust, ReadmissionRequest};
 /// An error after which the host agent must restart.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
-    /// The ledger takes no more.
     #[error("cannot write the ledger")]
     Ledger(#[from] ledger::Error),
-    /// A folder of our own cannot be made.
     #[error("make the work folder `{folder}`")]
     Folder {
         /// The folder that was to be made.
         folder: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },
@@ -74,7 +71,6 @@ pub enum FatalError {
     Unconfigured {
         /// The lock.
         token: Token,
-        /// The cluster.
         cluster: ClusterId,
     },
     /// A part of it that nothing else does the work of has ended in a panic.

@@ -1,4 +1,4 @@
-//! DolphinDB installations of this machine: found by what runs and by what lies there, without asking anybody.
+//! Discovers this machine's DolphinDB installations from its processes and folders.
 //!
 //! It reads what runs, looks for server folders where sites put them, and reads which unit or script starts what.
 //! Nothing is changed, and nothing is asked of a node. What a folder says of its cluster comes from its own

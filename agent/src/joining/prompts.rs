@@ -1,4 +1,4 @@
-//! Which installations join, and what they are called: known where it can be, and otherwise asked.
+//! Chooses the installations that join and their cluster names. It prompts only for what it cannot find out.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Marks outside the state folder that say how far the ledger reached (S8).
+//! High-water marks outside the state folder, which expose a ledger restored from an older copy (S8).
 //!
 //! The coordinators know how long each ledger is. So they notice one that was removed, or replaced by an older
 //! copy. But their state can be restored together with the ledger, for example if both are on one machine. Other

@@ -59,23 +59,18 @@ pub const LOCK_ROOM: u64 = 4 << 20;
 /// Why the ledger cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk refused.
     #[error("{what} `{file}`")]
     Io {
         /// What was tried.
         what: &'static str,
-        /// The file.
         file: PathBuf,
-        /// What the operating system says.
         #[source]
         source: io::Error,
     },
-    /// It is not what was written.
     #[error(
         "the ledger `{file}` is damaged at entry {entry}, byte {offset}: {why}; restore the file from a copy of this very host taken after the last rollout, or move it away and let an operator readmit the host"
     )]
     Damaged {
-        /// The file.
         file: PathBuf,
         /// How many bytes into the file the damage begins.
         offset: u64,
@@ -89,37 +84,31 @@ pub enum Error {
         "the ledger `{file}` is damaged: {source}; restore the file from a copy of this very host taken after the last rollout, or move it away and let an operator readmit the host"
     )]
     Contradicts {
-        /// The file.
         file: PathBuf,
         /// What is wrong, and where.
         #[source]
         source: IllegalTransition,
     },
-    /// A newer host agent wrote it.
     #[error(
         "the ledger `{file}` has form {found}, this build reads up to {known}: start the newer `grayfin-agent` again"
     )]
     Newer {
-        /// The file.
         file: PathBuf,
         /// Its form.
         found: u32,
         /// The newest form that this build reads.
         known: u32,
     },
-    /// It belongs to another host.
     #[error(
         "the ledger `{file}` belongs to host `{found}`, this is host `{own}`: never copy a state folder from one host to another"
     )]
     Stranger {
-        /// The file.
         file: PathBuf,
         /// Its host.
         found: String,
         /// The host that this agent is configured for.
         own: HostId,
     },
-    /// Another host agent works here.
     #[error("another host agent works on `{folder}`: stop it first, or leave this one stopped")]
     Locked {
         /// What is locked.
@@ -132,14 +121,9 @@ pub enum Error {
     #[error(
         "an earlier write to the ledger `{file}` failed: repair the disk and start the host agent again"
     )]
-    Poisoned {
-        /// The file.
-        file: PathBuf,
-    },
-    /// The entry is too long.
+    Poisoned { file: PathBuf },
     #[error("an entry for the ledger `{file}` is longer than {max} bytes")]
     TooLong {
-        /// The file.
         file: PathBuf,
         /// The longest allowed.
         max: usize,
@@ -287,7 +271,6 @@ impl Ledger {
         &self.id
     }
 
-    /// Returns whose it is.
     pub fn host(&self) -> &HostId {
         &self.host
     }

@@ -32,7 +32,6 @@ pub trait Storage: fmt::Debug + Send {
     fn sync(&mut self) -> io::Result<()>;
 }
 
-/// A real file.
 #[derive(Debug)]
 pub struct RealFile {
     file: fs::File,

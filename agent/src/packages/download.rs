@@ -1,4 +1,4 @@
-//! A package that comes from a coordinator: piece by piece, under another name until it is whole and checked.
+//! Downloads a package from a coordinator. It has a temporary name until it is complete and verified.
 
 use std::{
     fs, io,

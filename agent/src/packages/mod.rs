@@ -31,7 +31,6 @@ pub use unpacked::{STAGE_PREFIX, StagedPackage, UnpackOptions, is_stage, own_fol
 /// Why a package cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It is not there.
     #[error(
         "no package `{file}` in `{}`: copy it there, or let the coordinator serve it",
         folder.display()
@@ -53,7 +52,6 @@ pub enum Error {
     Differs {
         /// The package's file.
         path: PathBuf,
-        /// What it has.
         found: String,
         /// What the plan says.
         expected: String,

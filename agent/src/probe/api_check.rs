@@ -1,4 +1,4 @@
-//! Each question by itself: whether a node answers as the catalogue says.
+//! Calls each function of the catalogue, and compares the response with the expected shape.
 //!
 //! Asked with the same connections, accounts and limits as in a rollout. Nothing here changes anything, and
 //! what costs a node much is left to the looks, which ration it.
@@ -29,7 +29,6 @@ use crate::{
 /// The result of calling one DolphinDB function on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiCheckResult {
-    /// The node.
     pub node: NodeAlias,
     /// The function, as the catalogue names it.
     pub function: String,

@@ -35,10 +35,8 @@ const FLUSHES: [&Function; 4] =
 /// Why a command did not succeed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// There was nobody to send it to.
     #[error("there is no leading controller to ask: {0}")]
     NoLeader(String),
-    /// It was not sent; nothing has changed.
     #[error("`{command}` was not sent: {why}")]
     NotSent {
         /// The function.
@@ -46,7 +44,6 @@ pub enum CommandError {
         /// What kept it from being sent.
         why: String,
     },
-    /// The node said no; nothing has changed.
     #[error("`{command}` was refused: {why}")]
     Refused {
         /// The function.

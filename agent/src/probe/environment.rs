@@ -1,4 +1,4 @@
-//! What else a host has: room, packages, plugins, the startup script.
+//! Probes a host's disk space, packages, plugins and startup script.
 
 use std::{
     collections::HashMap,

@@ -1,5 +1,4 @@
-//! What the cluster uses of DolphinDB: the engines that its data is in, and what else two versions side by side
-//! must understand.
+//! Probes which storage engines and features a cluster uses: both versions must support them side by side.
 //!
 //! A cluster can have thousands of databases. Their list is read every few minutes, and each database is asked for
 //! its engine once, many in one question. All of that happens beside the looks, which tell what is known so far.

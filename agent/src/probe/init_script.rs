@@ -20,7 +20,6 @@ use crate::{
     },
 };
 
-/// Its name.
 const NAME: &str = "dolphindb.dos";
 /// The vendor's is smaller.
 const BYTES_MAX: u64 = 8 << 20;

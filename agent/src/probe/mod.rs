@@ -290,7 +290,6 @@ impl Prober {
         }))
     }
 
-    /// Returns the installation.
     pub fn installation(&self) -> &Arc<Installation> {
         &self.0.installation
     }

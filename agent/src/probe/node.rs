@@ -39,7 +39,6 @@ use crate::{
 /// A node's version, readiness and leader, as it reports them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeResponse {
-    /// Its version.
     pub version: Observed<DdbVersion>,
     /// Whether it is ready to serve.
     pub ready: Observed<bool>,

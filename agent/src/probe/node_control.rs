@@ -1,4 +1,4 @@
-//! The port through which steps see DolphinDB and ask things of it.
+//! The interface through which steps probe and command DolphinDB nodes.
 //!
 //! Steps decide by what they see here and on the host; they speak no protocol. The real one asks the
 //! nodes (`crate::probe`); the tests' one plays a small cluster.
@@ -34,7 +34,6 @@ use crate::{
 /// A node of this host, with its process if it runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalNode {
-    /// The node.
     pub spec: NodeSpec,
     /// Its process, none if there surely is none.
     pub process: Option<ProcessIdentity>,
@@ -45,9 +44,7 @@ pub struct LocalNode {
 /// A node's version, readiness and leader, as the steps need them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSelfReport {
-    /// Its version.
     pub version: Observed<DdbVersion>,
-    /// Whether it is ready.
     pub ready: Observed<bool>,
     /// For a controller: whom it takes for the leader.
     pub leader: Option<Observed<NodeAlias>>,

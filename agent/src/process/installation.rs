@@ -27,7 +27,6 @@ pub const OWN_PREFIX: &str = ".grayfin-";
 pub struct InstallationProcess {
     /// Tells this process from any other one, before and after.
     pub identity: ProcessIdentity,
-    /// Its arguments.
     pub arguments: Vec<String>,
 }
 

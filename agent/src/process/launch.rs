@@ -502,7 +502,7 @@ fn read_line() -> io::Result<Vec<u8>> {
 }
 
 // ----
-// What the file of a program or library says about its start: 64-bit ELF with small ends first, as on all machines
+// What the file of a program or library says about its start: little-endian ELF64, as on all machines
 // that DolphinDB runs on.
 
 /// The program header of what the kernel maps.

@@ -1,4 +1,4 @@
-//! How a node runs, captured before it is stopped, so that it can be started in the same way.
+//! Captures how a node was launched before it is stopped, so that it is started in the same way.
 
 use std::{ffi::CString, fs, io, path::Path, sync::mpsc, thread, time::Duration};
 
@@ -33,7 +33,6 @@ const NOT_INHERITED: [&str; 12] = [
 /// All that is needed to start a node again as it ran. The environment is stored apart, because it may hold secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaunchSpec {
-    /// The node.
     pub spec: NodeSpec,
     /// The boot in which the process was seen; a pid means nothing in another one.
     pub boot_id: String,

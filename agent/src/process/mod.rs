@@ -80,7 +80,6 @@ impl Owner {
 /// Why something with processes did not work.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The kernel's view could not be read.
     #[error("{action} `{}`", path.display())]
     Io {
         /// What was being done.
@@ -91,18 +90,14 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The pid belongs to another process now.
     #[error("process {pid} is not the one that was looked at: {what}")]
     NotTheSame {
-        /// The pid.
         pid: u32,
         /// What differs.
         what: String,
     },
-    /// A signal could not be sent.
     #[error("send {signal} to process {pid}")]
     Signal {
-        /// The pid.
         pid: u32,
         /// The signal's name.
         signal: &'static str,
@@ -110,16 +105,13 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// A program could not be run.
     #[error("run `{program}`")]
     Run {
-        /// The program.
         program: String,
         /// Why not.
         #[source]
         source: io::Error,
     },
-    /// A program ran and said no.
     #[error("`{program}` ended with {status}: {output}")]
     Failed {
         /// The program with its arguments.
@@ -129,28 +121,22 @@ pub enum Error {
         /// The end of what it said.
         output: String,
     },
-    /// A program did not end in time.
     #[error(
         "`{program}` did not end within {}; everything it had started was ended; it said: {output}",
         duration(*limit_ms)
     )]
     Timeout {
-        /// The program.
         program: String,
-        /// The limit.
         limit_ms: u64,
         /// The end of what it said: perhaps a question that nobody answered.
         output: String,
     },
-    /// Something that a script started is still there.
     #[error("processes that `{program}` started are still there: {pids:?}; end them by hand")]
     NotEmptied {
-        /// The program.
         program: String,
         /// The processes that are left.
         pids: Vec<u32>,
     },
-    /// What is there cannot be found out.
     #[error("it is unknown which processes run: {0}")]
     Unknown(String),
 }

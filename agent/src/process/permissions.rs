@@ -1,5 +1,4 @@
-//! What the account of a node may do with a file: by its mode, and by its access list, which gives something to some
-//! users and groups beside its owner's.
+//! A node account's effective permissions on a file, by its mode and its POSIX ACL.
 
 use std::{
     fs::{self, Metadata},

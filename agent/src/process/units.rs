@@ -63,7 +63,6 @@ pub struct Systemctl {
 /// What a unit is like.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitState {
-    /// Its name.
     pub name: String,
     /// `loaded`, `masked`, `not-found`, …
     pub load: String,
@@ -356,7 +355,6 @@ impl Systemctl {
         self.start(unit).await
     }
 
-    /// Starts the unit.
     pub async fn start(&self, unit: &str) -> Result<(), Error> {
         // A unit that failed too often is refused until its counter is reset.
         // Where that is not possible, it is started all the same.
@@ -412,7 +410,6 @@ pub struct UnitDefinition {
     pub files: Vec<PathBuf>,
     /// One of them was changed, and systemd has not read it since.
     pub is_outdated: bool,
-    /// Its command.
     pub command: Vec<String>,
     /// Where the command works.
     pub folder: Option<PathBuf>,

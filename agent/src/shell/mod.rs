@@ -51,11 +51,9 @@ pub(crate) struct ShellCommand {
     pub(crate) words: Vec<Word>,
 }
 
-/// One word, in its parts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Word(pub(crate) Vec<WordPart>);
 
-/// A part of a word.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WordPart {
     Text(String),

@@ -49,7 +49,6 @@ const RESTORE_MAX: u64 = 1 << 20;
 /// A restore in place that has begun.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Restore {
-    /// The backup.
     pub(super) backup: String,
     /// What is put back.
     parts: Vec<String>,
@@ -75,7 +74,6 @@ pub(super) enum InterlockState {
     On,
     /// In both places: somebody put one back.
     Both,
-    /// In neither.
     Neither,
 }
 
@@ -275,11 +273,9 @@ fn is_plain(name: &str) -> bool {
 // note after a crash or a power loss starts nothing: the restore has to be done again.
 
 pub struct RestoreContext<'a> {
-    /// The disk.
     pub disk: &'a dyn Disk,
     /// Stop flag and progress.
     pub control: &'a IoControl,
-    /// The installation.
     pub installation: &'a Installation,
     /// The lock that is open on it.
     pub lock: Option<Token>,

@@ -362,7 +362,6 @@ fn names(processes: &[StopTarget]) -> String {
 // loaded host. Who undoes a step meanwhile would find it up, say so, and see it go a moment later. So
 // it is durable who was told, by process and not by name, and undoing waits for them.
 
-/// Told to end.
 const TOLD: &str = "told-to-end";
 /// Was not told after all.
 const SPARED: &str = "spared";

@@ -165,7 +165,6 @@ struct Blows {
     cuts: Vec<String>,
 }
 
-/// How it went.
 struct Went {
     /// The places that were passed, as they were met first.
     places: Vec<String>,

@@ -284,7 +284,6 @@ pub fn hash(event: &Event, hasher: Hasher<'_>) -> String {
 /// Why a sequence of events is no log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A number is missing or there twice.
     #[error("event {found} follows event {before}: the log has a gap or a repeat")]
     Gap {
         /// The event before.
@@ -292,7 +291,6 @@ pub enum Error {
         /// The event found.
         found: u64,
     },
-    /// The hash does not fit.
     #[error("event {seq} does not fit the one before: the log was changed")]
     Chain {
         /// The first event that does not fit.

@@ -27,7 +27,6 @@ pub struct PackageOffer {
     pub cluster: ClusterId,
     /// File name.
     pub file: String,
-    /// What it is.
     pub package: PackageRecord,
     /// The installation may be upgraded to it: it is to be fetched.
     pub needed: bool,

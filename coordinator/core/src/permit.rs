@@ -22,7 +22,6 @@ use crate::{
 /// A host agent's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The cluster.
     pub cluster: ClusterId,
     /// Who asks, as its certificate names it.
     pub host: HostId,

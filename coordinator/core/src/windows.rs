@@ -203,7 +203,6 @@ const MARGIN_PART: u64 = 4;
 /// When a duration next fits into the maintenance windows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WindowFit {
-    /// Now.
     Now,
     /// From this time on, milliseconds since 1970.
     From(u64),
@@ -233,7 +232,6 @@ pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) ->
 
 /// How far a trading calendar reaches, or why there is none.
 struct CalendarCoverage {
-    /// What is so.
     text: String,
     /// What leads on from there.
     pub(crate) remedy: String,

@@ -63,7 +63,6 @@ pub(crate) enum CertSubject {
     },
 }
 
-/// Runs it.
 pub(crate) fn run(pki: &PkiCommand, output: Output) -> Result<Exit, Error> {
     let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
     match pki {

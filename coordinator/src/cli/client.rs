@@ -551,7 +551,6 @@ const FILE: &str = "access.toml";
 pub(crate) struct ClientConfig {
     /// Where the coordinators are; never empty.
     pub(crate) addresses: Vec<String>,
-    /// Certificate files.
     pub(crate) files: certificate_files::TlsFiles,
 }
 

@@ -1,4 +1,4 @@
-//! Many clusters: what a campaign would do, where it stands, and when hosts may be taken down.
+//! Renders a campaign's plan and status on a terminal.
 
 use std::collections::BTreeMap;
 

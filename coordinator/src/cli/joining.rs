@@ -48,7 +48,6 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// Runs one of them.
 pub(crate) async fn run(
     client: &Client,
     verb: &TokenCommand,

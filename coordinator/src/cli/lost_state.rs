@@ -90,7 +90,7 @@ pub(crate) struct DeclareDeadArgs {
     sure: ConfirmationArgs,
 }
 
-/// What an act needs that nobody should do by mistake.
+/// Confirmation flags of destructive commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConfirmationArgs {
     /// The reason, for the event log; if not given, you are asked
@@ -263,7 +263,7 @@ pub(crate) enum StateCommand {
     },
 }
 
-/// What an act needs that raises the incarnation.
+/// Flags of the commands that raise the incarnation.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RecoveryArgs {
     /// The configuration file of the coordinator that goes on

@@ -362,7 +362,6 @@ impl FromStr for Override {
     }
 }
 
-/// Which canary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CanaryChoice {
     /// A database of its own.

@@ -79,7 +79,6 @@ pub(crate) enum PackageCommand {
     },
 }
 
-/// Runs one of them.
 pub(crate) async fn run(
     client: &Client,
     verb: &PackageCommand,

@@ -115,7 +115,6 @@ pub(crate) struct RolloutActionArgs {
     pub(crate) reason: String,
 }
 
-/// Runs one of them.
 pub(crate) async fn run(
     client: &Client,
     verb: &RolloutCommand,

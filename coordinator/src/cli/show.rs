@@ -217,7 +217,6 @@ pub(crate) async fn explanation(
 // ----
 // Lists of rollouts, explanations, locks.
 
-/// Draws all rollouts.
 pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
     let head = ["ID", "CLUSTER", "TARGET", "STATE", "HOSTS", "STARTED", "TIME", "BY"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
@@ -262,7 +261,6 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
     out
 }
 
-/// Draws an explanation.
 pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     let older = explained.situation.is_none().then(|| status_view::explanation(explained));
     let Some(now) = explained.situation.as_ref().or(older.as_ref()) else {
@@ -296,7 +294,6 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     out
 }
 
-/// Draws locks.
 pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
     let head = ["CLUSTER", "TOKEN", "STATE", "HOST", "ROLLOUT"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];

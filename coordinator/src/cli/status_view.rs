@@ -1,4 +1,4 @@
-//! What is going on, as the coordinator says it: every view of a rollout is drawn here.
+//! Renders the coordinator's status view of a rollout on a terminal.
 
 use grayfin_coordinator_core::status_view::{self, lists};
 use grayfin_proto::clock::system_ms;
@@ -325,7 +325,6 @@ fn situation(status: &RolloutStatus) -> StatusView {
     status_view::bare(status, system_ms())
 }
 
-/// What an explanation says.
 pub(super) fn explanation(explained: &Explanation) -> StatusView {
     let action =
         |command: &String| OperatorAction { command: command.clone(), effect: String::new() };

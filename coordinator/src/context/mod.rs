@@ -1,4 +1,4 @@
-//! What all parts of a running coordinator share.
+//! The state that all services of a running coordinator share.
 
 pub(crate) mod events;
 pub mod host_agents;
@@ -284,7 +284,7 @@ impl DeliveryFailures {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what came of a way.
+    /// Records a notifier's delivery result; success clears its failure.
     pub(crate) fn note(&self, notice: &Notice, way: &str, told: &Result<(), DeliveryError>) {
         let Some(rollout) = &notice.rollout else { return };
         let mut all = self.all();

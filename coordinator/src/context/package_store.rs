@@ -39,22 +39,18 @@ const PART: &str = ".part";
 /// Why a package cannot be kept.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// What was said of it makes no sense.
     #[error("{0}")]
     Bad(String),
-    /// It is larger than the configuration allows.
     #[error(
         "the package has {}, and `package_bytes_max` in the coordinator's `[packages]` allows {}",
         text::bytes(*bytes),
         text::bytes(*max)
     )]
     TooLarge {
-        /// What it has.
         bytes: u64,
         /// What is allowed.
         max: u64,
     },
-    /// The volume is too small.
     #[error(
         "the coordinator's volume of `{}` has {} free; {} more are to come, and {} must stay free",
         folder.display(),
@@ -72,7 +68,6 @@ pub enum Error {
         /// To stay free.
         floor: u64,
     },
-    /// It is not there.
     #[error("this coordinator does not have `{0}`")]
     Missing(String),
     /// All of it came, and it is another file.
@@ -85,7 +80,6 @@ pub enum Error {
         /// What was to arrive.
         expected: String,
     },
-    /// The disk said no.
     #[error("{action} `{}` on the coordinator", path.display())]
     Io {
         /// What was being done.
@@ -155,7 +149,6 @@ impl PackageStore {
         }
     }
 
-    /// Returns the folder.
     pub fn folder(&self) -> &Path {
         &self.folder
     }

@@ -55,10 +55,8 @@ const NODES_MAX: usize = 1_024;
 /// Why a message is not accepted; the session ends.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// It speaks for somebody else.
     #[error("GF0103: {0}")]
     Identity(String),
-    /// It is malformed.
     #[error("GF0703: {0}")]
     Malformed(String),
     /// It rests on facts that are not here. Its next session begins with all of them.

@@ -1,4 +1,4 @@
-//! `[notify]`: the ways by which notices go out, and what they carry.
+//! `[notify]`: the notification channels, and the message that they send.
 
 mod chat;
 mod command;

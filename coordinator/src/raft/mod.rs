@@ -32,41 +32,34 @@ pub use state_machine::StateMachine;
 /// Why the store's files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The folder cannot be used.
     #[error("use the state folder `{}`", folder.display())]
     Folder {
         /// The state folder.
         folder: PathBuf,
-        /// What the operating system says.
         #[source]
         source: std::io::Error,
     },
-    /// Another coordinator has it open.
     #[error("the state folder `{}` is in use by another coordinator: stop it first", folder.display())]
     Busy {
         /// The state folder.
         folder: PathBuf,
     },
-    /// What is there is not what was written.
     #[error(
         "GF0707: `{}` is damaged at {place}: {what}; keep the folder as evidence, then restore it from a backup, or replace this coordinator from the others of its group",
         file.display()
     )]
     Damaged {
-        /// The file.
         file: PathBuf,
         /// Where in it.
         place: String,
         /// What was found.
         what: String,
     },
-    /// A newer build wrote it.
     #[error(
         "`{}` has format {found}, this build reads up to {known}: start the newer `grayfin` again",
         file.display()
     )]
     Newer {
-        /// The file.
         file: PathBuf,
         /// Its format.
         found: i64,
@@ -78,14 +71,10 @@ pub enum Error {
         "`{}` was written by an older `grayfin` that did not end cleanly, and only that one knows what its last commands did: start it again, end it with SIGTERM, then start this one",
         file.display()
     )]
-    Unfinished {
-        /// The file.
-        file: PathBuf,
-    },
+    Unfinished { file: PathBuf },
     /// `SQLite` failed.
     #[error("access `{}`", file.display())]
     Sql {
-        /// The file.
         file: PathBuf,
         /// What `SQLite` says.
         #[source]
@@ -94,7 +83,6 @@ pub enum Error {
     /// A value has no JSON form: our own fault.
     #[error("encode a stored value")]
     Encode(#[source] serde_json::Error),
-    /// Entries must follow each other.
     #[error("log entry {found} would leave a hole, entry {wanted} comes next")]
     Gap {
         /// The next index.
@@ -102,7 +90,6 @@ pub enum Error {
         /// The one that came.
         found: u64,
     },
-    /// The engine did not start.
     #[error("start the Raft engine: {0}")]
     Engine(String),
     /// The thread that did the disk's work panicked, or the process is ending.
@@ -139,7 +126,6 @@ pub enum StoreRefusal {
         "GF0702: the coordinators have no majority: the outcome is unknown; ask again, the same request is not done twice"
     )]
     NoQuorum,
-    /// The group cannot be changed like this.
     #[error("GF0709: {0}")]
     Group(String),
     /// The engine has stopped; the process is about to end.
@@ -172,7 +158,6 @@ pub struct Leadership {
     /// This coordinator believes that it leads. It may be wrong: confirm with
     /// [`Store::linearizable`] before acting on it.
     pub leads: bool,
-    /// The term.
     pub term: Term,
     /// Id and address of the leader.
     pub leader: Option<(u64, String)>,
@@ -183,9 +168,7 @@ pub struct Leadership {
 /// A member of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
     pub id: u64,
-    /// Its address.
     pub address: String,
     /// The random name of its state folder.
     pub instance: String,
@@ -200,9 +183,7 @@ pub struct Member {
 pub enum MembershipChange {
     /// A newcomer is sent the log and does not vote.
     Learn {
-        /// Its id.
         id: u64,
-        /// Its address.
         address: String,
         /// The random name of its state folder.
         instance: String,
@@ -211,7 +192,6 @@ pub enum MembershipChange {
     Vote(u64),
     /// A member is reached at another address.
     Move {
-        /// Its id.
         id: u64,
         /// Its new address.
         address: String,

@@ -342,7 +342,6 @@ impl RaftNetwork<TypeConfig> for Peer {
 /// The form of the messages: they carry what is stored, so it is the same one.
 const VERSION: u8 = FORM;
 
-/// Wraps a message.
 pub(crate) fn wrap<T: Serialize>(message: &T, from: &str, to: &str) -> Result<Sealed, Status> {
     let mut data = vec![VERSION];
     serde_json::to_writer(&mut data, message)

@@ -50,7 +50,6 @@ impl OfflineStore {
         self.machine.state().group.clone()
     }
 
-    /// Returns the incarnation.
     pub fn incarnation(&self) -> Incarnation {
         self.machine.state().incarnation
     }
@@ -167,7 +166,6 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
 pub struct BackupSummary {
     /// The group's random id.
     pub group: String,
-    /// Its incarnation.
     pub incarnation: Incarnation,
 }
 

@@ -629,7 +629,6 @@ fn open_snapshot(data: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(open_seal(data)?).map_err(|e| e.to_string())
 }
 
-/// Reads a snapshot.
 fn read_snapshot(data: &[u8]) -> Result<(State, Vec<String>), String> {
     let mut lines = open_snapshot(data)?.lines();
     let state = lines.next().ok_or("it is empty")?;

@@ -35,7 +35,6 @@ impl Changed {
         Ok(changed)
     }
 
-    /// Changes a text.
     pub fn text(path: &Path, change: impl FnOnce(&str) -> String) -> anyhow::Result<Self> {
         let before =
             fs::read_to_string(path).with_context(|| format!("read `{}`", path.display()))?;

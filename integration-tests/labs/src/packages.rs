@@ -65,7 +65,6 @@ impl Packages {
         &self.builder
     }
 
-    /// The zip of a release.
     pub fn zip(&self, release: &Release) -> PathBuf {
         self.folder.join(release.zip_name())
     }

@@ -98,12 +98,10 @@ pub fn executable(pid: i32) -> Option<PathBuf> {
     }
 }
 
-/// The working folder.
 pub fn working_folder(pid: i32) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{pid}/cwd")).ok()
 }
 
-/// The arguments.
 pub fn arguments(pid: i32) -> Vec<String> {
     let bytes = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     bytes
@@ -120,7 +118,6 @@ pub fn inner_number(pid: i32) -> Option<i32> {
     line.split_ascii_whitespace().next_back()?.parse().ok()
 }
 
-/// Children of a process.
 pub fn children(parent: i32) -> Vec<ProcessId> {
     all()
         .into_iter()

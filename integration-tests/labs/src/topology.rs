@@ -245,7 +245,6 @@ impl Coordinator {
 pub struct Node {
     /// Where it listens, and its alias.
     pub site: Site,
-    /// What it is.
     pub role: Role,
     /// Number of its host.
     pub host: u8,
@@ -254,13 +253,11 @@ pub struct Node {
 }
 
 impl Node {
-    /// The alias.
     pub fn alias(&self) -> &str {
         &self.site.alias
     }
 }
 
-/// One cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// From 1.
@@ -272,7 +269,6 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The nodes of a role.
     pub fn with_role(&self, role: Role) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(move |node| node.role == role)
     }

@@ -12,7 +12,6 @@ use zip::ZipArchive;
 
 /// The program in a package.
 pub(crate) const PROGRAM: &str = "server/dolphindb";
-/// The licence in it.
 pub(crate) const LICENCE: &str = "server/dolphindb.lic";
 
 /// Packages of a real server.

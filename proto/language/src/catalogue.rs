@@ -37,7 +37,6 @@ pub struct CatalogueFile {
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 pub enum Translation {
-    /// This.
     Chinese(String),
     /// `false`: it is not for people.
     None(bool),
@@ -59,7 +58,6 @@ pub enum PlaceholderKind {
 /// Literal text, or a placeholder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TemplateSegment {
-    /// These letters.
     Letters(String),
     /// A fact, with its name.
     Fact(PlaceholderKind, String),

@@ -1,4 +1,4 @@
-//! Finds out how a line was put together: of which templates, with which facts, joined by which punctuation.
+//! Parses an English line back into the templates and values that it was formatted from.
 //!
 //! Of all ways to read it, the one wins in which the templates' own letters explain most. A sentence is said as a whole
 //! or left as it came, never word by word: what DolphinDB or the system said must stay fit to be searched for.

@@ -84,7 +84,6 @@ impl InvalidPackage {
 /// The type of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A folder.
     Folder,
     /// A regular file.
     File,

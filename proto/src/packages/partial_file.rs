@@ -1,4 +1,4 @@
-//! A file that arrives in pieces and goes on where it stopped, whichever process took the piece before.
+//! A file whose transfer can be resumed, also by another process.
 
 use std::{
     fs::File,

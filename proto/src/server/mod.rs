@@ -99,7 +99,6 @@ pub struct TlsServer {
 pub struct KeyMaterial(ArcSwap<Vec<u8>>);
 
 impl KeyMaterial {
-    /// Returns them.
     pub fn bytes(&self) -> Arc<Vec<u8>> {
         self.0.load_full()
     }
@@ -519,13 +518,10 @@ const KEPT: usize = 256;
 /// Why a client's handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RejectionReason {
-    /// The certificate has ended.
     #[error("its certificate ended on {0}")]
     Ended(String),
-    /// The certificate was revoked.
     #[error("its certificate was revoked")]
     Revoked,
-    /// Another CA made the certificate.
     #[error("its certificate is from another CA")]
     OtherCa,
     /// The other side does not take this coordinator's certificate.

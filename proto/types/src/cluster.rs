@@ -37,18 +37,15 @@ fn default_election_tick() -> Observed<u64> {
 /// A zone: its data nodes keep replicas of every chunk for themselves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneFacts {
-    /// Its name.
     pub name: String,
     /// `<zone>.dfsReplicationFactor`.
     pub replicas: u32,
-    /// Its data nodes.
     pub data_nodes: Vec<NodeAlias>,
 }
 
 /// What the designated observer sees of a whole cluster. It is never on the held host (S9).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFacts {
-    /// The cluster.
     pub cluster: ClusterId,
     /// Who looked.
     pub seen_from: HostId,
@@ -224,7 +221,6 @@ pub struct BaselineRequest {
 pub struct BaselineComparison {
     /// The rollout that the list is for.
     pub rollout: RolloutId,
-    /// The list.
     pub list: BaselineRef,
     /// How many chunks have fewer replicas than they need.
     pub fewer: u64,

@@ -15,7 +15,6 @@ use crate::{
 /// One event. `hash` covers the event as it is stored, with `hash` empty, and the hash of the one before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The rollout.
     pub rollout: RolloutId,
     /// Its place; the first is 1.
     pub seq: Seq,
@@ -70,10 +69,7 @@ const fn is_zero(count: &u64) -> bool {
 #[serde(rename_all = "snake_case", tag = "type")]
 pub enum EventBody {
     /// A rollout was started with this plan.
-    Started {
-        /// The plan.
-        plan: Box<Plan>,
-    },
+    Started { plan: Box<Plan> },
     /// The gates' findings at the start or before a grant.
     Gates {
         /// For which host; none for the whole cluster.
@@ -93,30 +89,25 @@ pub enum EventBody {
     TokenAllotted {
         /// The host that is to be held.
         host: HostId,
-        /// The token.
         token: Token,
     },
     /// A host agent promised.
     Promised {
         /// Who promised.
         host: HostId,
-        /// The token.
         token: Token,
     },
     /// The lock took effect.
     Granted {
         /// The held host.
         host: HostId,
-        /// The token.
         token: Token,
         /// Why this host is next.
         reason: String,
     },
     /// A host agent asked for a permit to stop nodes, and got it or not.
     Go {
-        /// The host.
         host: HostId,
-        /// The token.
         token: Token,
         /// For what: `data nodes`, `controller HActl43`, …
         action: String,
@@ -126,10 +117,7 @@ pub enum EventBody {
         reasons: Vec<Reason>,
     },
     /// A host agent reported.
-    Reported {
-        /// The report.
-        report: Report,
-    },
+    Reported { report: Report },
     /// The leading DolphinDB controller changed.
     LeaderChanged {
         /// Before; none if unknown.
@@ -144,21 +132,14 @@ pub enum EventBody {
     },
     /// The gates were passed after a host.
     HostVerified {
-        /// The host.
         host: HostId,
         /// How long everything had been well, milliseconds.
         soaked_ms: u64,
     },
     /// The lock was closed by its host agent and released.
-    Released {
-        /// The host.
-        host: HostId,
-        /// The token.
-        token: Token,
-    },
+    Released { host: HostId, token: Token },
     /// A host was found on the target version and skipped, or skipped by an operator.
     Skipped {
-        /// The host.
         host: HostId,
         /// In words, for people.
         reason: String,
@@ -167,7 +148,6 @@ pub enum EventBody {
     Operator {
         /// `pause`, `resume`, `abort`, `retry`, `skip`, `break`, …
         action: String,
-        /// Their reason.
         reason: String,
     },
     /// The canary's state.
@@ -203,7 +183,6 @@ pub enum EventBody {
     Lease {
         /// The number of the coordinator that leads now.
         coordinator: u64,
-        /// Its term.
         term: u64,
     },
 }

@@ -37,7 +37,6 @@ pub struct FleetOverview {
 pub struct ClusterLine {
     /// The cluster's name.
     pub cluster: ClusterId,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// How many hosts have joined; 0 for one that is only declared.
     pub hosts: usize,
@@ -328,7 +327,6 @@ pub enum WaveState {
     Running,
     /// They are done, and watched before the next wave begins.
     Soaking,
-    /// It is over.
     Over,
     /// Not known to this reader.
     #[serde(other)]
@@ -338,9 +336,7 @@ pub enum WaveState {
 /// What `fleet status` and `fleet report` print.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CampaignStatus {
-    /// Its id.
     pub id: CampaignId,
-    /// The target.
     pub target: DdbVersion,
     /// The strategy's name; empty for the usual one.
     pub strategy: String,
@@ -376,16 +372,13 @@ pub struct CampaignStatus {
     pub acts: Vec<ActionRecord>,
 }
 
-/// A wave.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaveStatus {
-    /// Its name.
     pub name: String,
     /// How it stands.
     pub state: WaveState,
     /// The same in words.
     pub text: String,
-    /// Its clusters.
     pub clusters: Vec<ClusterStatus>,
 }
 
@@ -532,7 +525,6 @@ impl RolloutOptions {
 pub struct FleetPlan {
     /// When this was so, by the coordinator's clock, milliseconds since 1970.
     pub at_ms: u64,
-    /// The target.
     pub target: DdbVersion,
     /// The strategy's name; empty for the usual one.
     pub strategy: String,
@@ -557,7 +549,6 @@ pub struct FleetPlan {
 /// A wave before it begins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WavePlan {
-    /// Its name.
     pub name: String,
     /// So many clusters at the same time.
     pub at_once: u32,
@@ -573,7 +564,6 @@ pub struct WavePlan {
     /// When its last one would be done.
     #[serde(default)]
     pub ends_ms: Option<u64>,
-    /// Its clusters.
     pub clusters: Vec<ClusterPlan>,
 }
 
@@ -609,7 +599,6 @@ pub struct ClusterPlan {
     pub readiness: Readiness,
     /// The same in words, with what stands in the way.
     pub text: String,
-    /// The code of that.
     #[serde(default)]
     pub code: Option<Code>,
     /// Who can clear that.

@@ -12,9 +12,7 @@ use crate::{
 /// A node as the configuration names it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeSpec {
-    /// The alias.
     pub alias: NodeAlias,
-    /// The role.
     pub role: NodeRole,
     /// The address that the cluster uses, without the port.
     pub address: String,
@@ -36,7 +34,6 @@ pub struct ProcessIdentity {
     pub executable: String,
     /// The executable was replaced or removed while the process ran.
     pub executable_deleted: bool,
-    /// Working directory.
     pub working_directory: String,
 }
 
@@ -57,7 +54,6 @@ pub enum ProcessState {
 pub struct NodeFacts {
     /// The node as configured.
     pub spec: NodeSpec,
-    /// Its process.
     pub process: ProcessState,
     /// The version it answers with.
     pub version: Observed<DdbVersion>,
@@ -171,12 +167,10 @@ pub enum BackupClass {
 /// Something that a node holds in memory and that a restart takes away (S13).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemoryObject {
-    /// The node.
     pub node: NodeAlias,
     /// `stream_table`, `subscription`, `engine`, `shared_table`, `plugin`, `batch_job`,
     /// `scheduled_job`.
     pub kind: String,
-    /// Its name.
     pub name: String,
     /// It is there again after a start: the installation's startup script makes it, or DolphinDB keeps it on
     /// disk.
@@ -248,9 +242,7 @@ pub struct AgentStatus {
 /// What one host agent sees of its own host, for one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostFacts {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The host.
     pub host: HostId,
     /// The kernel's boot id: another one means the machine was restarted.
     pub boot_id: String,
@@ -282,7 +274,6 @@ pub struct HostFacts {
     pub packages: Vec<PackageFacts>,
     /// What would be backed up.
     pub backup: Vec<BackupPart>,
-    /// The licence.
     pub licence: Observed<LicenceFacts>,
     /// Installed plugins as `name version`; one outside the installation's own `plugins` folder, which
     /// a package replaces, has its place behind the name.

@@ -67,10 +67,7 @@ impl std::fmt::Display for Step {
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum SequenceState {
     /// It has the order and is working on this step.
-    Running {
-        /// The step.
-        step: Step,
-    },
+    Running { step: Step },
     /// Another tool has the host, and may take it down. Its end, or a restart of the machine, gives the host back.
     Lent,
     /// The host is up on the new version; the coordinator's gates and the close are left.
@@ -95,7 +92,6 @@ pub enum SequenceState {
     },
     /// A step failed and the host is not as it should be: a person is needed.
     Failed {
-        /// The step.
         step: Step,
         /// The error code, which has a page.
         code: Code,
@@ -145,7 +141,6 @@ pub enum ReportKind {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
     },
-    /// It failed.
     Failed {
         /// The error code, which has a page.
         code: Code,
@@ -199,19 +194,16 @@ impl ReportKind {
 /// One report of a host agent about a sequence. Durable ones carry their ledger position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The host.
     pub host: HostId,
     /// The lock's token; 0 for staging, which needs none.
     pub token: Token,
     /// The cluster that is staged for: no token says it. A machine may serve several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterId>,
-    /// The step.
     pub step: Step,
     /// This is about undoing the step.
     #[serde(default)]
     pub undo: bool,
-    /// What happened.
     pub happened: ReportKind,
     /// What was seen, for people: `4 of 4 processes gone after 1.2 s`.
     #[serde(default)]

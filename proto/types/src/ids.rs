@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize, Serializer};
 /// The longest text accepted for any id, in bytes; ids come from certificates and configuration.
 pub const MAX_ID_BYTES: usize = 128;
 
-/// Why a text is no id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{text}` is not a valid {what}: use 1 to 128 letters, digits, `.`, `_` or `-`, starting with a letter or digit"

@@ -30,7 +30,6 @@ impl SettingsFacts {
 /// One setting of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingValue {
-    /// The node.
     pub node: NodeAlias,
     /// The setting.
     pub key: String,
@@ -307,7 +306,6 @@ pub struct VersionRange {
 pub enum VersionVerdict {
     /// It is not concerned.
     Clear,
-    /// It is.
     Affected,
     /// The vendor's notes leave it open.
     Unclear,
@@ -348,7 +346,6 @@ pub fn has_release(brought: &[DdbVersion], version: &DdbVersion) -> bool {
 /// The answer to "what can go wrong between these versions, here?"
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assessment {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The versions that its hosts run now; empty where none is known.
     pub from: Vec<DdbVersion>,

@@ -34,13 +34,10 @@ pub struct Notice {
     pub text: String,
     /// What to do, with the exact command where there is one; empty where nothing is to be done.
     pub remedy: String,
-    /// The cluster.
     pub cluster: Option<ClusterId>,
-    /// The rollout.
     pub rollout: Option<RolloutId>,
     /// Where the rollout stands.
     pub state: Option<RolloutState>,
-    /// Its target.
     pub target: Option<DdbVersion>,
     /// The host whose turn it is.
     pub host: Option<HostId>,

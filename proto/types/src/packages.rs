@@ -125,7 +125,6 @@ pub struct CoordinatorCopy {
 /// A host's copy of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostCopy {
-    /// The host.
     pub host: HostId,
     /// The installation's cluster.
     pub cluster: ClusterId,

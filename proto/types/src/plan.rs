@@ -38,10 +38,7 @@ pub enum CanarySpec {
     /// None; the report says so.
     Off,
     /// A database of its own, made on first use.
-    New {
-        /// Rows per second.
-        rows_per_second: u32,
-    },
+    New { rows_per_second: u32 },
     /// A table that the site provides: `dfs://db` and table name, with the columns
     /// `epoch LONG, seq LONG, attempt INT, part INT, sent TIMESTAMP`.
     Table {
@@ -49,7 +46,6 @@ pub enum CanarySpec {
         database: String,
         /// The table's name in it.
         table: String,
-        /// Rows per second.
         rows_per_second: u32,
     },
 }
@@ -123,7 +119,6 @@ pub struct Policy {
     pub allow_kill: bool,
     /// For one process to go, and for the data nodes of a host together.
     pub stop_timeout_ms: u64,
-    /// For the backup.
     pub backup_timeout_ms: u64,
     /// For the upgrade itself.
     pub upgrade_timeout_ms: u64,
@@ -210,7 +205,6 @@ pub struct RemainingCapacity {
 /// One host's part of the plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPlan {
-    /// The host.
     pub host: HostId,
     /// Why it stands at this place.
     pub reason: String,
@@ -287,13 +281,10 @@ impl std::fmt::Display for MaintenanceTurn {
 pub struct Plan {
     /// SHA-256 over the plan's JSON with this field empty.
     pub hash: String,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The target.
     pub target: DdbVersion,
     /// How the software is replaced where a host's part does not say otherwise.
     pub mode: UpgradeMode,
-    /// The package.
     pub package: Package,
     /// What the vendor publishes about this pair.
     pub compatibility: Compatibility,
@@ -309,7 +300,6 @@ pub struct Plan {
     pub accepted_losses: Vec<String>,
     /// How long to wait, and for what.
     pub policy: Policy,
-    /// The canary.
     pub canary: CanarySpec,
     /// Always empty; readers of older documents know the field.
     #[serde(default)]
@@ -375,7 +365,6 @@ impl Plan {
 /// What an operator asks for when planning or starting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanRequest {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The target version as typed; parsed strictly.
     pub target: String,
@@ -396,7 +385,6 @@ pub struct PlanRequest {
     /// `--accept-loss NODE/KIND/NAME`.
     #[serde(default)]
     pub accept_losses: Vec<String>,
-    /// The canary.
     pub canary: CanarySpec,
     /// Limits that differ from the coordinator's own policy for the cluster.
     #[serde(default)]

@@ -377,7 +377,6 @@ pub struct Finding {
     pub gate: String,
     /// The safety rule it serves, e.g. `S4`.
     pub rule: String,
-    /// What it says.
     pub decision: Decision,
     /// An operator set it aside, with this reason.
     pub overridden: Option<String>,

@@ -73,10 +73,7 @@ pub enum HostPhase {
     /// Promises are asked for.
     Granting,
     /// Its sequence runs.
-    Working {
-        /// The step.
-        step: Step,
-    },
+    Working { step: Step },
     /// It is up; the cluster recovers and soaks.
     Recovering,
     /// Its lock is being closed.
@@ -92,7 +89,6 @@ pub enum HostPhase {
 /// One host of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostStatus {
-    /// The host.
     pub host: HostId,
     /// Where it stands.
     pub phase: HostPhase,
@@ -206,11 +202,8 @@ impl EngineRows {
 /// A rollout in full.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutStatus {
-    /// Its id.
     pub id: RolloutId,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The target.
     pub target: DdbVersion,
     /// The plan's hash.
     pub plan_hash: String,
@@ -222,7 +215,6 @@ pub struct RolloutStatus {
     pub waiting: Vec<Reason>,
     /// Since when, milliseconds since 1970.
     pub waiting_since_ms: Option<u64>,
-    /// The canary.
     pub canary: CanaryStatus,
     /// The rows that it has found missing, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -263,9 +255,7 @@ impl HasReasons for RolloutStatus {
 /// A line of `grayfin hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostLine {
-    /// The host.
     pub host: HostId,
-    /// Its clusters.
     pub clusters: Vec<ClusterId>,
     /// The host agent is connected.
     pub connected: bool,
@@ -288,7 +278,6 @@ pub struct HostLine {
 /// A token with which somebody may join. Its secret is not known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokenLine {
-    /// Its id.
     pub id: String,
     /// Who may join with it: a host by name, `any host`, `a coordinator`.
     pub admits: String,
@@ -303,13 +292,11 @@ pub struct JoinTokenLine {
 /// The lock of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockStatus {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The last token allotted.
     pub token: Token,
     /// The held host, or the host that is about to be held.
     pub host: Option<HostId>,
-    /// The rollout.
     pub rollout: Option<RolloutId>,
     /// `none`, `asking`, `held`, `closing`, `broken`.
     pub state: String,
@@ -325,9 +312,7 @@ pub struct LockStatus {
 /// Answer of `explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// The rollout.
     pub rollout: RolloutId,
-    /// Its state.
     pub state: RolloutState,
     /// Why nothing happens, if so.
     pub waiting: Vec<Reason>,

@@ -18,7 +18,6 @@ pub enum TestSwitch {
 }
 
 impl TestSwitch {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Breaks, Self::FailPoint, Self::StopPoints, Self::ClockOffset];
 
     /// Returns the variable's name.

@@ -1,4 +1,4 @@
-//! What is going on with a rollout: made by the coordinator, drawn by every view in the same words.
+//! A rollout's status as the coordinator words it, so that all screens and pages agree.
 //!
 //! Each text is complete: a view adds nothing to it. The numbers beside the texts are for bars, colours
 //! and alarms. A choice that a reader does not know yet is read as the last one of its list.
@@ -11,7 +11,6 @@ use crate::{Code, HostId, reason::Responsible};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutHealth {
-    /// It works.
     Works,
     /// It waits for something that clears by itself.
     Waits,
@@ -193,7 +192,6 @@ pub enum CheckResult {
     Other,
 }
 
-/// One check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     /// The gate's name, as `--override` takes it.

@@ -27,7 +27,6 @@ pub struct TemporarySettings {
 pub struct TemporaryFacts {
     /// The newest settings that it was asked for.
     pub version: u64,
-    /// For which lock they are.
     #[serde(rename = "hold")]
     pub lock: Option<Token>,
     /// The controller; none on a host without one.

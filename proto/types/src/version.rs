@@ -24,7 +24,6 @@ const ABI: &str = "ABI";
 /// From this release on `ABI` compiles scripts too, and is the only build for ARM64 processors.
 const ABI_CONTINUES: [u16; 3] = [3, 0, 6];
 
-/// Why a text is no DolphinDB version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{0}` is not a DolphinDB version: expected three or four numbers such as `2.00.8.12`, perhaps with `_JIT` or `_ABI`"

@@ -15,7 +15,6 @@ use crate::{ClusterId, reason::Observed};
 #[serde(try_from = "String", into = "String")]
 pub struct Selector(BTreeMap<String, String>);
 
-/// Why a text selects nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no selector: use LABEL=VALUE, several with commas, such as `env=prod,region=sh`")]
 pub struct BadSelector(String);
@@ -139,7 +138,6 @@ pub struct TimeOfDay {
     pub minute: u8,
 }
 
-/// Why a text is no time of day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no time of day: use HH:MM, from 00:00 to 23:59")]
 pub struct BadTime(String);
@@ -215,7 +213,6 @@ pub struct Span {
 /// What the DolphinDB of a cluster says of the days on which a market trades.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CalendarFacts {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The market, as DolphinDB names it: `XSHG`.
     pub market: String,

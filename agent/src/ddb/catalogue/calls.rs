@@ -15,7 +15,6 @@ use crate::ddb::{
 
 /// The canary's own database.
 pub const OWN_DATABASE: &str = "dfs://grayfin_canary";
-/// Its table.
 pub const OWN_TABLE: &str = "rows";
 
 /// What these functions have in common.
@@ -26,7 +25,6 @@ const CANARY: Function = Function {
     ..READS
 };
 
-/// Whether a table is there.
 pub static EXISTS_TABLE: Function = Function {
     name: "existsTable",
     arguments: "database, table",

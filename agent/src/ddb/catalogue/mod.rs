@@ -57,9 +57,7 @@ pub enum CallTarget {
     Leader,
     /// On data and compute nodes.
     Workers,
-    /// On data nodes.
     DataNodes,
-    /// On compute nodes.
     ComputeNodes,
 }
 
@@ -93,7 +91,6 @@ pub enum Privilege {
 /// A function of DolphinDB that Grayfin calls.
 #[derive(Debug)]
 pub struct Function {
-    /// Its name.
     pub name: &'static str,
     /// Its arguments as Grayfin gives them, in words.
     pub arguments: &'static str,
@@ -110,7 +107,6 @@ pub struct Function {
     pub right: Privilege,
     /// The first version that has it; none if all versions that we upgrade have it.
     pub since: Option<[u16; 4]>,
-    /// What it answers.
     pub answer: ReturnShape,
     /// What it changes; none where it only reads.
     pub changes: Option<&'static str>,
@@ -410,7 +406,6 @@ pub enum ResponseSchema {
     Scalar(Elements),
     /// A vector, a pair or a set.
     Vector(Elements),
-    /// A matrix.
     Matrix,
     /// A dictionary by its keys.
     Dictionary(Vec<SchemaField>),
@@ -421,7 +416,6 @@ pub enum ResponseSchema {
 /// Values of one type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elements {
-    /// Their type.
     pub kind: DataType,
     /// How many.
     pub count: usize,
@@ -435,7 +429,6 @@ pub struct Elements {
 pub struct SchemaField {
     /// Its name.
     pub column: String,
-    /// What it holds.
     pub holds: ResponseSchema,
 }
 

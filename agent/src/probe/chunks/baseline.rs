@@ -1,4 +1,4 @@
-//! The list of the chunks that had too few replicas before a rollout (S7).
+//! The baseline: the chunks that were under-replicated before a rollout (S7).
 //!
 //! Old chunks keep the replicas that they had when the replication factor was raised, and a site can have millions of
 //! them. So the list stays on the disk of a host agent, as a file of ids and counts in the order of the ids. The

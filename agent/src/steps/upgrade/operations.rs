@@ -98,10 +98,8 @@ pub(super) enum OperationError {
     /// What is on disk is neither before nor after the operation.
     #[error("{0}: somebody else changed it; put it right by hand and retry")]
     Conflict(String),
-    /// The list itself cannot be understood.
     #[error("the list of operations has a bad path `{0}`")]
     BadPath(String),
-    /// The step has to stop.
     #[error("stopped on request")]
     Stopped,
 }

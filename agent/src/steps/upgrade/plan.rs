@@ -89,7 +89,6 @@ pub(super) enum Obstacle {
     InTheWay {
         /// Relative to the installation.
         path: String,
-        /// What it is.
         what: &'static str,
     },
 }

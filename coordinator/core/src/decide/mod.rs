@@ -86,7 +86,6 @@ pub struct DesiredRequests {
 pub struct ProbeDemand {
     /// Who should look.
     pub host: HostId,
-    /// At which cluster.
     pub cluster: ClusterId,
     /// Also at the cluster as a whole: this host is the observer.
     pub whole_cluster: bool,
@@ -103,9 +102,7 @@ pub struct ProbeDemand {
 pub struct PendingPromise {
     /// The host whose agent promises.
     pub host: HostId,
-    /// For which cluster.
     pub cluster: ClusterId,
-    /// The token.
     pub token: Token,
     /// The host that is to be held under it.
     pub held: HostId,
@@ -114,11 +111,8 @@ pub struct PendingPromise {
 /// The temporary settings that a host's DolphinDB controller should have (S10).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredSettings {
-    /// Of which host.
     pub host: HostId,
-    /// For which cluster.
     pub cluster: ClusterId,
-    /// What is asked for.
     pub asked: TemporarySettings,
 }
 
@@ -127,7 +121,6 @@ pub struct DesiredSettings {
 pub struct PendingOrder {
     /// To whom.
     pub host: HostId,
-    /// For which cluster.
     pub cluster: ClusterId,
     /// The order. Its plan, if it needs one, is the rollout's.
     pub order: OrderEntry,

@@ -1,4 +1,4 @@
-//! What stands between a cluster of a campaign and its turn.
+//! Whether a cluster of a campaign may start, and when it is predicted to.
 
 use std::collections::{BTreeMap, BTreeSet};
 

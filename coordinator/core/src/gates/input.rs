@@ -49,11 +49,9 @@ pub struct GateInput<'a> {
     pub now_ms: u64,
     /// When it is asked.
     pub moment: GatePhase,
-    /// The cluster.
     pub cluster: &'a ClusterId,
     /// The limits.
     pub policy: &'a Policy,
-    /// The target.
     pub target: &'a DdbVersion,
     /// The hosts that would go down, one after the other; one alone except before the start.
     pub hosts: &'a [HostId],
@@ -65,7 +63,6 @@ pub struct GateInput<'a> {
     pub compat_accepted: Option<&'a str>,
     /// What another cluster of this site has proven is enough, though nobody has relied on it yet.
     pub proof_accepted: bool,
-    /// The canary.
     pub canary: &'a CanarySpec,
     /// What another tool wants, where nothing is upgraded.
     pub turn: Option<&'a MaintenanceTurn>,

@@ -101,7 +101,6 @@ pub enum Cmd {
     },
     /// Hosts are to be prepared: their packages are checked and unpacked (S15).
     Stage {
-        /// The rollout.
         rollout: RolloutId,
         /// The hosts that are prepared now, side by side.
         hosts: Vec<HostId>,
@@ -111,7 +110,6 @@ pub enum Cmd {
     },
     /// Nodes were restarted where a host was prepared: a person has to look.
     StagingDisturbed {
-        /// The rollout.
         rollout: RolloutId,
         /// What runs there now.
         watched: StagingWatch,
@@ -120,27 +118,18 @@ pub enum Cmd {
     },
     /// A token for this host is wanted; the number is given when this is applied.
     AllotToken {
-        /// The rollout.
         rollout: RolloutId,
         /// The host that is to be held.
         host: HostId,
     },
     /// The token is not going to be used: no order ever carried it.
-    AbandonToken {
-        /// The rollout.
-        rollout: RolloutId,
-        /// The token.
-        token: Token,
-    },
+    AbandonToken { rollout: RolloutId, token: Token },
     /// A host agent answered a promise request.
     RecordPromise(PromiseAnswered),
     /// All have promised and the gates pass: the lock takes effect.
     Grant {
-        /// The rollout.
         rollout: RolloutId,
-        /// The host.
         host: HostId,
-        /// The token.
         token: Token,
         /// Why this host is next.
         reason: String,
@@ -161,32 +150,23 @@ pub enum Cmd {
     Go(PermitDecision),
     /// The gates passed after a host: its lock is to be closed.
     Close {
-        /// The rollout.
         rollout: RolloutId,
-        /// The host.
         host: HostId,
-        /// The token.
         token: Token,
         /// How long everything had been well.
         soaked_ms: u64,
     },
     /// A broken lock's host is settled: its agent is to close the token.
-    CloseBroken {
-        /// The token.
-        token: Token,
-    },
+    CloseBroken { token: Token },
     /// A host is proven to be on the target already.
     SkipDone {
-        /// The rollout.
         rollout: RolloutId,
-        /// The host.
         host: HostId,
         /// What proves it.
         reason: String,
     },
     /// Chunks that differ before the first host (S7).
     SetBaseline {
-        /// The rollout.
         rollout: RolloutId,
         /// The list.
         chunks: Vec<UnsettledChunk>,
@@ -196,9 +176,7 @@ pub enum Cmd {
     },
     /// The canary's writer is to start on this host, or to change its rate there.
     CanaryStart {
-        /// The rollout.
         rollout: RolloutId,
-        /// The host.
         host: HostId,
         /// It writes only a row now and then.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -206,19 +184,14 @@ pub enum Cmd {
     },
     /// The canary's writer is to stop.
     CanaryStop {
-        /// The rollout.
         rollout: RolloutId,
         /// It will not be started again in this rollout.
         end: bool,
     },
     /// The writer is lost with its host: it is given up, so that another may start.
-    CanaryGiveUp {
-        /// The rollout.
-        rollout: RolloutId,
-    },
+    CanaryGiveUp { rollout: RolloutId },
     /// Every host that wrote reads its rows back.
     CanaryCheck {
-        /// The rollout.
         rollout: RolloutId,
         /// What the round is for: a host with its token and attempt, or the end.
         purpose: String,
@@ -227,7 +200,6 @@ pub enum Cmd {
     CanaryReported(CanaryReported),
     /// Other temporary settings are needed on a cluster's DolphinDB controllers (S10).
     Temporary {
-        /// The cluster.
         cluster: ClusterId,
         /// What every host agent is asked for from here on.
         asked: TemporarySettings,
@@ -241,33 +213,26 @@ pub enum Cmd {
     Former {},
     /// The leading DolphinDB controller is another one.
     LeaderSeen {
-        /// The rollout.
         rollout: RolloutId,
         /// The controller that leads now.
         leader: NodeAlias,
     },
     /// What a rollout waits for changed.
     Waiting {
-        /// The rollout.
         rollout: RolloutId,
         /// Why; empty when it goes on.
         reasons: Vec<Reason>,
     },
     /// A limit was passed, or something was found that only a person can judge.
     Halt {
-        /// The rollout.
         rollout: RolloutId,
         /// What was found, and how an operator clears it.
         reason: Reason,
     },
     /// All hosts are done: every node's version is to be checked.
-    Verify {
-        /// The rollout.
-        rollout: RolloutId,
-    },
+    Verify { rollout: RolloutId },
     /// The final check was made.
     Finish {
-        /// The rollout.
         rollout: RolloutId,
         /// Node, its role in words, version or what was seen instead.
         versions: Vec<(String, String, String)>,
@@ -275,10 +240,7 @@ pub enum Cmd {
         ok: bool,
     },
     /// An aborted rollout holds nothing any more.
-    FinishAbort {
-        /// The rollout.
-        rollout: RolloutId,
-    },
+    FinishAbort { rollout: RolloutId },
 }
 
 /// Names each kind of command. The list is complete: without an arm for it a new command does not
@@ -434,7 +396,6 @@ impl ControlAction {
 pub struct Control {
     /// Unique per wish.
     pub request_id: String,
-    /// The rollout.
     pub rollout: RolloutId,
     /// What the operator wants.
     pub action: ControlAction,
@@ -447,11 +408,9 @@ pub struct Control {
 /// The recorded answer to a request to stop nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitDecision {
-    /// The rollout.
     pub rollout: RolloutId,
     /// Who asked.
     pub host: HostId,
-    /// The token.
     pub token: Token,
     /// The request's number.
     pub request: u64,
@@ -470,7 +429,6 @@ pub struct PermitDecision {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "response")]
 pub enum Response {
-    /// It is done.
     Done,
     /// It no longer fits; nothing was changed.
     Ignored {
@@ -479,7 +437,6 @@ pub enum Response {
     },
     /// Refused for a reason that the asker can act on.
     Refused {
-        /// The code.
         code: Code,
         /// In a person's words.
         why: String,
@@ -497,17 +454,14 @@ pub enum Response {
     },
     /// The rollout is started (or was, by the same request).
     Started {
-        /// Its id.
         rollout: RolloutId,
     },
     /// A token was allotted.
     Allotted {
-        /// The token.
         token: Token,
     },
     /// Reports up to this position are committed.
     Committed {
-        /// The position.
         position: u64,
     },
     /// The answer to a request for a permit, as it now stands.
@@ -572,16 +526,12 @@ pub enum PackageAction {
 pub enum NoticeAction {
     /// A rollout has waited for a person for too long.
     Overdue {
-        /// The rollout.
         rollout: RolloutId,
         /// When the wait began, milliseconds since 1970.
         since_ms: u64,
     },
     /// These were told, or given up.
-    Told {
-        /// Their ids.
-        ids: Vec<String>,
-    },
+    Told { ids: Vec<String> },
 }
 
 // ----
@@ -640,9 +590,7 @@ pub struct LedgerClaims {
 pub struct PromiseAnswered {
     /// The host whose agent answers.
     pub host: HostId,
-    /// For which cluster.
     pub cluster: ClusterId,
-    /// The token.
     pub token: Token,
     /// Durably given.
     pub promised: bool,
@@ -662,7 +610,6 @@ pub struct PromiseAnswered {
 pub struct OrderAnswered {
     /// The host whose agent answers.
     pub host: HostId,
-    /// For which cluster.
     pub cluster: ClusterId,
     /// The order's number.
     pub number: OrderNumber,
@@ -686,7 +633,6 @@ pub struct OrderAnswered {
 /// A canary's report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryReported {
-    /// The rollout.
     pub rollout: RolloutId,
     /// The host on which the canary writes.
     pub host: HostId,
@@ -694,6 +640,5 @@ pub struct CanaryReported {
     pub epoch: u64,
     /// The order that it answers, 0 for a passing report.
     pub order: OrderNumber,
-    /// What it says.
     pub status: CanaryStatus,
 }

@@ -29,7 +29,6 @@ const CALENDAR_AGAIN_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Somebody may have mended what kept DolphinDB from telling one.
 const PROBLEM_AGAIN_MS: u64 = 10 * 60 * 1_000;
 
-/// The fleet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
     /// What was applied last. It is shared, for each command that is applied copies the state.
@@ -63,7 +62,6 @@ pub struct AppliedSettings {
 /// What a cluster's DolphinDB told of a market's trading days.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarketCalendar {
-    /// The market.
     pub market: String,
     /// When DolphinDB was asked last, milliseconds since 1970; 0 to ask at once.
     pub asked_ms: u64,
@@ -105,13 +103,10 @@ pub enum CampaignStage {
 /// One run over many clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Campaign {
-    /// Its id.
     pub id: CampaignId,
-    /// The target.
     pub target: DdbVersion,
     /// The strategy's name; empty for the usual one.
     pub strategy_name: String,
-    /// The strategy as it was.
     pub strategy: Strategy,
     /// How each cluster is upgraded.
     pub terms: RolloutOptions,
@@ -139,7 +134,6 @@ pub struct Campaign {
     /// Waves that were approved.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub approved: BTreeSet<usize>,
-    /// Its clusters.
     pub members: BTreeMap<ClusterId, CampaignMember>,
     /// What operators did, oldest first.
     pub acts: Vec<ActionRecord>,
@@ -235,7 +229,6 @@ impl Fleet {
         self.campaigns.values().find(|campaign| campaign.ended_ms.is_none())
     }
 
-    /// Returns the newest campaign.
     pub fn newest(&self) -> Option<&Campaign> {
         self.campaigns.values().max_by_key(|campaign| (campaign.started_ms, &campaign.id))
     }
@@ -379,25 +372,20 @@ pub enum FleetCmd {
     Wish(FleetChangeRequest),
     /// A cluster was checked, and no rollout was started.
     Checked {
-        /// The campaign.
         campaign: CampaignId,
-        /// The cluster.
         cluster: ClusterId,
         /// What came of it.
         found: CheckOutcome,
     },
     /// A cluster's turn has come: its rollout is to start.
     Begin {
-        /// The campaign.
         campaign: CampaignId,
-        /// The rollout.
         start: Box<RolloutStart>,
         /// Predicted times of its hosts, in milliseconds.
         hosts_ms: Vec<u64>,
     },
     /// Something was seen on an upgraded host that speaks against the new version.
     Against {
-        /// The campaign.
         campaign: CampaignId,
         /// The cluster of that host.
         cluster: ClusterId,
@@ -406,7 +394,6 @@ pub enum FleetCmd {
     },
     /// A campaign has come further.
     Advance {
-        /// The campaign.
         campaign: CampaignId,
         /// Where it was.
         from: CampaignStage,
@@ -489,7 +476,6 @@ pub enum FleetAction {
 pub struct CampaignSpec {
     /// The id of the new campaign.
     pub campaign: CampaignId,
-    /// The target.
     pub target: DdbVersion,
     /// The strategy's name; empty for the usual one.
     pub strategy: String,
@@ -508,15 +494,9 @@ pub enum CampaignAction {
     /// The next wave that needs an approval may begin.
     Approve,
     /// A cluster is left out.
-    Skip {
-        /// The cluster.
-        cluster: ClusterId,
-    },
+    Skip { cluster: ClusterId },
     /// A cluster that failed or was left out is taken up again, or its halted rollout goes on.
-    Retry {
-        /// The cluster.
-        cluster: ClusterId,
-    },
+    Retry { cluster: ClusterId },
     /// The campaign ends, and its rollouts are paused.
     Stop,
 }

@@ -20,7 +20,6 @@ use crate::state::SharedMap;
 /// A host whose agent has enrolled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolment {
-    /// The host.
     pub host: HostId,
     /// The clusters that it has installations of.
     pub clusters: BTreeSet<ClusterId>,
@@ -107,13 +106,11 @@ fn still_given<'de, D: Deserializer<'de>>(stored: D) -> Result<Vec<OrderEntry>, 
 /// An order that waits for its answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderEntry {
-    /// Its number.
     pub number: OrderNumber,
     /// The lock's token, 0 where none is needed.
     pub token: Token,
     /// What to do.
     pub kind: OrderKind,
-    /// The rollout.
     pub rollout: RolloutId,
     /// What goes along.
     pub body: OrderBody,
@@ -139,7 +136,6 @@ pub enum OrderKind {
     Close,
     /// Start the canary's writer.
     CanaryStart,
-    /// Stop it.
     CanaryStop,
     /// Read acknowledged rows back.
     CanaryCheck,
@@ -230,7 +226,6 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Returns a host.
     pub fn get(&self, host: &HostId) -> Option<&Enrolment> {
         self.all.get(host)
     }

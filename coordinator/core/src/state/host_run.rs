@@ -39,7 +39,6 @@ pub enum StagingProgress {
     Ordered,
     /// Checked and unpacked.
     Done,
-    /// It failed.
     Failed {
         /// The code of the failure.
         code: Code,
@@ -87,7 +86,6 @@ pub enum TurnHandover {
 /// One host of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRun {
-    /// The host.
     pub host: HostId,
     /// Where it stands.
     phase: HostPhase,

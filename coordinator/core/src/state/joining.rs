@@ -33,7 +33,6 @@ pub struct Joining {
 pub enum TokenScope {
     /// One host: this one, or any.
     Host(Option<HostId>),
-    /// One coordinator.
     Coordinator,
 }
 
@@ -48,7 +47,6 @@ pub struct JoinToken {
     pub until_ms: u64,
     /// Who made it.
     pub by: String,
-    /// Who used it.
     pub used: Option<TokenUse>,
 }
 
@@ -135,7 +133,6 @@ impl State {
 pub enum Admission {
     /// An operator made a token.
     Offer {
-        /// Its id.
         id: String,
         /// SHA-256 of its secret.
         secret: String,
@@ -148,7 +145,6 @@ pub enum Admission {
     },
     /// An operator takes a token back.
     Withdraw {
-        /// Its id.
         id: String,
         /// The operator, by the certificate.
         by: String,
@@ -183,9 +179,7 @@ pub struct Join {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Joiner {
-    /// A host.
     Host {
-        /// Its name.
         name: HostId,
         /// A hash of what tells its machine from others; empty if nothing does.
         machine: String,

@@ -90,7 +90,6 @@ pub struct State {
     /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in their place.
     #[serde(default, rename = "debts", deserialize_with = "read_temporary")]
     pub temporary: BTreeMap<ClusterId, DesiredTemporarySettings>,
-    /// Rollouts by id.
     pub rollouts: SharedMap<RolloutId, Rollout>,
     /// Packages that operators added, by file name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -292,9 +291,7 @@ impl LockStage {
 pub struct HostLock {
     /// Its fencing number.
     pub token: Token,
-    /// The host.
     pub host: HostId,
-    /// The rollout.
     pub rollout: RolloutId,
     /// The clusters that the machine serves: the lock stands for all of them (S1).
     pub covers: BTreeSet<ClusterId>,
@@ -322,7 +319,6 @@ pub struct HostLock {
 pub struct Promise {
     /// The host whose agent promises.
     pub host: HostId,
-    /// For which cluster.
     pub cluster: ClusterId,
     /// Durably given.
     pub promised: bool,
@@ -333,13 +329,10 @@ pub struct Promise {
 /// A lock that was broken by an operator: nothing of it is closed yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokenLock {
-    /// Its token.
     pub token: Token,
-    /// The host.
     pub host: HostId,
     /// The cluster of its rollout.
     pub cluster: ClusterId,
-    /// The rollout.
     pub rollout: RolloutId,
     /// The host agent reported since that nothing of the sequence runs any more.
     pub settled: bool,

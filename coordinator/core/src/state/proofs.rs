@@ -36,9 +36,7 @@ pub struct VersionPair {
 /// Evidence that a cluster ran a version pair side by side without harm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProofRecord {
-    /// The versions.
     pub pair: VersionPair,
-    /// The cluster.
     pub cluster: ClusterId,
     /// Storage engines in use there, in each of which the canary's rows were read back.
     pub engines: BTreeSet<String>,
@@ -66,9 +64,7 @@ pub enum TrialStage {
 /// An upgrade that may prove that two versions work side by side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
-    /// The versions.
     pub pair: VersionPair,
-    /// The rollout.
     pub rollout: RolloutId,
     /// How far it is.
     #[serde(flatten)]
@@ -128,9 +124,7 @@ impl Proofs {
 /// An observation about an upgrade that may prove a version pair.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialObservation {
-    /// Its rollout.
     pub rollout: RolloutId,
-    /// What.
     pub fact: TrialFact,
 }
 
@@ -147,10 +141,7 @@ pub enum TrialFact {
     },
     /// Every host is upgraded, and these processes run there. Said again for hosts that were rebooted since: their
     /// day begins anew.
-    Run {
-        /// By host.
-        processes: BTreeMap<HostId, Processes>,
-    },
+    Run { processes: BTreeMap<HostId, Processes> },
     /// A leader has watched them.
     Watched {
         /// For so long since this was said last.

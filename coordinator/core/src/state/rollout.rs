@@ -32,12 +32,9 @@ pub struct RolloutStart {
     pub by: String,
 }
 
-/// A rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// Its id.
     pub id: RolloutId,
-    /// The cluster.
     pub cluster: ClusterId,
     /// What is to be done; never changed.
     pub plan: Plan,
@@ -59,7 +56,6 @@ pub struct Rollout {
     /// The host that was prepared alone, before the others (S15).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<StagingWatch>,
-    /// The canary.
     pub canary: CanaryRun,
     /// What the canary found missing. Read it with [`Self::data_loss`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -147,7 +143,6 @@ impl Rollout {
 /// The processes of the first staged host: staging must not restart its nodes (S15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagingWatch {
-    /// The host.
     pub host: HostId,
     /// The processes of its nodes when that began, or when the rollout was halted because others took their
     /// place.

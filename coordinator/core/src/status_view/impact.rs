@@ -1,4 +1,4 @@
-//! What somebody who is woken wants to know: does the database serve, and can it wait until the morning?
+//! The impact of a halt, for whoever is on call: is the database available, and can it wait until morning?
 
 use grayfin_types::{host::ProcessState, rollout::RolloutState, text::count};
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! What is going on with a rollout, in words: the one model that every view draws.
+//! Builds the status view of a rollout: the one model that all screens and pages render.
 //!
 //! [`of`] makes it from the state, the view and the time. [`bare`] makes as much of it as a
 //! [`RolloutStatus`] tells: for a coordinator that does not lead, and for readers of an older one.

@@ -24,7 +24,6 @@ use crate::{
 /// The host agent that looks at a cluster as a whole (S9).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observer {
-    /// Its host.
     pub host: HostId,
     /// When it was designated, or was heard last.
     pub heard_ms: u64,

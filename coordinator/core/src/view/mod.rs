@@ -106,9 +106,7 @@ pub struct ActiveHost {
 /// Everything that is seen.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
-    /// By host.
     pub hosts: BTreeMap<HostId, HostView>,
-    /// By cluster.
     pub clusters: BTreeMap<ClusterId, ClusterView>,
     /// Passing reports of canaries, by rollout.
     pub canaries: BTreeMap<RolloutId, Timestamped<LiveCanary>>,
@@ -524,7 +522,6 @@ pub struct FleetView {
 /// The soak of the host that is up and waits for the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Soak {
-    /// The host.
     pub host: HostId,
     /// Its lock's token.
     pub token: Token,

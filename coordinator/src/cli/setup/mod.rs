@@ -71,7 +71,6 @@ struct SetupResult {
     id: u64,
 }
 
-/// Runs it.
 pub(crate) fn run(asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
     let place = SetupPaths::of(asked.dir.as_deref())?;
     if let Some(home) = UnixAccount::closed_home() {
@@ -580,7 +579,6 @@ fn good_until(life: Option<Validity>) -> String {
 
 /// Whether setup kept or created the caller's client certificate.
 enum CallerCredentials {
-    /// It was there.
     Kept(ClientConfig),
     /// It was made now.
     Made(ClientConfig),

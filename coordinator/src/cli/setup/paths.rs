@@ -1,4 +1,4 @@
-//! Where a coordinator keeps its things, and who may read them.
+//! The paths of a coordinator's files, and their permissions.
 
 use std::{
     collections::BTreeSet,
@@ -37,7 +37,6 @@ const HIDDEN: [&str; 3] = ["/home", "/root", "/run/user"];
 pub(super) struct SetupPaths {
     /// `coordinator.toml`.
     pub(super) config: PathBuf,
-    /// The CA.
     pub(super) ca: PathBuf,
     /// The coordinator's own certificate and key.
     pub(super) own: PathBuf,

@@ -19,7 +19,6 @@ const ADDED: &str = "moon_phase";
 /// Fields 1000 (two bytes) and 1001 (a number), as protobuf writes them.
 const UNKNOWN: [u8; 8] = [0xc2, 0x3e, 2, b'h', b'i', 0xc8, 0x3e, 7];
 
-/// Whose dialect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
     /// This build's.

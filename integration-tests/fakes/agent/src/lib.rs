@@ -153,7 +153,6 @@ struct Disk {
     requests: u64,
     /// The version that it upgrades to.
     target: Option<DdbVersion>,
-    /// What its canary writes.
     writes: Option<CanaryOrder>,
 }
 

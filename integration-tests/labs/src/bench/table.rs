@@ -50,7 +50,6 @@ pub enum Aim {
     Times(f64),
     /// Less than this.
     Below(Figure),
-    /// This at most.
     AtMost(Figure),
 }
 

@@ -12,7 +12,6 @@ use grayfin_types::{
 /// The parts of one host's turn, milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Turn {
-    /// The host.
     pub(super) host: String,
     /// From the release of the host before (or the first token) to the token for this one.
     pub(super) before_token: u64,

@@ -60,7 +60,6 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// Chooses one.
     pub(super) fn choose(rng: &mut StdRng, lab: &Lab, links: Links) -> Self {
         let coordinators = u8::try_from(lab.topology().coordinators.len()).unwrap_or(u8::MAX);
         let hosts = u8::try_from(lab.topology().hosts.len()).unwrap_or(u8::MAX);

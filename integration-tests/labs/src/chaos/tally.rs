@@ -51,7 +51,6 @@ impl Tally {
         }
     }
 
-    /// A rollout has ended.
     pub(super) fn ended(&mut self, status: &RolloutStatus, seen: &Report) {
         self.overlaps += seen.overlaps().len();
         *self.ends.entry(status.state.to_string()).or_default() += 1;
@@ -70,7 +69,6 @@ impl Tally {
         self.faults() >= wanted.faults && self.ends.values().sum::<u32>() >= wanted.rollouts
     }
 
-    /// The table.
     pub(super) fn table(&self) -> String {
         let mut text = String::new();
         let mut line = |name: &str, value: String| {

@@ -123,7 +123,6 @@ impl Machine {
         Self { folder, programs, isolation }
     }
 
-    /// Its folder.
     pub fn folder(&self) -> &Path {
         &self.folder
     }

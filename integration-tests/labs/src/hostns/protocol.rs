@@ -23,7 +23,6 @@ pub struct Command {
 pub enum Request {
     /// Start something that goes on; `name` is how it is asked for later.
     Start {
-        /// Its name.
         name: String,
         /// What to start.
         command: Command,
@@ -38,15 +37,9 @@ pub enum Request {
         limit_ms: u64,
     },
     /// The number, inside the machine, of something started.
-    Find {
-        /// Its name.
-        name: String,
-    },
+    Find { name: String },
     /// How an orphan ended, by its number inside the machine.
-    Ended {
-        /// That number.
-        number: i32,
-    },
+    Ended { number: i32 },
     /// Be switched off when this connection ends. The first request of all: a machine that nobody
     /// owns soon after its start is switched off as well.
     Own,

@@ -15,11 +15,9 @@ use super::Lab;
 use crate::hostns::{Command, Finished, Isolation};
 use crate::topology::Host;
 
-/// Its name.
 const NAME: &str = "ddb";
 /// Its number: distributions leave these free.
 const ID: u32 = 60_943;
-/// For a mount.
 const MOUNT_LIMIT: Duration = Duration::from_secs(60);
 
 impl Lab {

@@ -57,7 +57,6 @@ pub(crate) struct Spec {
     pub(crate) isolation: Isolation,
 }
 
-/// A lab.
 #[derive(Debug)]
 pub struct Lab {
     paths: Paths,
@@ -274,7 +273,6 @@ fn remove(folder: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// One node of a lab.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeHandle<'lab> {
     lab: &'lab Lab,

@@ -8,7 +8,6 @@ use standin::config::Role;
 use super::Lab;
 use crate::processes;
 
-/// One machine.
 #[derive(Debug, Clone, Serialize)]
 pub struct MachineStatus {
     /// `host43`, `coordinator1`.
@@ -19,7 +18,6 @@ pub struct MachineStatus {
     pub grayfin_pid: Option<i32>,
 }
 
-/// One node.
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeStatus {
     /// The node's name in its cluster.

@@ -89,7 +89,6 @@ impl Awaited {
         Ok(host)
     }
 
-    /// The host is led on.
     pub(super) fn led_on(&mut self, host: u8) {
         self.back.remove(&host);
     }

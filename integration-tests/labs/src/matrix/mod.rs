@@ -29,7 +29,6 @@ pub enum Victim {
 }
 
 impl Victim {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Agent, Self::Coordinator, Self::Both, Self::Machine];
 }
 
@@ -172,7 +171,6 @@ fn down_without_backup(place: &str) -> anyhow::Result<bool> {
     Ok(begun >= Some(Step::Quiesce) && done < Some(Step::Backup))
 }
 
-/// The step before a step.
 fn before(step: Step) -> Option<Step> {
     Step::ALL.into_iter().rfind(|other| *other < step)
 }

@@ -53,7 +53,6 @@ impl Places {
 /// Cells of one rollout.
 #[derive(Debug, Clone, Default)]
 pub struct Run {
-    /// By host.
     pub hosts: BTreeMap<u8, Places>,
     /// Places that some host passes, nobody knows beforehand which; left until one has.
     pub shared: Vec<String>,

@@ -27,7 +27,6 @@ pub struct Watched {
 /// A process that is a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Found {
-    /// The process.
     pub(super) process: ProcessId,
     /// Its place in the list of nodes.
     pub(super) node: usize,

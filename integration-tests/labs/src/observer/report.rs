@@ -36,7 +36,6 @@ impl Span {
 pub struct ProcessSeen {
     /// The first look at which it was there.
     pub at_ms: u64,
-    /// The process.
     pub process: ProcessId,
 }
 
@@ -66,7 +65,6 @@ pub struct LeaderSeen {
     pub leader: String,
 }
 
-/// A change of leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderChange {
     /// When the new one was first seen.

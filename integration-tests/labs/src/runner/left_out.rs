@@ -19,7 +19,6 @@ pub(super) enum LeftOut {
 }
 
 impl LeftOut {
-    /// All of them.
     pub(super) const ALL: [Self; 3] = [Self::Root, Self::Fresh, Self::Reboot];
 
     /// The part's name.

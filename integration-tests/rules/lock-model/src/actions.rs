@@ -32,7 +32,6 @@ pub enum Deed {
         serves: u8,
         /// Its certificate's generation.
         generation: u8,
-        /// Its ledger.
         ledger: u8,
         /// The ledger's position.
         position: u16,
@@ -65,7 +64,6 @@ pub enum Deed {
         host: u8,
         /// For which cluster.
         of: u8,
-        /// The token.
         token: u8,
         /// It promised; otherwise it refused.
         yes: bool,
@@ -80,7 +78,6 @@ pub enum Deed {
         of: u8,
         /// The order.
         number: u8,
-        /// Its token.
         token: u8,
         /// Taken up.
         yes: bool,
@@ -93,7 +90,6 @@ pub enum Deed {
     Report {
         /// The host whose agent reports.
         host: u8,
-        /// The token.
         token: u8,
         /// Where the sequence stands.
         told: Told,

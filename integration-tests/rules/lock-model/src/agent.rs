@@ -51,12 +51,7 @@ pub enum Fate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Input {
     /// A coordinator of this incarnation and term welcomes it.
-    Welcome {
-        /// The incarnation.
-        incarnation: u8,
-        /// The term.
-        term: u8,
-    },
+    Welcome { incarnation: u8, term: u8 },
     /// A promise request or an order comes.
     Message(Message),
     /// The sequence goes on until it needs a permit.
@@ -69,13 +64,11 @@ pub enum Input {
     Lose(u8),
     /// A new ledger takes the floor of the others over, as it came with a welcome.
     TakeFloor {
-        /// The floor.
         floor: u8,
         /// Of the enrolment.
         generation: u8,
         /// The incarnation of who says so.
         incarnation: u8,
-        /// The term.
         term: u8,
     },
 }
@@ -83,7 +76,6 @@ pub enum Input {
 /// A report that the ledger makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Reported {
-    /// The token.
     pub token: u8,
     /// Where the sequence stands.
     pub told: Told,
@@ -94,15 +86,12 @@ pub struct Reported {
 /// A host agent's ledger, folded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Life {
-    /// Which host.
     pub host: u8,
-    /// Which ledger.
     pub ledger: u8,
     /// The machine's boot, which changes with each restart.
     pub boot: u8,
     /// The fold.
     pub state: State,
-    /// What it reports.
     pub reports: Vec<Reported>,
 }
 
@@ -115,7 +104,6 @@ pub enum Reply {
     Welcome(bool),
     /// To a promise request.
     Promise(bool),
-    /// To an order.
     Order {
         /// Taken up.
         yes: bool,

@@ -28,16 +28,13 @@ use crate::{
 pub struct Want {
     /// To which host's agent.
     pub to: u8,
-    /// The token.
     pub token: u8,
-    /// What for.
     pub asked: Asked,
 }
 
 /// A coordinators' state, and what follows from it.
 #[derive(Debug)]
 pub struct Life {
-    /// The state.
     pub state: State,
     /// What it wants to send.
     pub wants: BTreeSet<Want>,

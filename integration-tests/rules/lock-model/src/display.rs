@@ -19,7 +19,6 @@ pub const GROUP: &str = "group";
 /// How many clusters there can be.
 pub const CLUSTERS: usize = 2;
 
-/// The id of a cluster.
 pub fn cluster(number: u8) -> ClusterId {
     format!("cluster{number}").parse().expect("a word is a cluster's id")
 }
@@ -34,27 +33,22 @@ pub const fn rollout_of(cluster: u8, second: bool) -> u8 {
     cluster * 2 + 1 + second as u8
 }
 
-/// The number of a cluster.
 pub fn cluster_number(cluster: &ClusterId) -> u8 {
     digit(cluster.as_str())
 }
 
-/// The id of a host.
 pub fn host(number: u8) -> HostId {
     format!("host{number}").parse().expect("a word is a host's id")
 }
 
-/// The number of a host.
 pub fn host_number(host: &HostId) -> u8 {
     digit(host.as_str())
 }
 
-/// The id of a rollout.
 pub fn rollout(number: u8) -> RolloutId {
     format!("r{number}").parse().expect("a word is a rollout's id")
 }
 
-/// The number of a rollout.
 pub fn rollout_number(id: &RolloutId) -> u8 {
     digit(id.as_str())
 }
@@ -150,7 +144,6 @@ pub enum Asked {
     Promise(u8),
     /// An order with this number.
     Order {
-        /// The number.
         number: u8,
         /// What to do.
         kind: OrderKind,
@@ -170,7 +163,6 @@ pub struct Message {
     pub incarnation: u8,
     /// The sender's term.
     pub term: u8,
-    /// The token.
     pub token: u8,
     /// What it asks for.
     pub asked: Asked,

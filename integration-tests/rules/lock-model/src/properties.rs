@@ -27,7 +27,6 @@ pub const ORDERS_END: &str = "a host gets a bounded number of orders";
 
 const ORDERS_MAX: u8 = 12;
 
-/// All of them.
 pub fn all() -> Vec<Property<Protocol>> {
     vec![
         Property::always(S1, one_disturbed),

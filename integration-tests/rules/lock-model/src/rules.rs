@@ -33,7 +33,6 @@ pub enum Rule {
 }
 
 impl Rule {
-    /// All of them.
     pub const ALL: [Self; 12] = [
         Self::OneLockOverBoth,
         Self::TurnOutlivesReboot,

@@ -72,7 +72,6 @@ pub enum Tool {
 pub struct World {
     /// The group that leads, and the one that has a restored or cloned state.
     pub groups: [Option<u32>; 2],
-    /// The hosts.
     pub hosts: [Host; HOSTS],
     /// Every message that was ever sent and that can still change anything, in order.
     pub net: Vec<Message>,
@@ -80,14 +79,12 @@ pub struct World {
     pub state_copy: Option<u32>,
     /// A copy of a host agent's ledger of an older time.
     pub ledger_copy: Option<(u8, u32)>,
-    /// The tool.
     pub tool: Tool,
     /// What may still happen.
     pub left: Left,
 }
 
 impl World {
-    /// Returns a host.
     pub fn host(&self, number: u8) -> &Host {
         self.hosts.get(usize::from(number)).expect("hosts are numbered from 0 to 2")
     }

@@ -50,9 +50,7 @@ pub struct Asking {
     pub sent_ms: u64,
     /// It counts as refused then.
     pub until_ms: u64,
-    /// For which nodes.
     pub nodes: Vec<usize>,
-    /// The answer.
     pub answer: Option<bool>,
     /// When it came.
     pub answered_ms: u64,
@@ -63,7 +61,6 @@ pub struct Asking {
 pub struct Call {
     /// What kind.
     pub what: What,
-    /// Which step.
     pub step: Step,
     /// Only verify.
     pub already: bool,
@@ -84,7 +81,6 @@ pub struct Call {
 pub struct Session {
     /// Its number, unique in the run.
     pub id: u64,
-    /// Which group.
     pub group: usize,
     /// Which coordinator of it.
     pub replica: usize,
@@ -110,7 +106,6 @@ pub struct Mark {
 /// How a step is to go wrong, once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepFault {
-    /// It fails.
     Fail,
     /// It never ends by itself.
     Hang,
@@ -118,10 +113,8 @@ pub enum StepFault {
     Lie,
 }
 
-/// A host agent.
 #[derive(Debug)]
 pub struct HostAgent {
-    /// Its host.
     pub id: HostId,
     /// Its process runs.
     pub up: bool,
@@ -133,7 +126,6 @@ pub struct HostAgent {
     pub generation: u64,
     /// Grows with each new ledger.
     pub line: u64,
-    /// The ledger.
     pub entries: Vec<LedgerEntry>,
     /// Its fold.
     pub state: State,
@@ -146,7 +138,6 @@ pub struct HostAgent {
     pub mark: Option<Mark>,
     /// It shows that the ledger is an old one.
     pub lost: bool,
-    /// The session.
     pub session: Option<Session>,
     /// What is known of the ledger.
     pub trust: Trust,
@@ -158,7 +149,6 @@ pub struct HostAgent {
     pub outcome: Option<ActionOutcome>,
     /// The same for staging.
     pub staged: Option<(OrderNumber, Result<Success, StepFailure>)>,
-    /// What it is at.
     pub call: Option<Call>,
     /// Requests for a permit so far.
     pub requests: u64,
@@ -253,7 +243,6 @@ impl HostAgent {
         self.state.ledger.as_ref().map_or_else(String::new, ToString::to_string)
     }
 
-    /// Returns the generation.
     pub const fn generation(&self) -> Generation {
         Generation(self.generation)
     }

@@ -72,7 +72,6 @@ pub struct Backup {
 /// A machine.
 #[derive(Debug, Clone)]
 pub struct Host {
-    /// Its id.
     pub id: HostId,
     /// It has power.
     pub on: bool,
@@ -119,12 +118,9 @@ impl Host {
     }
 }
 
-/// One chunk.
 #[derive(Debug, Clone)]
 pub struct Chunk {
-    /// Its id.
     pub id: String,
-    /// Its path.
     pub path: String,
     /// Writes acknowledged so far.
     pub version: u64,
@@ -135,7 +131,6 @@ pub struct Chunk {
 /// Everything that is true about the cluster.
 #[derive(Debug, Clone)]
 pub struct Cluster {
-    /// Its id.
     pub id: ClusterId,
     /// All nodes.
     pub nodes: Vec<Node>,
@@ -162,13 +157,11 @@ pub struct Cluster {
 /// What a node's start did to the truth, for the checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CameUp {
-    /// Which node.
     pub node: usize,
     /// The software that it started from.
     pub tree: Tree,
     /// The metadata had been rewritten by the new version before.
     pub rewritten: bool,
-    /// The interlock was on.
     pub interlock: bool,
 }
 

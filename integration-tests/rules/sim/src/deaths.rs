@@ -78,7 +78,6 @@ pub struct Place {
     pub blow: Blow,
     /// At which write, commit or moment since the place before, from 1.
     pub nth: u64,
-    /// On which side.
     pub side: Side,
 }
 
@@ -259,7 +258,6 @@ impl Scenario {
 pub struct Explored {
     /// Writes of host agents in the undisturbed run.
     pub writes: u64,
-    /// Commits in it.
     pub commits: u64,
     /// Moments in the middle of a step in it.
     pub moments: u64,

@@ -45,7 +45,6 @@ pub struct Replica {
     pub gos: Vec<(permit::Request, usize, u64)>,
 }
 
-/// A group.
 #[derive(Debug)]
 pub struct Group {
     /// It exists.

@@ -44,7 +44,6 @@ pub enum Blow {
 }
 
 impl Blow {
-    /// All of them.
     pub const ALL: [Self; 8] = [
         Self::Agent,
         Self::AgentAndCoordinator,

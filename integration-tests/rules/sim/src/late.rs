@@ -58,7 +58,6 @@ impl World {
         }
     }
 
-    /// It comes.
     pub(crate) fn comes_late(&mut self, what: Coming) {
         match what {
             Coming::Call { node, ticks, effect, undo } => {

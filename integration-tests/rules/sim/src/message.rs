@@ -17,7 +17,6 @@ use crate::late::Coming;
 pub enum ToHost {
     /// A promise is asked for, so that this host can be held.
     Promise(Authority, Token, HostId),
-    /// An order.
     Order(Box<Order>),
     /// Temporary settings are asked for.
     Temporary(Authority, TemporarySettings),
@@ -27,7 +26,6 @@ pub enum ToHost {
         by: Authority,
         /// The lock.
         token: Token,
-        /// The request.
         request: u64,
         /// True if the nodes may be stopped now.
         allowed: bool,
@@ -41,17 +39,13 @@ pub enum ToHost {
 pub enum FromHost {
     /// The answer to a promise request.
     Promise(PromiseAnswered),
-    /// The answer to an order.
     Answer(OrderAnswered),
-    /// A report.
     Report(Report),
     /// A request for a permit.
     Go(Request),
     /// The canary's report.
     Canary(CanaryReported),
-    /// Facts about the host.
     Host(Box<HostFacts>),
-    /// Facts about the cluster.
     Cluster(Box<ClusterFacts>),
 }
 
@@ -64,7 +58,6 @@ pub enum Happening {
     CoordinatorTick,
     /// A coordinator looks what to decide.
     Decide {
-        /// Which group.
         group: usize,
         /// Which coordinator.
         replica: usize,
@@ -76,7 +69,6 @@ pub enum Happening {
     },
     /// A coordinator's process starts.
     ReplicaStart {
-        /// Which group.
         group: usize,
         /// Which coordinator.
         replica: usize,
@@ -100,7 +92,6 @@ pub enum Happening {
         host: usize,
         /// Over which session.
         session: u64,
-        /// What it says.
         message: FromHost,
     },
     /// A host agent goes on.
@@ -117,7 +108,6 @@ pub enum Happening {
         /// Which process of it.
         life: u64,
     },
-    /// It looks.
     Look {
         /// The host, by its place in the cluster.
         host: usize,

@@ -27,7 +27,6 @@ pub(crate) const LIVENESS_MS: u64 = 180_000;
 /// How one seed went.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The seed.
     pub seed: u64,
     /// The first rules that were broken; empty is good.
     pub broken: Vec<Broken>,

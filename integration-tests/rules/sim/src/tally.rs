@@ -27,7 +27,6 @@ impl Tally {
         self.pairs.add(&other.pairs);
     }
 
-    /// Returns a count.
     pub fn count(&self, what: &str) -> u64 {
         self.counts.get(what).copied().unwrap_or(0)
     }

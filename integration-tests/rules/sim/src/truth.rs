@@ -68,7 +68,6 @@ pub struct HostTruth {
 /// What is true about the whole.
 #[derive(Debug, Clone, Default)]
 pub struct Truth {
-    /// By host.
     pub hosts: Vec<HostTruth>,
     /// When it last was whole.
     pub whole_last_ms: u64,

@@ -44,7 +44,6 @@ pub struct World {
     pub dice: Dice,
     /// DolphinDB and the machines.
     pub cluster: Cluster,
-    /// Host agents.
     pub agents: Vec<HostAgent>,
     /// Groups of coordinators: the real one, and perhaps a clone of it.
     pub groups: Vec<Group>,

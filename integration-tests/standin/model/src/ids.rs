@@ -40,7 +40,6 @@ impl fmt::Debug for ChunkId {
     }
 }
 
-/// A text that is not a chunk's identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a chunk id")]
 pub struct BadChunkId(String);

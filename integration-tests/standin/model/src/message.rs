@@ -54,22 +54,17 @@ pub enum Ask {
     /// The paths of all databases.
     Databases,
     /// One database and its tables' names.
-    Database {
-        /// Its path.
-        path: String,
-    },
+    Database { path: String },
     /// One table, with its chunks and where to read them.
     Table {
         /// Path of its database.
         db: String,
-        /// Its name.
         name: String,
     },
     /// Change the metadata.
     Change(Command),
     /// A recovery task got this far.
     Recovered {
-        /// The task.
         task: u64,
         /// Who reports.
         alias: Alias,
@@ -81,7 +76,6 @@ pub enum Ask {
         /// Aliases, or `host:port`.
         nodes: Vec<String>,
     },
-    /// Stop them.
     StopNodes {
         /// Aliases, or `host:port`.
         nodes: Vec<String>,
@@ -97,7 +91,6 @@ pub struct Heartbeat {
     pub alias: Alias,
     /// A number drawn at each start of the process.
     pub incarnation: u64,
-    /// What it is.
     pub role: NodeRole,
     /// Has it done everything that a start needs?
     pub ready: bool,
@@ -139,14 +132,12 @@ pub struct Report {
     pub incarnation: u64,
     /// The ticket that asked for it: everything committed up to there must be in it.
     pub ticket: Index,
-    /// The chunks.
     pub chunks: Vec<ChunkReport>,
 }
 
 /// One chunk on a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkReport {
-    /// The chunk.
     pub id: ChunkId,
     /// The version that is committed here.
     pub version: u64,
@@ -163,7 +154,6 @@ pub struct Begin {
     pub coordinator: Alias,
     /// Path of the database.
     pub db: String,
-    /// The table.
     pub table: String,
     /// The partitions it writes to.
     pub keys: Vec<String>,
@@ -174,7 +164,6 @@ pub struct Begin {
 /// One partition of a transaction that may go on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The chunk.
     pub place: ChunkPlace,
     /// Its version before the transaction.
     pub base: u64,
@@ -185,7 +174,6 @@ pub struct Grant {
 /// What a transaction wrote to one chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// The chunk.
     pub chunk: ChunkId,
     /// Rows added.
     pub rows: u64,
@@ -216,11 +204,9 @@ pub struct Record {
 /// A chunk and where it can be read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readable {
-    /// The chunk.
     pub place: ChunkPlace,
     /// The version to read.
     pub version: u64,
-    /// Rows in it.
     pub rows: u64,
     /// Live nodes that have that version.
     pub replicas: Vec<Alias>,
@@ -233,7 +219,6 @@ pub enum Order {
     Prepare {
         /// The transaction.
         tid: Tid,
-        /// The chunk.
         place: ChunkPlace,
         /// The version they follow.
         base: u64,
@@ -251,7 +236,6 @@ pub enum Order {
     },
     /// Give the rows after one version up to another.
     Read {
-        /// The chunk.
         chunk: ChunkId,
         /// Leave out everything up to this version.
         after: u64,
@@ -260,9 +244,7 @@ pub enum Order {
     },
     /// Bring this chunk up to `version` from another node.
     Recover {
-        /// The task.
         task: u64,
-        /// The chunk.
         place: ChunkPlace,
         /// Where to copy from.
         source: Alias,
@@ -270,10 +252,7 @@ pub enum Order {
         version: u64,
     },
     /// Forget these chunks.
-    Delete {
-        /// The chunks.
-        chunks: Vec<ChunkId>,
-    },
+    Delete { chunks: Vec<ChunkId> },
     /// To a DolphinDB agent: start this node of your host.
     Start(Box<Start>),
     /// To a DolphinDB agent: stop this node of your host.
@@ -294,7 +273,6 @@ pub struct Start {
     pub alias: Alias,
     /// `host:port`.
     pub site: String,
-    /// What it is.
     pub role: NodeRole,
     /// `cluster.cfg`, line by line.
     pub cluster_lines: Vec<String>,
@@ -383,11 +361,8 @@ pub struct Alive {
 /// A table and how to read it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableView {
-    /// Its database.
     pub database: Database,
-    /// The table.
     pub table: Table,
-    /// Its chunks.
     pub chunks: Vec<Readable>,
 }
 

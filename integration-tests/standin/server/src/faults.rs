@@ -213,11 +213,9 @@ pub struct Insert {
     pub tid: u64,
     /// Path of the database.
     pub database: String,
-    /// The table.
     pub table: String,
     /// When it arrived, milliseconds since 1970.
     pub at_ms: i64,
-    /// Rows in it.
     pub rows: usize,
     /// The values by column, as text; of the first thousand rows.
     pub columns: Vec<(String, Vec<String>)>,
@@ -226,7 +224,6 @@ pub struct Insert {
 /// Inserts that a client may see twice when it sends them again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unanswered {
-    /// They were applied.
     pub applied: Vec<Insert>,
     /// The node went down during them and has not found out yet.
     pub undecided: Vec<Insert>,

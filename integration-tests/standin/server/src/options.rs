@@ -56,7 +56,6 @@ pub enum LogTo {
     File,
     /// Its standard output.
     Output,
-    /// Both.
     Both,
 }
 
@@ -76,26 +75,19 @@ impl std::str::FromStr for LogTo {
 /// A command line that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Help was asked for.
     #[error("{HELP}")]
     Help,
-    /// An option nobody knows.
     #[error("unknown option `{0}`")]
     Unknown(String),
-    /// An option without its value.
     #[error("the option `{0}` needs a value")]
     NoValue(String),
-    /// A value that cannot be read.
     #[error("the option `{option}` cannot be `{value}`: {reason}")]
     BadValue {
-        /// The option.
         option: &'static str,
-        /// Its value.
         value: String,
         /// Why not.
         reason: String,
     },
-    /// An option that has to be there.
     #[error("the option `{0}` is missing")]
     Missing(&'static str),
 }

@@ -90,7 +90,6 @@ impl Level {
         })
     }
 
-    /// The name of the kind.
     pub(crate) fn kind_name(&self) -> &'static str {
         match self.kind {
             VALUE => "VALUE",

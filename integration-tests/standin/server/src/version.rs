@@ -11,7 +11,6 @@ pub struct Version {
     parts: [u32; 4],
 }
 
-/// A text that is no version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a version of three or four numbers")]
 pub struct BadVersion(String);

@@ -23,7 +23,6 @@ exec chroot "$1/root" /usr/bin/env -i PATH=/root/bin:/usr/sbin:/usr/bin:/sbin:/b
     sh -c "exec 2>&1; cd /root; $2"
 "#;
 
-/// The server.
 #[derive(Debug)]
 pub(super) struct Server {
     folder: tempfile::TempDir,

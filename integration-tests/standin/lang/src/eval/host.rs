@@ -117,7 +117,6 @@ pub struct Scan {
 /// A condition a host may use to skip rows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Condition {
-    /// The column.
     pub column: String,
     /// How it is compared.
     pub operator: Operator,

@@ -55,7 +55,6 @@ fn bytes_text(ty: Type, bytes: &[u8]) -> String {
     HEXLOWER.encode(&octets)
 }
 
-/// Returns a value as text.
 #[must_use]
 pub fn text(value: &Value) -> String {
     match value {

@@ -15,7 +15,6 @@ pub use table::{Table, TableError};
 pub use types::{Storage, Type};
 pub use vector::{Vector, cast_cell, common_type};
 
-/// A value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// No value at all: a missing argument, the result of a command.
@@ -26,11 +25,8 @@ pub enum Value {
     Vector(Vector),
     /// A pair such as `1:0`; two cells.
     Pair(Vector),
-    /// A matrix.
     Matrix(Matrix),
-    /// A set.
     Set(Vector),
-    /// A dictionary.
     Dictionary(Dictionary),
     /// A table in memory.
     Table(Table),
@@ -65,9 +61,7 @@ impl Scalar {
 /// A matrix, column after column.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Matrix {
-    /// Labels of the rows.
     pub row_labels: Option<Vector>,
-    /// Labels of the columns.
     pub column_labels: Option<Vector>,
     /// Number of rows.
     pub rows: usize,
@@ -115,19 +109,16 @@ impl Value {
         Self::Scalar(Scalar::new(ty, cell))
     }
 
-    /// Returns a BOOL.
     #[must_use]
     pub fn bool(flag: bool) -> Self {
         Self::scalar(Type::Bool, Cell::bool(flag))
     }
 
-    /// Returns an INT.
     #[must_use]
     pub fn int(number: i32) -> Self {
         Self::scalar(Type::Int, Cell::Int(i64::from(number)))
     }
 
-    /// Returns a LONG.
     #[must_use]
     pub const fn long(number: i64) -> Self {
         Self::scalar(Type::Long, Cell::Int(number))
@@ -140,19 +131,16 @@ impl Value {
         Self::scalar(Type::Int, cell)
     }
 
-    /// Returns a DOUBLE.
     #[must_use]
     pub const fn double(number: f64) -> Self {
         Self::scalar(Type::Double, Cell::Real(number))
     }
 
-    /// Returns a STRING.
     #[must_use]
     pub fn string(text: impl Into<String>) -> Self {
         Self::scalar(Type::String, Cell::text(text))
     }
 
-    /// Returns a SYMBOL.
     #[must_use]
     pub fn symbol(text: impl Into<String>) -> Self {
         Self::scalar(Type::Symbol, Cell::text(text))
@@ -225,7 +213,6 @@ impl Value {
         }
     }
 
-    /// Returns the scalar.
     #[must_use]
     pub const fn as_scalar(&self) -> Option<&Scalar> {
         if let Self::Scalar(scalar) = self { Some(scalar) } else { None }
@@ -255,19 +242,16 @@ impl Value {
         self.as_f64().map(|number| number != 0.0)
     }
 
-    /// Returns the table.
     #[must_use]
     pub const fn as_table(&self) -> Option<&Table> {
         if let Self::Table(table) = self { Some(table) } else { None }
     }
 
-    /// Returns the vector.
     #[must_use]
     pub const fn as_vector(&self) -> Option<&Vector> {
         if let Self::Vector(vector) = self { Some(vector) } else { None }
     }
 
-    /// Returns the function.
     #[must_use]
     pub const fn as_function(&self) -> Option<&Function> {
         if let Self::Function(function) = self { Some(function) } else { None }

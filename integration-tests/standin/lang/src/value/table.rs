@@ -19,12 +19,10 @@ pub enum TableError {
     Uneven {
         /// The column's name.
         column: String,
-        /// Its rows.
         rows: usize,
         /// Rows of the first column.
         expected: usize,
     },
-    /// Data with another number of columns.
     #[error("the data has {found} columns where the table has {expected}")]
     Columns {
         /// Columns of the data.
@@ -32,7 +30,6 @@ pub enum TableError {
         /// Columns of the table.
         expected: usize,
     },
-    /// A value cannot become the column's type.
     #[error("column `{column}` of type {ty} cannot take a value of type {found}", ty = .ty.name(), found = .found.name())]
     Type {
         /// The column's name.

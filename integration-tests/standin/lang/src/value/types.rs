@@ -3,7 +3,6 @@
 /// A DolphinDB data type; the discriminant is the type byte of the wire protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "the names are DolphinDB's own")]
 pub enum Type {
     Void = 0,
     Bool = 1,

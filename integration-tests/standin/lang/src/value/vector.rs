@@ -7,7 +7,6 @@ use super::{Cell, Decimal, Scalar, Type, Value, time};
 pub struct Vector {
     /// The type of all cells.
     pub ty: Type,
-    /// The cells.
     pub cells: Vec<Cell>,
 }
 

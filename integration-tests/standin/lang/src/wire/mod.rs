@@ -53,10 +53,8 @@ impl Default for Limits {
 /// these: nobody knows where the next request starts.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The connection failed or ended in the middle.
     #[error("connection: {0}")]
     Io(#[from] std::io::Error),
-    /// The first line is not a request's.
     #[error("bad header line `{0}`")]
     Header(String),
     /// The body is not one of the known commands.
@@ -67,12 +65,9 @@ pub enum Error {
     Limit {
         /// What was too big.
         what: &'static str,
-        /// Its size.
         size: u64,
-        /// The limit.
         limit: usize,
     },
-    /// An object that cannot be read.
     #[error("bad object: {0}")]
     Object(String),
     /// A value that the protocol has no form for.

@@ -47,7 +47,6 @@ pub enum Body {
     },
     /// Variables to set.
     Variable {
-        /// The names.
         names: Vec<String>,
         /// As many values.
         values: Vec<Value>,
@@ -59,7 +58,6 @@ pub enum Body {
 pub struct Credentials {
     /// The user's name.
     pub user: String,
-    /// The password.
     pub password: String,
     /// Both are encrypted with the node's public key.
     pub encrypted: bool,

@@ -25,7 +25,6 @@ pub enum Input {
     },
     /// What became of an [`Action::Order`] with that token.
     Ordered {
-        /// The token.
         token: u64,
         /// The node's answer, or why there is none.
         result: Result<Answer, String>,
@@ -59,7 +58,6 @@ pub enum Action {
     Reply {
         /// The driver's number.
         request: RequestId,
-        /// The answer.
         answer: Answer,
     },
     /// A request to a node that is not a controller; the outcome comes back as
@@ -81,16 +79,12 @@ pub enum Action {
 pub enum Notice {
     /// It follows.
     Following {
-        /// The term.
         term: Term,
         /// Whom, if known.
         leader: Option<Alias>,
     },
     /// It leads.
-    Leading {
-        /// The term.
-        term: Term,
-    },
+    Leading { term: Term },
     /// It leads and has everything it needs.
     Initialized,
     /// A node came.

@@ -34,7 +34,6 @@ const COMPACT_AFTER: usize = 2_000;
 /// What a controller is told at its start.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its alias.
     pub me: Alias,
     /// The controllers of the cluster, itself among them.
     pub controllers: BTreeSet<Alias>,
@@ -88,7 +87,6 @@ struct Leading {
     housekeeping_at: Millis,
 }
 
-/// A controller.
 #[derive(Debug)]
 pub struct Controller {
     settings: Settings,

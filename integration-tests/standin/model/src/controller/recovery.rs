@@ -48,7 +48,6 @@ pub struct Task {
     pub id: u64,
     /// Why it is there.
     pub kind: TaskKind,
-    /// The chunk.
     pub chunk: ChunkId,
     /// The chunk's path.
     pub path: String,

@@ -34,13 +34,11 @@ impl ChunkState {
 /// One line of `getClusterChunksStatus`.
 #[derive(Clone, Debug)]
 pub struct ChunkStatus {
-    /// The chunk.
     pub place: ChunkPlace,
     /// Size of one replica in bytes.
     pub bytes: u64,
     /// The newest version.
     pub version: u64,
-    /// Its state.
     pub state: ChunkState,
     /// Replicas on live nodes, with their versions.
     pub replicas: Vec<(Alias, u64)>,
@@ -51,9 +49,7 @@ pub struct ChunkStatus {
 /// One line of `getClusterPerf`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The node.
     pub node: NodeInfo,
-    /// Is it there?
     pub online: bool,
     /// Has it finished starting?
     pub ready: bool,

@@ -35,26 +35,16 @@ pub enum StoreOp {
     Create(ChunkPlace),
     /// Rows are added, not yet decided.
     AppendPending {
-        /// The chunk.
         chunk: ChunkId,
         /// The rows.
         record: Record,
     },
     /// The undecided rows count.
-    CommitPending {
-        /// The chunk.
-        chunk: ChunkId,
-        /// Their version.
-        version: u64,
-    },
+    CommitPending { chunk: ChunkId, version: u64 },
     /// The undecided rows never were.
-    DropPending {
-        /// The chunk.
-        chunk: ChunkId,
-    },
+    DropPending { chunk: ChunkId },
     /// Rows copied from another node are added, decided.
     Append {
-        /// The chunk.
         chunk: ChunkId,
         /// The rows.
         records: Vec<Record>,

@@ -24,11 +24,9 @@ use crate::timing::Timing;
 /// What a node is told at its start.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its alias.
     pub me: Alias,
     /// A number drawn at this start.
     pub incarnation: u64,
-    /// What it is.
     pub role: NodeRole,
     /// The controllers, in any order.
     pub controllers: Vec<Alias>,
@@ -87,7 +85,6 @@ pub enum Input {
     Called {
         /// Its number.
         call: u64,
-        /// The answer.
         result: Result<Answer, CallError>,
     },
     /// Current load, for the heartbeats.
@@ -116,14 +113,12 @@ pub enum Action {
     Reply {
         /// The driver's number.
         request: RequestId,
-        /// The answer.
         answer: Answer,
     },
     /// Read rows from disk and answer with [`Answer::Records`].
     ReadRecords {
         /// The driver's number.
         request: RequestId,
-        /// The chunk.
         chunk: ChunkId,
         /// Leave out everything up to this version.
         after: u64,

@@ -22,7 +22,6 @@ pub struct Write {
     pub tid: Tid,
     /// Path of the database.
     pub db: String,
-    /// The table.
     pub table: String,
     /// Rows by partition.
     pub parts: Vec<(String, Payload)>,

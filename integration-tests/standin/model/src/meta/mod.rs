@@ -20,13 +20,11 @@ const CLIENTS_MAX: usize = 1_024;
 /// One line of `cluster.nodes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Its alias.
     pub alias: Alias,
     /// `host:port`.
     pub site: String,
     /// The host alone.
     pub host: String,
-    /// What it is.
     pub role: NodeRole,
     /// The compute group, if it is in one.
     pub group: Option<String>,
@@ -46,7 +44,6 @@ pub struct ClusterConfig {
     pub nodes: Vec<NodeInfo>,
 }
 
-/// A database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Database {
     /// `dfs://name`.
@@ -62,7 +59,6 @@ pub struct Database {
 pub struct Table {
     /// Path of its database.
     pub db: String,
-    /// Its name.
     pub name: String,
     /// Columns, partition columns and so on, as the evaluator wrote it.
     pub spec: String,
@@ -81,9 +77,7 @@ pub struct Chunk {
     pub version: u64,
     /// The log entry that last changed the version.
     pub changed_at: Index,
-    /// Rows in it.
     pub rows: u64,
-    /// Bytes in it.
     pub bytes: u64,
     /// When it last changed, milliseconds since 1970.
     pub updated_ms: i64,
@@ -94,7 +88,6 @@ pub struct Chunk {
 /// Identity and place of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkPlace {
-    /// The chunk.
     pub id: ChunkId,
     /// Path of its database.
     pub db: String,
@@ -117,7 +110,6 @@ pub struct ClientSeq {
     pub at: Index,
 }
 
-/// A user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// Salted digest of the password; never the password.
@@ -158,24 +150,18 @@ pub enum Command {
     /// Another spec for a database, if nobody changed it meanwhile.
     ChangeDatabase(Database),
     /// A database and all its tables.
-    DropDatabase {
-        /// Its path.
-        path: String,
-    },
+    DropDatabase { path: String },
     /// A new table.
     CreateTable {
         /// Path of its database.
         db: String,
-        /// Its name.
         name: String,
-        /// Its spec.
         spec: String,
     },
     /// A table and its chunks.
     DropTable {
         /// Path of its database.
         db: String,
-        /// Its name.
         name: String,
     },
     /// Partitions of one table or, without a name, of all tables of a database.
@@ -200,39 +186,30 @@ pub enum Command {
     },
     /// A node's replica is at this version, or is gone when `None`.
     Replica {
-        /// The chunk.
         chunk: ChunkId,
         /// The node.
         alias: Alias,
-        /// What it has.
         version: Option<u64>,
         /// A replica that this one takes the place of.
         replaces: Option<Alias>,
     },
     /// A user is new or changed.
     SetUser {
-        /// Its name.
         name: String,
         /// All about it.
         user: User,
     },
     /// A user is gone.
-    DropUser {
-        /// Its name.
-        name: String,
-    },
+    DropUser { name: String },
 }
 
 /// Why a change was not made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// There is one of that name.
     #[error("The database or table `{0}` already exists.")]
     Exists(String),
-    /// There is none of that name.
     #[error("The database or table `{0}` does not exist.")]
     Missing(String),
-    /// Somebody else was faster.
     #[error("`{0}` was changed meanwhile.")]
     Conflict(String),
 }
@@ -248,7 +225,6 @@ pub struct Metadata {
     pub databases: BTreeMap<String, Database>,
     /// Tables by database and name.
     pub tables: BTreeMap<String, BTreeMap<String, Table>>,
-    /// Chunks by their ids.
     pub chunks: BTreeMap<ChunkId, Chunk>,
     /// Users with their passwords and rights.
     pub users: Users,
@@ -320,7 +296,6 @@ impl Metadata {
         self.recent.contains(&tid)
     }
 
-    /// The node of that alias.
     #[must_use]
     pub fn node(&self, alias: &str) -> Option<&NodeInfo> {
         self.config.nodes.iter().find(|n| n.alias == alias)

@@ -74,7 +74,6 @@ pub enum Message {
         term: Term,
         /// Index before the first entry.
         prev_index: Index,
-        /// Its term.
         prev_term: Term,
         /// What follows, possibly nothing.
         entries: Vec<Entry>,
@@ -108,12 +107,10 @@ pub enum Output {
     Send {
         /// The other controller.
         to: Alias,
-        /// What to say.
         message: Message,
     },
     /// The role or the known leader changed.
     RoleChanged {
-        /// The term it is about.
         term: Term,
         /// Who leads, as far as known.
         leader: Option<Alias>,

@@ -132,7 +132,6 @@ impl ClusterConfig {
 pub struct Effective {
     /// The node.
     pub alias: String,
-    /// What it is.
     pub role: Role,
     /// Key to value, macros replaced.
     pub values: BTreeMap<String, String>,

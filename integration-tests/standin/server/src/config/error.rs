@@ -11,7 +11,6 @@ pub enum Error {
         /// Name of the file.
         file: String,
     },
-    /// A line that cannot be understood.
     #[error("{file}:{line}: {reason}")]
     Line {
         /// Name of the file.
@@ -29,7 +28,6 @@ pub enum Error {
         /// The missing key.
         key: &'static str,
     },
-    /// The file could not be read at all.
     #[error("failed to read the file [{file}]: {reason}")]
     Unreadable {
         /// Name of the file.

@@ -16,7 +16,6 @@ pub struct NodeEntry {
     pub line: usize,
     /// Where the node listens, and its alias.
     pub site: Site,
-    /// What it is.
     pub role: Role,
     /// Compute group, where the column is there and filled.
     pub compute_group: Option<String>,

@@ -14,9 +14,7 @@ pub enum Role {
     /// A DolphinDB agent (called `agent` in its own files).
     #[serde(rename = "agent")]
     DdbAgent,
-    /// A data node.
     DataNode,
-    /// A compute node.
     ComputeNode,
 }
 

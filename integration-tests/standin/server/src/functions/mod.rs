@@ -90,7 +90,6 @@ fn find(name: &str) -> Option<(usize, &'static Function)> {
     })
 }
 
-/// One call.
 pub(crate) struct Call<'a> {
     caller: &'a Caller,
     node: &'a Arc<Node>,

@@ -24,7 +24,6 @@ impl Rows {
         }
     }
 
-    /// The table.
     pub(super) fn table(self) -> Result<Table, CallError> {
         Table::new(self.columns).map_err(|error| CallError::Error(error.to_string()))
     }
@@ -35,7 +34,6 @@ impl Rows {
     }
 }
 
-/// A text cell.
 pub(super) fn text(text: impl Into<String>) -> Cell {
     Cell::text(text)
 }
@@ -45,7 +43,6 @@ pub(super) fn int(number: impl TryInto<i64>) -> Cell {
     number.try_into().map_or(Cell::Null, Cell::Int)
 }
 
-/// A number cell.
 pub(super) fn real(number: f64) -> Cell {
     Cell::Real(number)
 }

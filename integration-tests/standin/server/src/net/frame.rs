@@ -27,14 +27,21 @@ const FRAME_MAX: usize = 256 << 20;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Frame {
     /// Between controllers; no answer.
-    Raft { from: Alias, message: raft::Message },
+    Raft {
+        from: Alias,
+        message: raft::Message,
+    },
     /// A question with the asker's number.
-    Ask { id: u64, question: Question },
-    /// The answer to it.
-    Answer { id: u64, response: Response },
+    Ask {
+        id: u64,
+        question: Question,
+    },
+    Answer {
+        id: u64,
+        response: Response,
+    },
 }
 
-/// A question.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
     /// Are you there?
@@ -102,7 +109,6 @@ pub(crate) fn encode(frame: &Frame) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes a frame.
 pub(crate) async fn write_frame<W: AsyncWrite + Unpin>(
     writer: &mut W,
     frame: &Frame,

@@ -22,7 +22,6 @@ const STOP_LIMIT: Duration = Duration::from_secs(600);
 /// For an order to start a node: the process is only spawned.
 const START_LIMIT: Duration = Duration::from_secs(20);
 
-/// A controller.
 #[derive(Debug)]
 pub(crate) struct ControllerMachine {
     pub(crate) controller: Controller,

@@ -75,7 +75,6 @@ impl Sessions {
         locked(&self.open).values().filter(|c| c.running.is_some()).count()
     }
 
-    /// All of them.
     pub(crate) fn all(&self) -> Vec<Connection> {
         locked(&self.open).values().cloned().collect()
     }

@@ -94,7 +94,6 @@ impl Shared {
         }
     }
 
-    /// Its alias.
     pub(crate) fn alias(&self) -> &str {
         &self.site.alias
     }
@@ -153,7 +152,6 @@ impl Shared {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// The controller of that alias.
     pub(crate) fn controller(&self, alias: &str) -> Option<&Site> {
         self.controllers.iter().find(|site| site.alias == alias)
     }

@@ -25,7 +25,6 @@ pub struct Builder {
 /// What could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file could not be read or written.
     #[error("make the package file `{path}`")]
     Io {
         /// The file.
@@ -34,7 +33,6 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The zip could not be written.
     #[error("write the package `{path}`")]
     Zip {
         /// The zip.

@@ -53,7 +53,6 @@ impl Default for License {
 /// The licence file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It could not be read.
     #[error("read the licence `{path}`")]
     Io {
         /// The file.
@@ -62,7 +61,6 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// It is not a licence of the stand-in.
     #[error("the licence `{path}` is not valid: {reason}")]
     Invalid {
         /// The file.

@@ -33,7 +33,6 @@ pub struct Trailer {
 /// Why a trailer could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file could not be read.
     #[error("read the version trailer of `{path}`")]
     Io {
         /// The file.
@@ -42,7 +41,6 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The trailer is there but damaged.
     #[error("the version trailer of `{path}` is damaged: {reason}")]
     Damaged {
         /// The file.

@@ -30,7 +30,6 @@ pub(crate) struct LineFile {
 pub(crate) struct Lines<T> {
     /// Who wrote it.
     pub(crate) version: Version,
-    /// Its lines.
     pub(crate) lines: Vec<T>,
 }
 
@@ -159,7 +158,6 @@ impl LineFile {
         write().map_err(Error::io(&self.path))
     }
 
-    /// Its path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }

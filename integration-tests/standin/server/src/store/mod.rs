@@ -18,7 +18,6 @@ use crate::version::Version;
 /// Why a node cannot start from what is on its disk.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// A file could not be read or written.
     #[error("{path}: {source}", path = .path.display())]
     Io {
         /// The file.
@@ -26,7 +25,6 @@ pub(crate) enum Error {
         /// The operating system's words.
         source: io::Error,
     },
-    /// The file was written by a newer version.
     #[error("Unsupported metadata version {found} of {path}: this server is {own}.", path = .path.display())]
     TooNew {
         /// The file.
@@ -36,7 +34,6 @@ pub(crate) enum Error {
         /// Who reads it.
         own: Version,
     },
-    /// The file is not what it should be.
     #[error("{reason} [{path}]", path = .path.display())]
     Damaged {
         /// The file.
