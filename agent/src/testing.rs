@@ -694,11 +694,11 @@ pub fn work() -> StepInput {
 /// Ledger, coordinator and report sink of a step under test.
 #[derive(Debug, Default)]
 pub struct FakeEnvironment {
-    inner: Mutex<Inner>,
+    inner: Mutex<FakeState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct FakeState {
     records: Vec<Event>,
     passing: Vec<(Step, bool, ReportKind)>,
     first_start: bool,
@@ -795,7 +795,7 @@ impl FakeEnvironment {
         });
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Inner) -> T) -> T {
+    fn with<T>(&self, act: impl FnOnce(&mut FakeState) -> T) -> T {
         act(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
