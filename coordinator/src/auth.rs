@@ -1,29 +1,31 @@
 //! Authentication, authorization and concurrency limits of gRPC calls.
 
-use std::{
-    convert::Infallible, future::Future, net::SocketAddr, pin::Pin, sync::Arc, time::Duration,
-};
+mod limited_body;
+mod rpc_status;
+
+use std::{convert::Infallible, future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{Response as Applied, State, requests::ID_REUSED};
 use grayfin_proto::{
     certificates::{self, Identity},
-    client::ConnectError,
     documents,
     server::{CallSlot, ConcurrencyLimits},
     v1::{ControlAnswer, Document},
 };
 use grayfin_types::{Code, Generation, HostId, RolloutId};
-use hyper::body::{Body as Frames, Bytes, Frame};
 use serde::de::DeserializeOwned;
 use tonic::{
     Request, Response, Status,
     body::Body,
     codegen::{BoxFuture, Context, Poll, Service, http},
-    metadata::{Ascii, MetadataMap, MetadataValue},
+    metadata::MetadataMap,
     server::NamedService,
 };
 
-use crate::raft::{Store, StoreRefusal};
+pub(crate) use self::limited_body::LimitedBody;
+pub use self::rpc_status::{CODE, LEADER, STALE, refused, status_with};
+pub(crate) use self::rpc_status::{bad_request, has_code, is_refusal, status_words};
+use crate::raft::Store;
 
 /// A read waits up to 2 s for the confirmation of the lead.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(5);
@@ -386,169 +388,12 @@ fn too_large(status: &Status) -> Status {
     bad_request(&why)
 }
 
-// ----
-// Large messages on their way in. Each takes up to 64 MiB of memory until it is there: however many calls somebody
-// has, only a few of them bring one at the same time.
-
-/// A message with more bytes is a large one.
-const LARGE: usize = 1 << 20;
-
-/// So many of one sender. A host agent brings one at a time; those of its sessions that broke off are gone within
-/// seconds.
-const AT_ONCE: usize = 4;
-
-/// In front of each message: whether it is compressed, and its length.
-const HEAD: usize = 5;
-
-/// So much fits into the buffer that a stream begins with.
-const SHORT: usize = 128;
-
-/// A request body that counts large messages against the caller's limit.
-pub(crate) struct LimitedBody {
-    body: Body,
-    who: String,
-    large: Arc<ConcurrencyLimits>,
-    /// What has come of the next message's head.
-    head: Vec<u8>,
-    /// What is still to come of this message.
-    left: usize,
-    place: Option<CallSlot>,
-    /// What came behind a head that was handed on alone.
-    held: Bytes,
-}
-
-impl LimitedBody {
-    /// Counts the large messages in a body together with all others of the same sender.
-    pub(crate) fn new(body: Body, who: &str, large: &Arc<ConcurrencyLimits>) -> Self {
-        let (who, large) = (who.to_owned(), Arc::clone(large));
-        Self { body, who, large, head: Vec::new(), left: 0, place: None, held: Bytes::new() }
-    }
-
-    /// Reads where messages begin. False if a large one begins, and its sender brings too many already.
-    fn takes(&mut self, mut data: &[u8]) -> bool {
-        while !data.is_empty() {
-            let wanted = if self.left == 0 { HEAD - self.head.len() } else { self.left };
-            let (part, rest) = data.split_at(wanted.min(data.len()));
-            data = rest;
-            if self.left > 0 {
-                self.left -= part.len();
-                continue;
-            }
-            self.head.extend_from_slice(part);
-            let &[_, a, b, c, d] = self.head.as_slice() else { continue };
-            self.head.clear();
-            self.left = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-            // Nobody asks for more before the last message was read.
-            self.place = None;
-            if self.left > LARGE {
-                self.place = self.large.take(&self.who, AT_ONCE);
-                if self.place.is_none() {
-                    return false;
-                }
-            }
-        }
-        true
-    }
-}
-
-impl Frames for LimitedBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if !self.held.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.held)))));
-        }
-        let mut polled = Pin::new(&mut self.body).poll_frame(cx);
-        if let Poll::Ready(Some(Ok(frame))) = &mut polled
-            && let Some(data) = frame.data_mut()
-        {
-            let begins = self.left == 0 && self.head.is_empty();
-            if !self.takes(data) {
-                let why =
-                    format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
-                return Poll::Ready(Some(Err(Status::unavailable(why))));
-            }
-            // Tonic makes room for a whole message behind what it has of it, and keeps that for as long as the session.
-            if begins && data.len() > SHORT {
-                self.held = data.split_off(HEAD);
-            }
-        }
-        polled
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.held.is_empty() && self.body.is_end_stream()
-    }
-}
-
-// ----
-// Errors of calls that did not happen, as gRPC statuses.
-//
-// Refusals of a request that was understood are values in its answer, not statuses. A status
-// carries its error code in the metadata entry `grayfin-code`, and the leader's address, where it
-// is known and another coordinator leads, in `grayfin-leader`; nobody needs to read its text.
-
-/// The metadata entry with the error code.
-pub const CODE: &str = "grayfin-code";
-
-/// The metadata entry with the leader's address.
-pub const LEADER: &str = "grayfin-leader";
-
-/// The metadata entry of an answer that may be old.
-pub const STALE: &str = "grayfin-stale";
-
-/// Makes a status with an error code.
-pub fn status_with(code: Code, kind: tonic::Code, message: &str) -> Status {
-    let mut status = Status::new(kind, format!("{code}: {message}"));
-    status.metadata_mut().insert(CODE, MetadataValue::from_static(code.as_str()));
-    status
-}
-
-/// Refuses a request that makes no sense.
-pub(crate) fn bad_request(why: &str) -> Status {
-    status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
-}
-
-/// Says why a coordinator gave no answer, or what it answered.
-pub(crate) fn status_words(status: &Status) -> String {
-    ConnectError::find(status).map_or_else(|| status.message().to_owned(), ToString::to_string)
-}
-
-/// Tells whether a status carries this error code.
-pub(crate) fn has_code(status: &Status, code: Code) -> bool {
-    status.metadata().get(CODE).is_some_and(|found| found.as_bytes() == code.as_str().as_bytes())
-}
-
-/// Tells whether a caller was refused for who it is, or because there are too many: that is logged.
-pub(crate) fn is_refusal(status: &Status) -> bool {
-    matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unauthenticated)
-        || [Code::CoordinatorRefused, Code::TooManyHosts].iter().any(|code| has_code(status, *code))
-}
-
-/// Makes the status for a command or read that the store did not answer.
-pub fn refused(refused: &StoreRefusal) -> Status {
-    let kind = match refused {
-        StoreRefusal::NotLeader { .. } | StoreRefusal::Group(_) => tonic::Code::FailedPrecondition,
-        StoreRefusal::NoQuorum => tonic::Code::Unavailable,
-        StoreRefusal::Stopped(_) => tonic::Code::Internal,
-    };
-    let mut status = Status::new(kind, refused.to_string());
-    status.metadata_mut().insert(CODE, MetadataValue::from_static(refused.code().as_str()));
-    if let StoreRefusal::NotLeader { leader: Some((_, address)) } = refused
-        && let Ok(address) = MetadataValue::<Ascii>::try_from(address.as_str())
-    {
-        status.metadata_mut().insert(LEADER, address);
-    }
-    status
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        limited_body::{AT_ONCE, LARGE},
+        *,
+    };
 
     #[test]
     fn a_request_that_is_too_large_is_refused_with_its_size_the_limit_and_what_to_do() {

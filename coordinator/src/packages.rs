@@ -532,7 +532,7 @@ async fn fetch_from_others(
             Err(PeerFetchError::Here(error)) => return Err(error.describe()),
             Err(PeerFetchError::Missing) => {}
             Err(PeerFetchError::There(why)) => {
-                whys.push(format!("coordinator {}: {why}", member.id))
+                whys.push(format!("coordinator {}: {why}", member.id));
             }
         }
     }

@@ -1,5 +1,7 @@
 //! `grayfin serve`: everything is checked before a port is bound, and drained before the end.
 
+mod file_limit;
+
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use grayfin_proto::{
@@ -13,13 +15,13 @@ use grayfin_proto::{
         operator_server::OperatorServer, packages_server::PackagesServer, web_server::WebServer,
     },
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
     task::JoinHandle,
 };
 
+use self::file_limit::make_room;
 use crate::{
     auth::AuthLayer,
     certificates,
@@ -375,49 +377,9 @@ async fn refuse_revoked(shared: &CoordinatorContext, server: &server::TlsServer)
     }
 }
 
-// ----
-// Room for connections: each one is an open file, and services begin with a limit of 1,024 of them.
-
-/// For operators, other coordinators, packages and the store.
-const OTHERS: u64 = 1_024;
-
-/// Raises the limit on open files for so many host agents, as far as this process may. Returns how many there is
-/// room for.
-fn make_room(host_agents: u32) -> u32 {
-    let now = getrlimit(Resource::Nofile);
-    let needed = needed(host_agents);
-    let enough = |limit: Option<u64>| limit.is_none_or(|limit| limit >= needed);
-    if enough(now.current) {
-        return host_agents;
-    }
-    let allowed = if enough(now.maximum) { Some(needed) } else { now.maximum };
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: allowed, maximum: now.maximum });
-    let limit = if raised.is_ok() { allowed } else { now.current };
-    let room = limit.map_or(host_agents, |limit| room(limit).min(host_agents));
-    if room < host_agents {
-        tracing::warn!(
-            open_files = limit,
-            host_agents = room,
-            wanted = host_agents,
-            "too few open files are allowed for `host_agents_max`: raise LimitNOFILE of the service"
-        );
-    }
-    room
-}
-
-/// A host agent has one connection, and another one for a moment when it comes back.
-fn needed(host_agents: u32) -> u64 {
-    u64::from(host_agents) + u64::from(host_agents) / 4 + OTHERS
-}
-
-fn room(limit: u64) -> u32 {
-    let left = limit.saturating_sub(OTHERS.min(limit / 2));
-    u32::try_from(left - left.div_ceil(5)).unwrap_or(u32::MAX)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::file_limit::{OTHERS, needed, room};
 
     #[test]
     fn what_fits_is_never_more_than_the_limit_allows() {

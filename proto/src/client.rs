@@ -4,16 +4,17 @@
 //! A connection is not used before the coordinator has spoken: only then it is known that it took the
 //! caller's certificate. What goes wrong until then is a [`ConnectError`] with the reason in it.
 
+mod address;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error as StdError,
     io,
-    net::{Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use grayfin_types::text;
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt::set_tcp_user_timeout;
 use rustls::{AlertDescription, Error as Tls, pki_types::ServerName};
@@ -25,6 +26,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 
+pub use self::address::{AddressError, PORT, host_of, read_address};
 use crate::{
     certificate_files::{
         self, Error, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, TlsFiles, is_of_another_ca, is_over,
@@ -437,52 +439,6 @@ async fn look_up(address: String) -> io::Result<Vec<SocketAddr>> {
     let found: Vec<SocketAddr> = tokio::net::lookup_host(&address).await?.collect();
     known().insert(address, found.clone());
     Ok(found)
-}
-
-// ----
-// `host:port`, as people write it.
-
-/// Where coordinators listen unless somebody chooses.
-pub const PORT: u16 = 7430;
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct AddressError(String);
-
-/// Reads an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. Without a port it is [`PORT`].
-pub fn read_address(text: &str) -> Result<String, AddressError> {
-    let typed = text::plain(text);
-    let text = typed.trim();
-    if let Some((_, rest)) = text.split_once("://") {
-        let rest = rest.trim_end_matches('/');
-        let rest = if rest.is_empty() { "db1:7430" } else { rest };
-        return Err(AddressError(format!("write the address as `{rest}`, without `https://`")));
-    }
-    let bad = || AddressError(format!("`{text}` is not an address: write it as `db1:7430`"));
-    let (host, port) = if text.parse::<Ipv6Addr>().is_ok() {
-        return Ok(format!("[{text}]:{PORT}"));
-    } else if text.ends_with(']') {
-        (text, None)
-    } else {
-        text.rsplit_once(':').map_or((text, None), |(host, port)| (host, Some(port)))
-    };
-    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
-    let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let named = match inner {
-        Some(inner) => inner.parse::<Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(plain),
-    };
-    let port = port.map_or(Ok(PORT), str::parse::<u16>).ok().filter(|port| *port != 0);
-    match port {
-        Some(port) if named => Ok(format!("{host}:{port}")),
-        Some(_) | None => Err(bad()),
-    }
-}
-
-/// Returns an address without its port.
-pub fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Typed JSON inside gRPC messages, and how large they may be; texts in any encoding.
 
-use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
+mod encoding;
+
 use grayfin_types::reason::HasReasons;
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::encoding::{DecodedText, decode};
 use crate::v1::Document;
 
 // ----
@@ -104,58 +106,6 @@ pub const PIECE_SENT: usize = 256 << 10;
 /// Returns how many bytes a request takes on its way.
 pub fn size(request: &impl prost::Message) -> usize {
     request.encoded_len()
-}
-
-// ----
-// Texts that people write, decoded in this one place.
-//
-// Configuration files, scripts and plugin descriptions come from editors on Linux and Windows. A
-// byte-order mark says what they were saved in. Without one they are UTF-8 or, where bytes do not fit
-// that, GBK, which most of the database's users write their comments in.
-
-/// A file's text, and whether its encoding was guessed.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct DecodedText {
-    /// Its text, without a byte-order mark.
-    pub text: String,
-    /// Letters beyond ASCII may be others: nothing in the file says which encoding it has.
-    pub guessed: bool,
-}
-
-/// Decodes the bytes of a file.
-pub fn decode(bytes: &[u8]) -> DecodedText {
-    let mut decoded = decoded(bytes);
-    // Lines that end as on an old Mac would all be one.
-    if !decoded.text.contains('\n') {
-        decoded.text = decoded.text.replace('\r', "\n");
-    }
-    decoded
-}
-
-fn decoded(bytes: &[u8]) -> DecodedText {
-    let marked = Encoding::for_bom(bytes);
-    let unmarked = || unmarked_utf16(bytes).map(|encoding| (encoding, 0));
-    if let Some((encoding, mark)) = marked.or_else(unmarked) {
-        let bytes = bytes.get(mark..).unwrap_or_default();
-        let (text, damaged) = encoding.decode_without_bom_handling(bytes);
-        return DecodedText { text: text.into_owned(), guessed: damaged };
-    }
-    match std::str::from_utf8(bytes) {
-        Ok(text) => DecodedText { text: text.to_owned(), guessed: false },
-        // A superset of GBK.
-        Err(_) => {
-            let (text, _) = GB18030.decode_without_bom_handling(bytes);
-            DecodedText { text: text.into_owned(), guessed: true }
-        }
-    }
-}
-
-/// UTF-16 without a mark: keys and addresses are ASCII, so that every other byte is mostly zero.
-fn unmarked_utf16(bytes: &[u8]) -> Option<&'static Encoding> {
-    let zeros = |first: usize| bytes.iter().skip(first).step_by(2).filter(|b| **b == 0).count();
-    let (even, odd) = (zeros(0), zeros(1));
-    let mostly = |these: usize, others: usize| these > bytes.len() / 8 + 1 && others <= these / 8;
-    if mostly(odd, even) { Some(UTF_16LE) } else { mostly(even, odd).then_some(UTF_16BE) }
 }
 
 #[cfg(test)]

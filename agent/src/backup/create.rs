@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backup,
     files::{
-        Attributes, Content, Copier, WalkEntry, Disk, Error as FilesError, Error, FileKind,
-        FileStamp, IoControl, PathExt, Precopy, Tree, TreeEntry, copy_early, create_dir_durably,
+        Attributes, Content, Copier, Disk, Error as FilesError, Error, FileKind, FileStamp,
+        IoControl, PathExt, Precopy, Tree, TreeEntry, WalkEntry, copy_early, create_dir_durably,
         mirror, read_manifest, remove_tree, rename_durably, settle_rename, workers_while_down,
         write_manifest,
     },
@@ -179,8 +179,9 @@ fn fill(
         })
         .collect();
     let ids: Vec<&str> = present().map(|(part, _)| part.id.as_str()).collect();
-    let known =
-        |number: usize, found: &WalkEntry, copy: &Metadata| copies.of(ids.get(number)?, found, copy);
+    let known = |number: usize, found: &WalkEntry, copy: &Metadata| {
+        copies.of(ids.get(number)?, found, copy)
+    };
     let copier = Copier { workers: workers_while_down(), ..Copier::new(disk, taking.control) };
     let mut copied = mirror(&copier, &trees, &known, taking.expect)?.into_iter();
     let mut lines = Vec::new();

@@ -207,7 +207,7 @@ pub fn understand(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, 
     while let Some((text, number)) = lines.next() {
         match (&mut told, parse(text)) {
             (None, Some(JournalEntry::Begun { order, engine })) => {
-                told = Some(JournalContents::of(order, engine))
+                told = Some(JournalContents::of(order, engine));
             }
             (Some(told), Some(entry)) => told.take(entry),
             (_, None) if lines.peek().is_none() && is_unfinished(text) => break,

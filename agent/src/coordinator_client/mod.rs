@@ -5,6 +5,7 @@
 //! are answered from the ledger, a step that waits for a permit asks again.
 
 mod canary;
+mod cert_renewal;
 mod credentials;
 mod ledger_queue;
 mod orders;
@@ -20,13 +21,12 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use grayfin_proto::{
-    certificate_files::{self, RevocationFile, Validity},
-    clock::system_ms,
-    v1::{self, Empty, host_agent_link_client::HostAgentLinkClient},
+    certificate_files::RevocationFile,
+    v1::{self},
 };
 use grayfin_types::{
     ClusterId, Code, Generation, RolloutId, host::Problem, host_sequence::Report,
@@ -36,7 +36,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
 };
-use tonic::{Request, transport::Channel};
+use tonic::transport::Channel;
 
 use self::{
     probe_scheduler::{ProbeResult, ProbeScheduler},
@@ -45,13 +45,12 @@ use self::{
 };
 use crate::{
     config::AgentConfig,
-    files::PathExt,
     host_sequence::{FatalError, LedgerTrust, ReadmissionRequest},
     ledger::{self, Ledger},
     probe::FactSource,
-    threads::may_block,
 };
 
+use self::cert_renewal::{CertExpiryCache, note_certificate_end, renew_certificate};
 pub use canary::CanaryLoop;
 
 /// Between two attempts; doubled up to [`BACKOFF_MAX`]. A coordinator that restarts is back in a
@@ -428,76 +427,6 @@ impl Dialler {
 fn jitter(time: Duration) -> Duration {
     let random = u32::try_from(uuid::Uuid::new_v4().as_u128() >> 112).unwrap_or(0);
     time * random / (1 << 16)
-}
-
-// ----
-// This host agent's own certificate: renewed in time, and told of when it is not.
-
-/// Between two looks at it. Months are left when it is renewed.
-const LOOK_EVERY: Duration = Duration::from_hours(1);
-
-/// For the coordinator's answer.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
-
-/// Has the certificate renewed when less than a third of its life is left, for ever.
-async fn renew_certificate(link: Arc<Link>) {
-    let tls = &link.settings.tls;
-    let mut connected = link.connected();
-    loop {
-        let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
-            return;
-        };
-        if let Some(session) = session
-            && may_block(|| tls.lifetime()).is_ok_and(|life| life.is_late(system_ms()))
-        {
-            match renew(tls, session.channel).await {
-                Ok(days) => tracing::info!(days, "this host agent's certificate was renewed"),
-                Err(why) => {
-                    tracing::warn!(code = %Code::CertificateEnds, why, "the host agent's certificate could not be renewed");
-                }
-            }
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-async fn renew(tls: &certificate_files::TlsFiles, channel: Channel) -> Result<u64, String> {
-    let mut client = HostAgentLinkClient::new(channel);
-    let asking = client.renew_certificate(Request::new(Empty {}));
-    let answer = tokio::time::timeout(ANSWER_MAX, asking).await;
-    let answer = answer.map_err(|_| "no answer in time".to_owned())?;
-    let renewed = answer.map_err(|status| status.message().to_owned())?.into_inner();
-    let life = may_block(|| tls.renew(&renewed.pem))
-        .map_err(|e| grayfin_proto::client::error_chain(&e))?;
-    Ok(life.days_left(system_ms()))
-}
-
-/// Caches the certificate's validity by the file's modification time: every probe reports it.
-#[derive(Debug, Default)]
-struct CertExpiryCache(Mutex<Option<(SystemTime, Validity)>>);
-
-impl CertExpiryCache {
-    fn lifetime(&self, tls: &certificate_files::TlsFiles) -> Option<Validity> {
-        let changed = tls.cert.look_behind().and_then(|file| file.modified()).ok()?;
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.is_none_or(|(at, _)| at != changed) {
-            *known = Some((changed, tls.lifetime().ok()?));
-        }
-        known.map(|(_, life)| life)
-    }
-}
-
-/// Says that the certificate ends soon. Blocks.
-fn note_certificate_end(
-    tls: &certificate_files::TlsFiles,
-    known: &CertExpiryCache,
-) -> Option<Problem> {
-    let (life, now_ms) = (known.lifetime(tls)?, system_ms());
-    life.is_late(now_ms).then(|| Problem {
-        code: Code::CertificateEnds,
-        subject: tls.cert.display().to_string(),
-        detail: format!("the host agent's certificate ends in {} days", life.days_left(now_ms)),
-    })
 }
 
 // ----

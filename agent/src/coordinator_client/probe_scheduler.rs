@@ -1,5 +1,7 @@
 //! Runs the probes that the coordinator requests: concurrently, but one of each kind at a time.
 
+mod calendars;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -11,18 +13,17 @@ use std::{
 
 use grayfin_proto::{
     documents,
-    v1::{self, CalendarWanted, host_agent_link_client::HostAgentLinkClient},
+    v1::{self},
 };
 use grayfin_types::{
     ClusterId,
     cluster::{BaselineRequest, ChunkFacts, ClusterFacts},
     host::HostFacts,
     reason::Observed,
-    windows::CalendarFacts,
 };
 use tokio::time::timeout;
-use tonic::transport::Channel;
 
+pub(crate) use self::calendars::tell_calendars;
 use crate::{
     coordinator_client::{self, DuplicateAgent, Link},
     probe::{FactSource, standing},
@@ -273,52 +274,4 @@ impl<L> Drop for ProbeSlotGuard<'_, L> {
             places.remove(self.place);
         }
     }
-}
-
-// ----
-// Calendars of markets, which maintenance windows of a fleet may depend on. The leading coordinator says which it
-// wants, and DolphinDB is asked only then.
-
-/// Between two questions whether one is wanted: 10,000 host agents put 170 in a second.
-const ASK_EVERY: Duration = Duration::from_mins(1);
-
-/// For the coordinator's answer.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
-
-/// Tells the calendars that are wanted, for ever.
-pub(super) async fn tell_calendars<L: FactSource>(link: Arc<Link>, look: Arc<L>) {
-    let mut connected = link.connected();
-    loop {
-        let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
-            return;
-        };
-        // A host that is being upgraded has other things to do.
-        let idle = link.ledger.state(|state| state.open_lock().is_none());
-        if let Some(session) = session.filter(|_| idle)
-            && let Err(why) = once(&link, look.as_ref(), session.channel).await
-        {
-            tracing::debug!(why, "no calendar was told");
-        }
-        tokio::time::sleep(ASK_EVERY).await;
-    }
-}
-
-async fn once<L: FactSource>(link: &Link, look: &L, channel: Channel) -> Result<(), String> {
-    let mut said = Vec::new();
-    for CalendarWanted { cluster, market } in ask(channel.clone(), &[]).await? {
-        let cluster = ClusterId::new(cluster).map_err(|error| error.to_string())?;
-        if link.settings.installation(&cluster).is_some() {
-            let trading_days = look.trading_days(&cluster, &market).await;
-            said.push(CalendarFacts { cluster, market, trading_days });
-        }
-    }
-    if said.is_empty() { Ok(()) } else { ask(channel, &said).await.map(drop) }
-}
-
-/// Tells what was found out, and asks what is wanted.
-async fn ask(channel: Channel, said: &[CalendarFacts]) -> Result<Vec<CalendarWanted>, String> {
-    let mut client = HostAgentLinkClient::new(channel);
-    let answer = timeout(ANSWER_MAX, client.calendars(documents::wrap(&said))).await;
-    let answer = answer.map_err(|_| "no answer in time".to_owned())?;
-    Ok(answer.map_err(|status| status.message().to_owned())?.into_inner().wanted)
 }

@@ -1,9 +1,9 @@
 //! The byte examples of the protocol, and replies that a broken or hostile node could send.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use grayfin_proto::certificates::{self, Identity};
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
     net::TcpListener,

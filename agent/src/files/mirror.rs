@@ -14,7 +14,7 @@ use std::{
 use rustix::io::Errno;
 
 use crate::files::{
-    Attributes, BIG, Content, Copier, WalkEntry, Disk, Error, FileKind, FileStamp, TreeEntry,
+    Attributes, BIG, Content, Copier, Disk, Error, FileKind, FileStamp, TreeEntry, WalkEntry,
     WorkerBuffer,
     copy::{ONE_BY_ONE_MAX, changed, make_each_durable, make_names_durable},
     encode_path,

@@ -43,7 +43,7 @@ pub use disk::{
 };
 pub(crate) use folder::open_file;
 pub use folder::{
-    Attributes, WalkEntry, FileKind, FileStamp, Folder, OwnerPolicy, PathExt, TreeEntry,
+    Attributes, FileKind, FileStamp, Folder, OwnerPolicy, PathExt, TreeEntry, WalkEntry,
     decode_path, encode_path, modified_ns, walk,
 };
 pub(crate) use manifest::BLOCK;

@@ -1,16 +1,18 @@
 //! Volumes: their room, what is mounted where, and those that hang.
 
+mod hangs;
+
 use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, PoisonError, mpsc},
-    time::{Duration, Instant},
 };
 
 use grayfin_types::text::bytes;
 
-use crate::{files::PathExt, threads::blocks};
+pub(crate) use self::hangs::HangGuard;
+pub use self::hangs::answers;
+use crate::files::PathExt;
 
 /// File systems that something else mounts: their own tools, or whoever made the container.
 pub(crate) const OWN_WAYS: [&str; 4] = ["zfs", "overlay", "autofs", "fuse.mergerfs"];
@@ -180,74 +182,13 @@ pub fn volume_root(path: &Path) -> PathBuf {
 /// A requirement, with the existing folder that it falls on and the space there.
 pub(super) type ResolvedRequirement<'a> = (PathBuf, DiskSpace, &'a SpaceRequirement);
 
-// ----
-// Volumes that do not answer. One on another machine may not for hours, and whoever asks it anything hangs as long.
-
-/// Does something on a thread of its own. None if that takes too long: it is not waited for any more.
-fn in_time<T: Send + 'static>(
-    limit: Duration,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Option<T> {
-    blocks();
-    let (done, result) = mpsc::channel();
-    std::thread::Builder::new().spawn(move || drop(done.send(work()))).ok()?;
-    result.recv_timeout(limit).ok()
-}
-
-/// Allows one access at a time to a place that is polled, so that a hung volume blocks one thread only.
-#[derive(Debug, Default)]
-pub(crate) struct HangGuard(Arc<(Mutex<Option<Instant>>, Condvar)>);
-
-/// Marks an access as in flight until it is dropped.
-struct InFlightGuard(Arc<(Mutex<Option<Instant>>, Condvar)>);
-
-impl Drop for InFlightGuard {
-    fn drop(&mut self) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.0.1.notify_all();
-    }
-}
-
-/// Work that has not returned after so long hangs, as far as others are concerned. Until then they wait for their turn.
-const HANGS: Duration = Duration::from_secs(1);
-
-impl HangGuard {
-    /// The same as [`in_time`]. None at once while something that was begun earlier hangs.
-    pub(crate) fn in_time<T: Send + 'static>(
-        &self,
-        limit: Duration,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        blocks();
-        let (since, ended) = &*self.0;
-        let mut since = since.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(begun) = *since {
-            let left = HANGS.checked_sub(begun.elapsed())?;
-            since = ended.wait_timeout(since, left).unwrap_or_else(PoisonError::into_inner).0;
-        }
-        *since = Some(Instant::now());
-        drop(since);
-        let begun = InFlightGuard(Arc::clone(&self.0));
-        in_time(limit, move || {
-            let done = work();
-            drop(begun);
-            done
-        })
-    }
-}
-
-/// Tells whether the volume of a path answers in time, whatever it says.
-pub fn answers(path: &Path, limit: Duration) -> bool {
-    let path = path.to_owned();
-    in_time(limit, move || drop(DiskSpace::of(&volume_root(&path)))).is_some()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::files::Disk;
+    use std::{sync::mpsc, time::Duration};
+
+    use super::{hangs::in_time, *};
     use crate::files::{
-        RealDisk,
+        Disk, RealDisk,
         disk::{shortages, too_small},
     };
 

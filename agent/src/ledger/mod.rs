@@ -8,6 +8,7 @@
 //! When it has grown and no lock is open, it is compacted (`checkpoint`).
 
 mod checkpoint;
+mod fail_points;
 mod high_water_mark;
 mod log;
 mod storage;
@@ -21,16 +22,10 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use grayfin_agent_core::{
-    EntryBody, IllegalTransition, LedgerEntry, State,
-    entries::{self, Event, StagingEvent, Task},
-    host_sequence::UNDOABLE,
-};
+use grayfin_agent_core::{EntryBody, IllegalTransition, LedgerEntry, State, entries};
 use grayfin_proto::{clock, failpoint};
 use grayfin_types::{
-    Code, Generation, HostId, LedgerId,
-    host_sequence::{Report, SequenceState, Step},
-    lost_state::LedgerMark,
+    Code, Generation, HostId, LedgerId, host_sequence::Report, lost_state::LedgerMark,
     rule::mutant_active,
 };
 use rustix::fs::FlockOperation;
@@ -43,6 +38,7 @@ use self::{
 };
 use crate::threads::may_block;
 
+pub use self::fail_points::{fail_points, name_of};
 pub use high_water_mark::{marks_of, set_marks_aside};
 pub use storage::{RealFile, Storage};
 
@@ -499,124 +495,6 @@ fn refused(folder: &Path, source: io::Error) -> Error {
         return Error::Locked { folder: PathBuf::from(folder) };
     }
     Error::Io { what: "lock", file: PathBuf::from(folder), source }
-}
-
-// ----
-// Fail points: the named places of the host agent. What can be done at them, and how, is in
-// `grayfin_proto::failpoint`.
-//
-// There is one before and after each durable write and each action, and `.torn` places in the
-// middle of a write. `all` makes the list from the core's own list of steps, so that a new step
-// cannot be forgotten; `grayfin-agent fail-points` prints it.
-
-/// Actions that surround each step.
-const ACTS: [&str; 4] = ["settle", "check", "execute", "verify"];
-
-/// Names the kind of a ledger entry.
-pub fn name_of(body: &EntryBody) -> String {
-    match body {
-        EntryBody::Made { .. } => "made".to_owned(),
-        EntryBody::Raised { .. } => "raised".to_owned(),
-        EntryBody::Welcomed { .. } => "welcomed".to_owned(),
-        EntryBody::Promised { .. } => "promised".to_owned(),
-        EntryBody::Readmitted { .. } => "readmitted".to_owned(),
-        EntryBody::Ordered { order, .. } => format!("ordered.{}", task_name(&order.task)),
-        EntryBody::Staging { event, .. } => match event {
-            StagingEvent::Started { .. } => "staging.started".to_owned(),
-            StagingEvent::Finished { .. } => "staging.finished".to_owned(),
-            StagingEvent::Failed { .. } => "staging.failed".to_owned(),
-        },
-        EntryBody::CanaryAnswered { .. } => "canary_answered".to_owned(),
-        EntryBody::Temporary { .. } | EntryBody::Effect { .. } => "temporary".to_owned(),
-        EntryBody::Sequence { event, .. } => event_name(event),
-    }
-}
-
-const fn task_name(task: &Task) -> &'static str {
-    match task {
-        Task::Stage { .. } => "stage",
-        Task::Run { .. } => "run",
-        Task::Retry => "retry",
-        Task::Undo => "undo",
-        Task::Vouch { .. } => "vouch",
-        Task::Abort => "abort",
-        Task::Close => "close",
-        Task::CanaryStart { .. } => "canary_start",
-        Task::CanaryStop { .. } => "canary_stop",
-        Task::CanaryCheck { .. } => "canary_check",
-        Task::Debt { .. } => "debt",
-    }
-}
-
-fn event_name(event: &Event) -> String {
-    match event {
-        Event::Started { step, .. } => format!("started.{step}"),
-        Event::FirstStart => "first_start".to_owned(),
-        Event::Finished { step, .. } => format!("finished.{step}"),
-        Event::Failed { step, .. } => format!("failed.{step}"),
-        Event::UndoStarted { step, .. } => format!("undo_started.{step}"),
-        Event::Undone { step, .. } => format!("undone.{step}"),
-        Event::UndoFailed { step, .. } => format!("undo_failed.{step}"),
-        Event::Captured { .. } => "captured".to_owned(),
-        Event::Journal { step, .. } => format!("journal.{step}"),
-        Event::GoingDown { .. } => "going_down".to_owned(),
-        Event::HostRestarted { .. } => "host_restarted".to_owned(),
-        Event::Ended { state } => format!("ended.{}", end_name(state)),
-    }
-}
-
-const fn end_name(state: &SequenceState) -> &'static str {
-    match state {
-        SequenceState::Running { .. } => "running",
-        SequenceState::Lent => "lent",
-        SequenceState::Up => "up",
-        SequenceState::Refused { .. } => "refused",
-        SequenceState::Undone { .. } => "undone",
-        SequenceState::Failed { .. } => "failed",
-        SequenceState::Closed => "closed",
-    }
-}
-
-/// Lists every fail point.
-pub fn fail_points() -> Vec<String> {
-    let mut kinds: Vec<String> =
-        ["made", "welcomed", "raised", "promised", "first_start", "captured"]
-            .into_iter()
-            .chain(["going_down", "host_restarted", "canary_answered", "readmitted", "temporary"])
-            .chain(["staging.started", "staging.finished", "staging.failed"])
-            .chain([
-                "ordered.stage",
-                "ordered.run",
-                "ordered.retry",
-                "ordered.undo",
-                "ordered.abort",
-            ])
-            .chain(["ordered.close", "ordered.canary_start", "ordered.canary_stop"])
-            .chain(["ordered.canary_check"])
-            .chain(["ended.up", "ended.refused", "ended.undone", "ended.failed"])
-            .map(str::to_owned)
-            .collect();
-    let mut acts = vec!["fetch_package".to_owned(), "tidy".to_owned()];
-    for step in Step::ALL {
-        for kind in ["started", "finished", "failed", "journal"] {
-            kinds.push(format!("{kind}.{step}"));
-        }
-        acts.extend(ACTS.iter().map(|act| format!("{act}.{step}")));
-        if UNDOABLE.contains(&step) || step == Step::Start {
-            for kind in ["undo_started", "undone", "undo_failed"] {
-                kinds.push(format!("{kind}.{step}"));
-            }
-            acts.push(format!("undo.{step}"));
-        }
-    }
-    let mut names = Vec::new();
-    for kind in kinds {
-        names.extend(["before", "torn", "after"].map(|place| format!("ledger.{kind}.{place}")));
-    }
-    for act in acts {
-        names.extend(["before", "after"].map(|place| format!("act.{act}.{place}")));
-    }
-    names
 }
 
 #[cfg(test)]

@@ -4,8 +4,11 @@ mod compaction;
 
 use std::collections::BTreeSet;
 
-use grayfin_agent_core::entries::Authority;
-use grayfin_types::{ClusterId, Incarnation, Term, Token};
+use grayfin_agent_core::entries::{Authority, Event, Task};
+use grayfin_types::{
+    ClusterId, Incarnation, Term, Token,
+    host_sequence::{SequenceState, Step},
+};
 
 use super::*;
 use crate::testing::LossyFile;

@@ -1,29 +1,22 @@
 //! What steps ask of DolphinDB: start data nodes, flush caches. Each is sent once, on a
 //! fresh connection; whether it took effect without an answer is said, never guessed.
 
+mod temporary_settings;
+
 use grayfin_proto::client::error_chain;
-use grayfin_types::{
-    NodeAlias,
-    host::{NodeSpec, ProcessState},
-    ids::NodeRole,
-    reason::Observed,
-    rule::mutant_active,
-    temporary_settings::TemporarySetting,
-};
-use tokio::time::Instant;
+use grayfin_types::{NodeAlias, host::NodeSpec, reason::Observed};
 
 use crate::{
     ddb::{
         CallOptions, RedirectTag, Value, Vector,
         catalogue::{
-            self, Account, CHECKPOINT_HA_MVCC, FLUSH_COMPUTE_NODE_MEM_CACHE, FLUSH_OLAP_CACHE,
-            FLUSH_PKEY_CACHE, FLUSH_TSDB_CACHE, Function, GET_HA_MVCC_RAFT_GROUPS, RESUME_RECOVERY,
-            SET_DATANODE_RESTART_INTERVAL, START_DATA_NODE, SUSPEND_RECOVERY,
+            Account, CHECKPOINT_HA_MVCC, FLUSH_COMPUTE_NODE_MEM_CACHE, FLUSH_OLAP_CACHE,
+            FLUSH_PKEY_CACHE, FLUSH_TSDB_CACHE, Function, GET_HA_MVCC_RAFT_GROUPS, START_DATA_NODE,
         },
         pool::QueryError,
     },
     probe::{
-        Applied, LocalController, Prober,
+        Prober,
         memory::{self, PendingTransactions},
     },
 };
@@ -198,122 +191,4 @@ fn lacks(text: &str) -> bool {
     ["recognize", "not defined", "not enabled", "isn't enabled", "disabled", "not supported"]
         .iter()
         .any(|part| text.contains(part))
-}
-
-// ----
-// The DolphinDB controller of this host and its temporary settings (S10): see `grayfin_types::temporary_settings`.
-
-impl Prober {
-    /// Looks at this host's controller. None on a host without one; an error where that is unknown.
-    pub async fn own_controller(&self) -> Result<Option<LocalController>, String> {
-        self.0.pool.credentials().refresh();
-        let local = self.0.local().await;
-        let own = self.topology(&local).await.own;
-        if own.is_empty() {
-            return Err("which nodes are this host's is unknown".to_owned());
-        }
-        let Some(spec) = own.into_iter().find(|spec| spec.role == NodeRole::Controller) else {
-            return Ok(None);
-        };
-        let alias = spec.alias.clone();
-        let process = match local.processes.state(&spec) {
-            ProcessState::Running(id) => format!("{} {}", id.pid, id.start_ticks),
-            ProcessState::Absent => {
-                let interval_s = Observed::Unknown(format!("`{alias}` does not run"));
-                return Ok(Some(LocalController { alias, process: None, interval_s }));
-            }
-            ProcessState::Unknown(why) => {
-                return Err(format!("whether `{alias}` runs is unknown: {why}"));
-            }
-        };
-        let interval_s = match self.restart_interval(&spec, &local.configured.controller_cfg).await
-        {
-            // Then nobody asks for a change: the interlock alone keeps nodes from starting (S6).
-            (Observed::Known(seconds), false) if seconds > 0 => Observed::Unknown(format!(
-                "it is configured as {seconds} s, and this version cannot change it"
-            )),
-            (interval_s, _) => interval_s,
-        };
-        Ok(Some(LocalController { alias, process: Some(process), interval_s }))
-    }
-
-    /// Changes a setting of this host's controller, or restores it.
-    ///
-    /// A call that nobody waits for any more may still wait in a controller that stood still, and there is no way
-    /// to take it back. So it says itself until when it may begin, by the controller's own clock: half of the time
-    /// in which it must have ended. When this returns, nothing of it can come any more.
-    pub async fn change_controller(
-        &self,
-        effect: TemporarySetting,
-        undo: bool,
-    ) -> Result<Applied, String> {
-        let local = self.0.local().await;
-        let own = self.topology(&local).await.own;
-        let spec = own.into_iter().find(|spec| spec.role == NodeRole::Controller);
-        let spec = spec.ok_or_else(|| "this host has no DolphinDB controller".to_owned())?;
-        let (command, arguments) = call(effect, undo);
-        let Err(error) = self.call_in_time(&spec, command, &arguments).await else {
-            return Ok(Applied::Done);
-        };
-        let why = format!("`{command}` on `{}`: {}", spec.alias, error.describe());
-        let Some(error) = error.call() else { return Err(why) };
-        if error.tag() == Some(RedirectTag::NotLeader) {
-            return Ok(Applied::OnlyAsLeader(why));
-        }
-        let said = error.server_text().unwrap_or_default();
-        let is_unparsed = said.starts_with("Syntax Error");
-        // What it does not know or cannot parse, nobody has changed: there is nothing to restore.
-        if undo && (is_unparsed || error.is_unknown_function() && said.contains(command.name)) {
-            return Ok(Applied::Done);
-        }
-        if !(error.is_unknown_function() || is_unparsed) {
-            return Err(why);
-        }
-        if effect == TemporarySetting::SuspendedRecovery
-            && !undo
-            && !self.never_copies_chunks().await
-        {
-            return Err(format!(
-                "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then start again with `--recovery allow`"
-            ));
-        }
-        Ok(Applied::Unsupported(why))
-    }
-
-    /// Sends a call with its deadline, and waits until it has ended or can no longer begin.
-    async fn call_in_time(
-        &self,
-        spec: &NodeSpec,
-        command: &'static Function,
-        arguments: &str,
-    ) -> Result<(), QueryError> {
-        let (pool, lives) = (&self.0.pool, self.0.options.effect);
-        let mut lease = pool.open(spec, Account::Operate, self.0.options.probe).await?;
-        let latest = catalogue::latest(command, lives / 2);
-        lease.script(&latest, &CallOptions::plain(self.0.options.probe)).await?;
-        let ended = Instant::now() + lives;
-        let script = match mutant_active("calls-expire") {
-            false => catalogue::in_time(command, arguments),
-            true => catalogue::whenever(command, arguments),
-        };
-        let answer = lease.script(&script, &CallOptions::plain(lives)).await;
-        if answer.as_ref().is_err_and(|error| !error.is_server()) {
-            tokio::time::sleep_until(ended).await;
-        }
-        Ok(answer.map(drop)?)
-    }
-}
-
-fn call(effect: TemporarySetting, undo: bool) -> (&'static Function, String) {
-    match (effect, undo) {
-        (TemporarySetting::SuspendedRecovery, false) => (&SUSPEND_RECOVERY, String::new()),
-        (TemporarySetting::SuspendedRecovery, true) => (&RESUME_RECOVERY, String::new()),
-        (TemporarySetting::RestartInterval { .. }, false) => {
-            (&SET_DATANODE_RESTART_INTERVAL, "0".to_owned())
-        }
-        (TemporarySetting::RestartInterval { original_s }, true) => {
-            let seconds = i32::try_from(original_s).unwrap_or(i32::MAX);
-            (&SET_DATANODE_RESTART_INTERVAL, seconds.to_string())
-        }
-    }
 }

@@ -6,9 +6,11 @@
 //! the host agent's own executable is started once more as a small single-threaded program
 //! that does this work and then becomes, or watches over, the wanted program.
 
+mod elf;
+
 use std::{
     fs,
-    io::{self, Read, Seek, SeekFrom, Write},
+    io::{self, Read, Write},
     os::{
         fd::AsFd,
         unix::process::{CommandExt, ExitStatusExt},
@@ -29,6 +31,7 @@ use tokio::{
     process::Child,
 };
 
+pub(crate) use self::elf::{c_library_in, leading_number, loader_of, names_of};
 use crate::process::{
     self, Error, Owner, ProcessSession, identify, installation::with_descendants,
 };
@@ -501,112 +504,14 @@ fn read_line() -> io::Result<Vec<u8>> {
     Err(io::Error::other("the order is too long"))
 }
 
-// ----
-// What the file of a program or library says about its start: little-endian ELF64, as on all machines
-// that DolphinDB runs on.
-
-/// The program header of what the kernel maps.
-const LOADED: u32 = 1;
-/// That of the dynamic section.
-const DYNAMIC: u32 = 2;
-/// That of the loader's path.
-const INTERPRETER: u32 = 3;
-
-/// Entries of the dynamic section: where its names are, and how many bytes.
-const NAMES: u64 = 5;
-const NAMES_LENGTH: u64 = 10;
-
-/// The names in the largest program are some megabytes.
-const READ_MAX: u64 = 64 << 20;
-
-/// How the versions of the C library are called that something needs.
-const C_LIBRARY: &[u8] = b"GLIBC_2.";
-
-/// A program header.
-#[derive(Debug, Clone, Copy)]
-struct Segment {
-    kind: u32,
-    offset: u64,
-    address: u64,
-    length: u64,
-}
-
-/// Reads the path of the loader that starts a program; none if it needs none.
-pub(crate) fn loader_of(file: &mut (impl Read + Seek)) -> Option<String> {
-    let segments = segments(file)?;
-    let path = segments.iter().find(|segment| segment.kind == INTERPRETER)?;
-    let path = read(file, path.offset, path.length)?;
-    let path = path.split(|byte| *byte == 0).next().unwrap_or_default();
-    String::from_utf8(path.to_vec()).ok()
-}
-
-/// Reads the names in a program or library, each with a zero behind it: among them are the libraries that are loaded
-/// with it, and the versions that it needs of them.
-pub(crate) fn names_of(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
-    let segments = segments(file)?;
-    let dynamic = segments.iter().find(|segment| segment.kind == DYNAMIC)?;
-    let dynamic = read(file, dynamic.offset, dynamic.length)?;
-    let value = |wanted: u64| {
-        let mut entries = dynamic.chunks_exact(16);
-        entries.find(|entry| number(entry, 0) == Some(wanted)).and_then(|entry| number(entry, 8))
-    };
-    let (address, length) = (value(NAMES)?, value(NAMES_LENGTH)?);
-    let place = segments.iter().filter(|segment| segment.kind == LOADED).find_map(|segment| {
-        let inside = address.checked_sub(segment.address).filter(|at| *at < segment.length)?;
-        segment.offset.checked_add(inside)
-    });
-    read(file, place?, length)
-}
-
-/// Finds the newest version of the C library among such names: 28 for 2.28.
-pub(crate) fn c_library_in(names: &[u8]) -> Option<u32> {
-    let versions = names.split(|byte| *byte == 0).filter_map(|name| name.strip_prefix(C_LIBRARY));
-    versions.filter_map(leading_number).max()
-}
-
-/// Reads the number that some text begins with.
-pub(crate) fn leading_number(text: &[u8]) -> Option<u32> {
-    let digits = text.split(|byte| !byte.is_ascii_digit()).next()?;
-    std::str::from_utf8(digits).ok()?.parse().ok()
-}
-
-fn segments(file: &mut (impl Read + Seek)) -> Option<Vec<Segment>> {
-    let head = read(file, 0, 64)?;
-    if head.get(..6)? != b"\x7fELF\x02\x01" {
-        return None;
-    }
-    let short = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
-    let (table, size, count) = (number(&head, 32)?, u64::from(short(54)?), u64::from(short(56)?));
-    let mut all = Vec::new();
-    for index in 0..count {
-        let entry = read(file, table.checked_add(index * size)?, 56)?;
-        all.push(Segment {
-            kind: u32::from_le_bytes(entry.get(..4)?.try_into().ok()?),
-            offset: number(&entry, 8)?,
-            address: number(&entry, 16)?,
-            length: number(&entry, 32)?,
-        });
-    }
-    Some(all)
-}
-
-/// Reads a stretch of a file; none if it is not all there.
-fn read(file: &mut (impl Read + Seek), from: u64, length: u64) -> Option<Vec<u8>> {
-    file.seek(SeekFrom::Start(from)).ok()?;
-    let mut bytes = Vec::new();
-    file.take(length.min(READ_MAX)).read_to_end(&mut bytes).ok()?;
-    (bytes.len() as u64 == length).then_some(bytes)
-}
-
-fn number(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use std::io::Cursor;
 
-    use super::*;
+    use super::{
+        elf::{DYNAMIC, LOADED, NAMES, NAMES_LENGTH},
+        *,
+    };
 
     /// The smallest library that names these.
     pub(crate) fn library(names: &[u8]) -> Vec<u8> {

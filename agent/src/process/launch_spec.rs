@@ -1,14 +1,16 @@
 //! Captures how a node was launched before it is stopped, so that it is started in the same way.
 
-use std::{ffi::CString, fs, io, path::Path, sync::mpsc, thread, time::Duration};
+mod accounts;
+
+use std::{fs, path::Path};
 
 use grayfin_types::{
     host::{NodeSpec, ProcessIdentity},
     ids::NodeRole,
 };
-use nix::unistd::{Gid, Uid, User, getgrouplist};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::accounts::Account;
 use crate::process::{
     self, Error, Owner,
     launch::{self, Program},
@@ -192,114 +194,14 @@ fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
         .collect()
 }
 
-// ----
-// Accounts of this host: those in its own files, and those of a directory (LDAP, SSSD), which only glibc knows.
-
-const ACCOUNTS: &str = "/etc/passwd";
-const GROUPS: &str = "/etc/group";
-
-/// For one answer: the directory may be down.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-
-#[derive(Debug)]
-pub(super) struct Account {
-    pub(super) name: String,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-    home: String,
-    shell: String,
-    /// It is in a directory, not in this host's files.
-    is_remote: bool,
-}
-
-impl Account {
-    pub(super) fn named(name: &str) -> Result<Self, Error> {
-        let asked = name.to_owned();
-        let found = local(|it| it.name == name).or_else(|| remote(move || User::from_name(&asked)));
-        found.ok_or_else(|| {
-            let why = "neither /etc/passwd nor `getent passwd` has it";
-            Error::at("find the account", name)(io::Error::new(io::ErrorKind::NotFound, why))
-        })
-    }
-
-    pub(super) fn of(uid: u32) -> Option<Self> {
-        local(|it| it.uid == uid).or_else(|| remote(move || User::from_uid(Uid::from_raw(uid))))
-    }
-
-    /// Returns its supplementary groups. Without them a node could not use files that it has always used, so it is an
-    /// error where they are not known. A directory may add groups to an account of this host, too, as a login does. But
-    /// where it does not answer, such an account still has those that are written here: its nodes may be down.
-    pub(super) fn groups(&self) -> Result<Vec<u32>, Error> {
-        let (name, gid) = (CString::new(self.name.as_str()), Gid::from_raw(self.gid));
-        let told = name.ok().and_then(|name| in_time(move || getgrouplist(&name, gid)));
-        let told = told.map(|all| all.into_iter().map(Gid::as_raw).collect::<Vec<u32>>());
-        if self.is_remote {
-            return told.ok_or_else(|| {
-                let why = io::Error::other("the directory does not tell them");
-                Error::at("find the groups of", &self.name)(why)
-            });
-        }
-        let mut groups = groups_in(Path::new(GROUPS), &self.name)?;
-        if told.is_none() {
-            tracing::warn!(account = %self.name, "no answer whether a directory adds groups to it");
-        }
-        groups.extend(told.unwrap_or_default());
-        Ok(groups)
-    }
-
-    fn read(line: &str) -> Option<Self> {
-        let fields: Vec<&str> = line.split(':').collect();
-        let [name, _, uid, gid, _, home, shell] = fields.as_slice() else { return None };
-        Some(Self {
-            name: (*name).to_owned(),
-            uid: uid.parse().ok()?,
-            gid: gid.parse().ok()?,
-            home: (*home).to_owned(),
-            shell: (*shell).to_owned(),
-            is_remote: false,
-        })
-    }
-}
-
-/// The groups that a file gives to an account.
-fn groups_in(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
-    let text = fs::read_to_string(file).map_err(Error::at("read", file))?;
-    let groups = text.lines().filter_map(|line| {
-        let mut fields = line.split(':').skip(2);
-        let group = fields.next()?.parse().ok()?;
-        fields.next()?.split(',').any(|member| member == name).then_some(group)
-    });
-    Ok(groups.collect())
-}
-
-fn local(is_wanted: impl Fn(&Account) -> bool) -> Option<Account> {
-    let text = fs::read_to_string(ACCOUNTS).unwrap_or_default();
-    text.lines().filter_map(Account::read).find(|it| is_wanted(it))
-}
-
-fn remote(find: impl FnOnce() -> nix::Result<Option<User>> + Send + 'static) -> Option<Account> {
-    let user = in_time(find)??;
-    Some(Account {
-        name: user.name,
-        uid: user.uid.as_raw(),
-        gid: user.gid.as_raw(),
-        home: user.dir.to_string_lossy().into_owned(),
-        shell: user.shell.to_string_lossy().into_owned(),
-        is_remote: true,
-    })
-}
-
-/// Returns what a directory answers; none if it fails, or does not answer in time. No program is started for this: it
-/// would have the account's name among its arguments, and stop scripts end whatever has `dolphindb` there.
-fn in_time<T: Send + 'static>(ask: impl FnOnce() -> nix::Result<T> + Send + 'static) -> Option<T> {
-    let (tell, told) = mpsc::sync_channel(1);
-    thread::spawn(move || tell.send(ask()));
-    told.recv_timeout(ANSWER_MAX).ok()?.ok()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use nix::unistd::{Uid, User};
+
+    use super::{
+        accounts::{groups_in, local, remote},
+        *,
+    };
 
     #[test]
     fn limits_are_read_as_the_kernel_writes_them() {

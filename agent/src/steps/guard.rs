@@ -1,22 +1,20 @@
 //! Step `guard`: may this host go down, as seen from here, now (S4)? It changes nothing.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+mod config_drift;
+
+use std::time::Duration;
 
 use grayfin_types::{
-    Code, NodeAlias, RolloutId, Token,
+    Code, NodeAlias,
     host_sequence::Step,
     rule::mutant_active,
     text::{duration, millis},
 };
-use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use crate::{
-    checks::start_command::{file_of, read_settings, shown},
-    files::{RealDisk, read_own, write_durably},
-    step_context::{Backoff, Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
-    steps::{HostSteps, Precheck, file_error, interlock::InterlockState},
+    step_context::{Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
+    steps::{HostSteps, Precheck, interlock::InterlockState},
 };
 
 /// The gate with which an operator accepts that nodes are down.
@@ -211,172 +209,14 @@ async fn renewed(
     Err(StepError::new(Code::NoGo, text))
 }
 
-// ----
-// Whether somebody saved other settings since the rollout was prepared.
-//
-// Between two hosts somebody may save a setting that only the new version knows. It does no harm until a
-// node of the old version has to start with it, and then there is no way back. So what was set when the
-// rollout was prepared is remembered, and the guard compares before anything is stopped. Whoever retries
-// after having been told means it.
-
-/// What the live `cluster.cfg` is called here: no path begins so.
-const LIVE: &str = "the live cluster.cfg";
-
-/// How long a leading controller is waited for.
-const PATIENCE: Duration = Duration::from_secs(10);
-
-/// The settings of each file: key and digest of the value. Values may be secrets.
-type SettingDigests = BTreeMap<String, BTreeMap<String, String>>;
-
-/// The digests of the configuration, to detect drift during a rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct ConfigSnapshot {
-    rollout: RolloutId,
-    settings: SettingDigests,
-    /// Other ones that an operator was told of, under which lock.
-    told: Option<(Token, SettingDigests)>,
-}
-
-impl HostSteps {
-    /// Remembers what is set now, once for each rollout: when it is prepared.
-    pub async fn remember_settings(&self, ctx: &Context) -> Result<(), StepError> {
-        if ctx.blocking(|ctx| Ok(remembered(ctx))).await?.is_some() {
-            return Ok(());
-        }
-        if ctx.token() != Token(0) {
-            // Today's settings must not pass for those of then: the guard says that they are missing.
-            return Ok(());
-        }
-        let settings = self.known_settings(ctx).await?;
-        let rollout = ctx.work().rollout.clone();
-        Self::remember(ctx, ConfigSnapshot { rollout, settings, told: None }).await
-    }
-
-    /// Waits for the live settings: the controllers may be choosing a leader.
-    async fn known_settings(&self, ctx: &Context) -> Result<SettingDigests, StepError> {
-        let (mut pauses, until) = (Backoff::default(), ctx.now() + PATIENCE);
-        loop {
-            match self.look_at_settings(ctx).await? {
-                (settings, None) => return Ok(settings),
-                (_, Some(why)) if ctx.now() >= until => {
-                    let text = format!("what {LIVE} says is unknown: {why}");
-                    return Err(StepError::new(Code::FactUnknown, text));
-                }
-                (_, Some(_)) => {
-                    pauses.pause(ctx).await?;
-                }
-            }
-        }
-    }
-
-    /// Fails if something was set since, and names it; or if nobody knows any more what was set then.
-    async fn settings_are_the_same(&self, ctx: &Context) -> Result<(), StepError> {
-        let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
-        let now = self.known_settings(ctx).await?;
-        let rollout = ctx.work().rollout.clone();
-        let before = before.unwrap_or(ConfigSnapshot {
-            rollout,
-            settings: SettingDigests::new(),
-            told: None,
-        });
-        let is_lost = !before.settings.contains_key(LIVE);
-        let changed = changes(&before.settings, &now);
-        // A retry goes on under the same lock, or under a newer one.
-        let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
-        let was_told = |(token, told): &&(Token, SettingDigests)| is_later(*token) && *told == now;
-        if changed.is_empty() && !is_lost {
-            return Ok(());
-        }
-        if let Some((token, _)) = before.told.as_ref().filter(was_told) {
-            if *token == ctx.token() {
-                // It stays so if this life of the host agent ends under the same lock.
-                Self::remember(ctx, ConfigSnapshot { told: Some((Token(0), now)), ..before })
-                    .await?;
-            }
-            return Ok(());
-        }
-        Self::remember(ctx, ConfigSnapshot { told: Some((ctx.token(), now)), ..before }).await?;
-        if is_lost {
-            let text = format!(
-                "whether settings were changed since the rollout was prepared is unknown: `{}` does not have them. See \
-                 that none was saved that only the new version knows, then retry",
-                place(ctx).display()
-            );
-            return Err(StepError::new(Code::FactUnknown, text));
-        }
-        let text = format!(
-            "since the rollout was prepared somebody has changed {}. Hosts of the old version may have to start \
-             with that too: undo it if only the new one knows it, then retry",
-            changed.join(", and ")
-        );
-        Err(StepError::new(Code::SettingsSaved, text))
-    }
-
-    /// Returns also why the live settings are unknown, if they are.
-    async fn look_at_settings(
-        &self,
-        ctx: &Context,
-    ) -> Result<(SettingDigests, Option<String>), StepError> {
-        let mut all = SettingDigests::new();
-        for node in self.nodes_here(ctx, |_| true).await? {
-            let Some(process) = &node.process else { continue };
-            let file = file_of(ctx.installation(), node.spec.role, process.pid);
-            if let Some((file, pairs)) =
-                file.and_then(|file| Some((file.clone(), read_settings(&file)?)))
-            {
-                all.insert(format!("`{}`", file.display()), digests(&pairs));
-            }
-        }
-        let live = ctx.with_deadline(self.nodes(ctx).live_settings(ctx)).await?;
-        let unknown = live.map(|live| all.insert(LIVE.to_owned(), digests(&live.pairs))).err();
-        Ok((all, unknown))
-    }
-
-    async fn remember(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepError> {
-        ctx.blocking(move |ctx| {
-            let bytes = serde_json::to_vec(&what).expect("plain data types always serialise");
-            // Written once for a rollout, by whichever step comes first: no part of what a step has to repeat.
-            write_durably(&RealDisk, &place(ctx), &bytes, 0o600)
-                .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
-        })
-        .await
-    }
-}
-
-/// Bytes of what is remembered, at most: digests of some ten thousand settings.
-const REMEMBERED_MAX: u64 = 4 << 20;
-
-fn place(ctx: &Context) -> PathBuf {
-    ctx.work().state_dir.join(format!("settings-{}.json", ctx.installation().cluster))
-}
-
-/// What was remembered for this rollout.
-fn remembered(ctx: &Context) -> Option<ConfigSnapshot> {
-    let bytes = read_own(&place(ctx), REMEMBERED_MAX).ok()??;
-    let found: ConfigSnapshot = serde_json::from_slice(&bytes).ok()?;
-    (found.rollout == ctx.work().rollout).then_some(found)
-}
-
-fn digests(pairs: &[(String, String)]) -> BTreeMap<String, String> {
-    let digest = |value: &str| data_encoding::HEXLOWER.encode(&Sha256::digest(value.trim()));
-    pairs.iter().map(|(key, value)| (key.clone(), digest(value))).collect()
-}
-
-/// Names what differs, file by file. One that was not seen before, or is not seen now, says nothing.
-fn changes(before: &SettingDigests, now: &SettingDigests) -> Vec<String> {
-    let in_file = |(file, old): (&String, &BTreeMap<String, String>)| {
-        let new = now.get(file)?;
-        let differ = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
-        Some(format!("{} in {file}", shown(differ.map(String::as_str))?))
-    };
-    before.iter().filter_map(in_file).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use super::*;
+    use super::{
+        config_drift::{SettingDigests, changes, digests},
+        *,
+    };
     use crate::testing::{FakeEnvironment, work};
 
     #[tokio::test(start_paused = true)]

@@ -1,31 +1,24 @@
 //! Step `join`: every node of the host is proven to run the new version and to be ready, and nothing
 //! that lived only in memory is missing without having been accepted.
 
+mod hooks;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use grayfin_types::{
-    Code, NodeAlias,
-    host::MemoryObject,
-    host_sequence::{Step, node_state},
-    reason::Observed,
-    rule::check_rule,
-    text::{duration, millis},
-    vouch::VouchedFact,
+    Code, NodeAlias, host::MemoryObject, host_sequence::node_state, reason::Observed,
+    rule::check_rule, vouch::VouchedFact,
 };
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
-    checks::cannot_run,
     probe::node_control::{LocalNode, NodeSelfReport},
-    process::launch::Program,
-    step_context::{Backoff, Context, StepError, StepSummary, process_error},
+    step_context::{Backoff, Context, StepError, StepSummary},
     steps::{
         HostSteps, Precheck,
-        account::site_program,
         quiesce::joined,
         start::{StartProgress, may_be},
         works_on_data,
@@ -339,136 +332,9 @@ fn lost(before: &[MemoryObject], now: &[MemoryObject], accepted: &[String]) -> V
     missing.filter(|one| !fine(one)).collect()
 }
 
-// ----
-// The site's own hooks around the upgrade of this host: `before_stop` takes it out of service (load balancer,
-// feed handler), `after_join` puts it back.
-//
-// They run like the site's scripts, as the account for those. `before_stop` runs until it ended well once,
-// before anything is stopped; from the moment in which it begins, `after_join` follows whenever the host is up
-// again, on the new version or, after an undo, on the old one. Either may run again after a restart of the host
-// agent or with a retry.
-
-/// The journal's key, in `quiesce`.
-const HOOK: &str = "hook";
-
-/// What is left of the step's limit for what follows a hook.
-const MARGIN: Duration = Duration::from_secs(20);
-
-/// The journal record of the `before_stop` hook; the last one counts.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct HookRecord {
-    /// It ended well. Otherwise it was only about to begin, or `after_join` may have run since.
-    ended: bool,
-}
-
-impl HostSteps {
-    /// Tells whether nothing of `before_stop` is left to do.
-    pub(super) fn is_out_of_service(&self, ctx: &Context) -> Result<bool, StepError> {
-        let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, HOOK)?;
-        let hooks = &ctx.installation().hooks;
-        let none = hooks.before_stop.is_empty() && hooks.after_join.is_empty();
-        Ok(none || ran.last().is_some_and(|ran| ran.ended))
-    }
-
-    /// Takes the host out of service. A failure stops nothing.
-    pub(super) async fn out_of_service(&self, ctx: &Context) -> Result<String, StepError> {
-        if self.is_out_of_service(ctx)? {
-            return Ok(String::new());
-        }
-        let hooks = &ctx.installation().hooks;
-        // What may not run, or is not there, must not be found out when the host is down.
-        for (name, command) in
-            [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)]
-        {
-            if !command.is_empty() {
-                self.hook(ctx, name, command, "")?;
-            }
-        }
-        ctx.journal(HOOK, &HookRecord { ended: false })?;
-        let said = self.run_hook(ctx, "before_stop", &hooks.before_stop, "").await?;
-        ctx.journal(HOOK, &HookRecord { ended: true })?;
-        Ok(said)
-    }
-
-    /// Puts the host back into service on the new version.
-    async fn put_into_service(&self, ctx: &Context) -> Result<String, StepError> {
-        self.run_hook(ctx, "after_join", &ctx.installation().hooks.after_join, "upgraded").await
-    }
-
-    /// Puts the host back into service after an undo, if it was taken out, or was about to be.
-    pub(super) async fn back_into_service(
-        &self,
-        ctx: &Context,
-        seen: StepSummary,
-    ) -> Result<StepSummary, StepError> {
-        let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, HOOK)?;
-        let Some(last) = ran.last() else { return Ok(seen) };
-        let after_join = &ctx.installation().hooks.after_join;
-        if last.ended && !after_join.is_empty() {
-            // It may fail, or this life may end. Whoever retries takes the host out of service again.
-            ctx.journal(HOOK, &HookRecord { ended: false })?;
-        }
-        let said = self.run_hook(ctx, "after_join", after_join, "undone").await?;
-        Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
-    }
-
-    /// Runs one to its end; does nothing for an empty command.
-    async fn run_hook(
-        &self,
-        ctx: &Context,
-        name: &str,
-        command: &[String],
-        outcome: &str,
-    ) -> Result<String, StepError> {
-        if command.is_empty() {
-            return Ok(String::new());
-        }
-        let program = self.hook(ctx, name, command, outcome)?;
-        let limit = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
-        let (began, helper) = (ctx.now(), self.helper(ctx));
-        let ended =
-            ctx.with_deadline(helper.run(&program, "", limit.max(Duration::from_secs(1)))).await?;
-        let ended = ended.map_err(|e| {
-            let error = process_error(&e, &format!("run the hook `{name}`"));
-            StepError { code: Code::HookFailed, ..error }
-        })?;
-        let took = duration(millis(ctx.now().duration_since(began)));
-        let said = ended.last_words();
-        if !ended.succeeded() {
-            let text = format!(
-                "the hook `{name}` (`{}`) ended with {} after {took}; it said: {said}",
-                program.display(),
-                ended.status
-            );
-            return Err(StepError::new(Code::HookFailed, text));
-        }
-        Ok(format!("`{name}` ended well after {took}; it said: {said}"))
-    }
-
-    fn hook(
-        &self,
-        ctx: &Context,
-        name: &str,
-        command: &[String],
-        outcome: &str,
-    ) -> Result<Program, StepError> {
-        let installation = ctx.installation();
-        if let Some(why) = cannot_run(command, &installation.work_dir, &installation.path) {
-            return Err(StepError::new(Code::HookFailed, format!("the hook `{name}` {why}")));
-        }
-        let owner = self.account(ctx, command)?;
-        Ok(site_program(installation, owner, command, &installation.work_dir)
-            .with("GRAYFIN_HOOK", name)
-            .with("GRAYFIN_HOST", ctx.work().host.as_str())
-            .with("GRAYFIN_CLUSTER", installation.cluster.as_str())
-            .with("GRAYFIN_ROLLOUT", ctx.work().rollout.as_str())
-            .with("GRAYFIN_TARGET", &ctx.plan().target.to_string())
-            .with("GRAYFIN_OUTCOME", outcome))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use crate::checks::cannot_run;
     use std::{fs, os::unix::fs::PermissionsExt};
 
     use super::*;

@@ -52,7 +52,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
             NextAction::Rest => drop(order(Task::Close)?),
             NextAction::Write(event) => write(event)?,
             NextAction::Check(step) => {
-                outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Ready))
+                outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Ready));
             }
             NextAction::Run { intents, step, .. } => {
                 intents.into_iter().try_for_each(write)?;

@@ -431,7 +431,7 @@ impl Applier<'_> {
             | SequenceState::Undone { code, message, .. }
             | SequenceState::Failed { code, message, .. } => match wish {
                 Some(PendingHostAction::Close(close_as)) => {
-                    self.order_close(rollout, host, close_as)
+                    self.order_close(rollout, host, close_as);
                 }
                 Some(PendingHostAction::Again) => self.order_close(rollout, host, None),
                 None => {

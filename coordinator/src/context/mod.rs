@@ -1,21 +1,22 @@
 //! The state that all services of a running coordinator share.
 
+mod delivery_failures;
 pub(crate) mod events;
 pub mod host_agents;
 pub mod package_store;
+mod probe_queue;
+mod shared_view;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use grayfin_coordinator_core::View;
 use grayfin_proto::v1::Authority;
-use grayfin_types::{ClusterId, HostId, RolloutId, Term, notices::Notice, text::millis};
-use tokio::sync::{OwnedMutexGuard, watch};
+use grayfin_types::{HostId, RolloutId, Term, text::millis};
+use tokio::sync::watch;
 use tonic::Status;
 
+pub use self::delivery_failures::DeliveryFailures;
+pub(crate) use self::probe_queue::{ProbeQueue, ProbeRounds};
+pub use self::shared_view::SharedView;
 use self::{
     events::Feeds,
     host_agents::{AgentSessions, Refusals, come_back_within, ping_after},
@@ -24,7 +25,6 @@ use self::{
 use crate::{
     auth,
     config::Config,
-    notifiers::DeliveryError,
     raft::{Leadership, Store, StoreRefusal, monotonic_ms},
 };
 
@@ -152,173 +152,11 @@ impl CoordinatorContext {
     }
 }
 
-// ----
-// The volatile view, shared: sessions put observations in, the driver and the services look.
-
-/// Handle to the view.
-#[derive(Debug, Default)]
-pub struct SharedView {
-    view: Mutex<View>,
-    changes: watch::Sender<u64>,
-}
-
-impl SharedView {
-    /// Changes the view and wakes whoever waits for something to be seen.
-    pub fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
-        let out = change(&mut self.lock());
-        self.changes.send_modify(|count| *count = count.wrapping_add(1));
-        out
-    }
-
-    /// Changes the view, and wakes whoever waits if the change says that it matters to anybody: thousands of
-    /// host agents tell every few seconds that all is as it was.
-    pub fn notice(&self, change: impl FnOnce(&mut View) -> bool) {
-        if change(&mut self.lock()) {
-            self.changes.send_modify(|count| *count = count.wrapping_add(1));
-        }
-    }
-
-    /// Changes the view without waking anybody: what time alone changes is looked at by the driver
-    /// in the same breath.
-    pub fn update_silently<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
-        change(&mut self.lock())
-    }
-
-    /// Reads the view. Nobody can change it meanwhile, so `look` should be quick.
-    pub fn read<T>(&self, look: impl FnOnce(&View) -> T) -> T {
-        look(&self.lock())
-    }
-
-    /// Fires after each [`SharedView::update`], and after each [`SharedView::notice`] that matters.
-    pub fn changes(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, View> {
-        // Whoever panicked in between left at worst an older observation behind.
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-// ----
-// One deep look at each cluster at a time, and a few quick ones at all hosts in a second, whoever asks.
-
-/// Between the beginnings of two rounds of quick looks: each look costs the database's hosts something.
-const ROUND_GAP_MS: u64 = 200;
-
-/// Tokio's mutex is fair, so it serves as a queue.
-type FifoQueue = tokio::sync::Mutex<()>;
-
-/// One queue per cluster, and one per user and cluster.
-type FairQueues = BTreeMap<(ClusterId, Option<String>), Weak<FifoQueue>>;
-
-/// Fair queueing of deep probes. Each user first waits in a queue of their own, so others wait for one probe of theirs
-/// at most.
-#[derive(Debug, Default)]
-pub(crate) struct ProbeQueue {
-    lines: Mutex<FairQueues>,
-}
-
-/// Holds the head of a [`ProbeQueue`] until it is dropped.
-#[derive(Debug)]
-pub(crate) struct QueueGuard {
-    _of_cluster: OwnedMutexGuard<()>,
-    _of_person: OwnedMutexGuard<()>,
-}
-
-impl ProbeQueue {
-    /// Waits until it is this person's turn to have a cluster looked at.
-    pub(crate) async fn take(&self, cluster: &ClusterId, person: &str) -> QueueGuard {
-        let of_person = self.line(cluster, Some(person)).lock_owned().await;
-        let of_cluster = self.line(cluster, None).lock_owned().await;
-        QueueGuard { _of_cluster: of_cluster, _of_person: of_person }
-    }
-
-    fn line(&self, cluster: &ClusterId, person: Option<&str>) -> Arc<FifoQueue> {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        // Nobody stands in these any more.
-        lines.retain(|_, line| line.strong_count() > 0);
-        let line = lines.entry((cluster.clone(), person.map(str::to_owned))).or_default();
-        line.upgrade().unwrap_or_else(|| {
-            let new = Arc::default();
-            *line = Arc::downgrade(&new);
-            new
-        })
-    }
-}
-
-/// Coalesces requests for a quick probe of all hosts into shared rounds.
-#[derive(Debug, Default)]
-pub(crate) struct ProbeRounds {
-    /// When the last one began, by the monotonic clock.
-    last_ms: tokio::sync::Mutex<u64>,
-}
-
-impl ProbeRounds {
-    /// Waits for a round that begins after now, and returns when it began.
-    pub(crate) async fn join(&self, begin: impl FnOnce()) -> u64 {
-        let asked_ms = monotonic_ms();
-        let mut last_ms = self.last_ms.lock().await;
-        if *last_ms <= asked_ms {
-            let left_ms = (*last_ms + ROUND_GAP_MS).saturating_sub(asked_ms);
-            tokio::time::sleep(Duration::from_millis(left_ms)).await;
-            *last_ms = monotonic_ms();
-            begin();
-        }
-        *last_ms
-    }
-}
-
-// ----
-// Which notices did not go out, for whoever looks at the rollout: somebody may rely on being told.
-
-/// Rollouts that are remembered.
-const ROLLOUTS_MAX: usize = 200;
-
-/// The last failure of each notifier, per rollout. A success clears it.
-#[derive(Debug, Default)]
-pub struct DeliveryFailures(Mutex<BTreeMap<RolloutId, BTreeMap<String, DeliveryError>>>);
-
-impl DeliveryFailures {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<RolloutId, BTreeMap<String, DeliveryError>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records a notifier's delivery result; success clears its failure.
-    pub(crate) fn note(&self, notice: &Notice, way: &str, told: &Result<(), DeliveryError>) {
-        let Some(rollout) = &notice.rollout else { return };
-        let mut all = self.all();
-        match told {
-            Ok(()) => {
-                let ways = all.get_mut(rollout);
-                ways.and_then(|ways| ways.remove(way));
-            }
-            Err(failure) => {
-                let ways = all.entry(rollout.clone()).or_default();
-                ways.insert(way.to_owned(), failure.clone());
-            }
-        }
-        all.retain(|_, ways| !ways.is_empty());
-        if all.len() > ROLLOUTS_MAX {
-            all.pop_first();
-        }
-    }
-
-    /// Says of a rollout what was not told, and why. What the site's program said may hold secrets: only operators read
-    /// that.
-    pub(crate) fn of(&self, rollout: &RolloutId, for_operator: bool) -> Vec<String> {
-        let all = self.all();
-        let ways = all.get(rollout).into_iter().flatten();
-        ways.map(|(way, failure)| {
-            let said = if for_operator { failure.describe() } else { failure.why.clone() };
-            format!("{way}: {said}")
-        })
-        .collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use grayfin_types::{ClusterId, notices::Notice};
+
+    use crate::notifiers::DeliveryError;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use tokio::{

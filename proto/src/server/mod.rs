@@ -1,6 +1,8 @@
 //! The TLS side of the gRPC server: concurrent handshakes, limits per client, and closing connections whose
 //! certificate is revoked. Rejected clients are remembered for a while.
 
+mod limits;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -35,6 +37,7 @@ use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
+pub use self::limits::{CallSlot, ConcurrencyLimits};
 use crate::{
     certificate_files::{Error, Reloadable, TlsFiles, Validity, day, is_of_another_ca, is_over},
     certificates::{self, Identity},
@@ -723,47 +726,6 @@ impl ClientCertVerifier for ClientVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.inner.supported_verify_schemes()
-    }
-}
-
-// ----
-// How many of something each client has.
-
-/// Counts the slots in use per client.
-#[derive(Debug, Default)]
-pub struct ConcurrencyLimits {
-    taken: Mutex<BTreeMap<String, usize>>,
-}
-
-impl ConcurrencyLimits {
-    /// Takes one, unless this client has so many already.
-    pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<CallSlot> {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = taken.get(who).copied().unwrap_or_default();
-        if count >= max {
-            return None;
-        }
-        taken.insert(who.to_owned(), count + 1);
-        Some(CallSlot { places: Arc::clone(self), who: who.to_owned() })
-    }
-}
-
-/// A slot in the caller's concurrency limit, released on drop.
-#[derive(Debug)]
-pub struct CallSlot {
-    places: Arc<ConcurrencyLimits>,
-    who: String,
-}
-
-impl Drop for CallSlot {
-    fn drop(&mut self) {
-        let mut taken = self.places.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = taken.get_mut(&self.who) {
-            *count = count.saturating_sub(1);
-            if *count == 0 {
-                taken.remove(&self.who);
-            }
-        }
     }
 }
 

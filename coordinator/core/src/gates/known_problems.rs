@@ -170,7 +170,7 @@ impl<'a> ClusterNodeSettings<'a> {
                         host,
                         spec: &node.spec,
                         own,
-                    }))
+                    }));
                 }
                 Observed::Unknown(why) => settings.unreported.push(unreported_by(host, why)),
             }

@@ -10,12 +10,9 @@ mod host_run;
 pub mod joining;
 pub mod proofs;
 pub mod rollout;
+mod shared_map;
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    ops::Index,
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
@@ -23,10 +20,11 @@ use grayfin_types::{
     plan::MaintenanceTurn,
     temporary_settings::{TemporarySetting, TemporarySettings, add},
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use self::commands::Response;
 
+pub use self::shared_map::SharedMap;
 pub use fleet::{
     AppliedSettings, CAMPAIGNS_KEPT, Campaign, CampaignMember, CampaignStage, FREEZES_MAX, Fleet,
     MarketCalendar, VersionFailure,
@@ -419,109 +417,5 @@ impl NoticeQueue {
     /// Tells whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.waits.is_empty()
-    }
-}
-
-// ----
-// A map whose values are shared between its copies.
-//
-// Whoever looks at the state holds a copy of it, and each command that is applied meanwhile needs another
-// one. With a plan of a hundred hosts in each of a hundred rollouts that must not cost more than the keys.
-
-/// A sorted map. Changing a value copies it if somebody else holds it as well.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SharedMap<K, V>(BTreeMap<K, Arc<V>>);
-
-impl<K, V> Default for SharedMap<K, V> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
-}
-
-impl<K: Ord, V: Clone> SharedMap<K, V> {
-    /// Returns a value.
-    pub fn get(&self, key: &K) -> Option<&V> {
-        self.0.get(key).map(AsRef::as_ref)
-    }
-
-    /// Returns a value, to change it.
-    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.0.get_mut(key).map(Arc::make_mut)
-    }
-
-    /// Tells whether there is a value.
-    pub fn contains_key(&self, key: &K) -> bool {
-        self.0.contains_key(key)
-    }
-
-    /// Puts a value in, in the place of any other.
-    pub fn insert(&mut self, key: K, value: V) {
-        self.0.insert(key, Arc::new(value));
-    }
-
-    /// Takes a value out. Returns whether there was one.
-    pub fn remove(&mut self, key: &K) -> bool {
-        self.0.remove(key).is_some()
-    }
-
-    /// Takes all out.
-    pub fn clear(&mut self) {
-        self.0.clear();
-    }
-
-    /// Returns the number of values.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Tells whether there is none.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns keys and values in the order of the keys.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
-        self.0.iter().map(|(key, value)| (key, &**value))
-    }
-
-    /// Returns the keys in order.
-    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
-        self.0.keys()
-    }
-
-    /// Returns the values in the order of their keys.
-    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
-        self.0.values().map(AsRef::as_ref)
-    }
-
-    /// Returns the values, to change them: all are copied that somebody else holds.
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.0.values_mut().map(Arc::make_mut)
-    }
-}
-
-impl<K: Ord, V: Clone> Index<&K> for SharedMap<K, V> {
-    type Output = V;
-
-    fn index(&self, key: &K) -> &V {
-        &self.0[key]
-    }
-}
-
-impl<K: Ord, V> FromIterator<(K, V)> for SharedMap<K, V> {
-    fn from_iter<I: IntoIterator<Item = (K, V)>>(all: I) -> Self {
-        Self(all.into_iter().map(|(key, value)| (key, Arc::new(value))).collect())
-    }
-}
-
-impl<K: Serialize, V: Serialize> Serialize for SharedMap<K, V> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(key, value)| (key, &**value)))
-    }
-}
-
-impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SharedMap<K, V> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        BTreeMap::<K, V>::deserialize(deserializer).map(|all| all.into_iter().collect())
     }
 }

@@ -1,8 +1,13 @@
 //! The caller's access, and what it makes of the coordinators' answers.
 
+use std::fs;
+
 use tonic::metadata::MetadataValue;
 
-use super::*;
+use super::{
+    config::{files, is_closed, not_set_up},
+    *,
+};
 
 fn with_code(code: Code, kind: tonic::Code) -> Status {
     let mut status = Status::new(kind, format!("{code}: words"));

@@ -1,8 +1,12 @@
 //! Options and exit codes of plans; assessments as people see them.
 
-use grayfin_types::{known_problems::Evidence, reason::Reason};
+use grayfin_types::{
+    Code,
+    known_problems::{Assessment, Evidence, Risk, Severity},
+    reason::Reason,
+};
 
-use super::*;
+use super::{assess::draw_assessment, *};
 use crate::cli::tests::{
     ensure_fits_in_chinese,
     plans::{answer, sample_plan},

@@ -87,7 +87,7 @@ pub(super) async fn doctor(lab: &Lab, trial: &mut Trial, when: &str) {
         let call = format!("the call {}({})", tried.function, tried.arguments);
         match &tried.outcome {
             ApiCheckOutcome::Failed { why, .. } => {
-                trial.see(&call, "answer", format!("none ({why:?})"))
+                trial.see(&call, "answer", format!("none ({why:?})"));
             }
             ApiCheckOutcome::Answered(form) => {
                 trial.see(&call, "answer", shape(form));

@@ -123,7 +123,7 @@ fn no_type_name_is_defined_more_than_twice_in_the_product() {
     let mut homes = std::collections::BTreeMap::<String, Vec<_>>::new();
     for (path, text) in every_source() {
         let is_product = ["agent", "coordinator", "proto"].map(|it| root().join(it));
-        if crate::is_for_tests(&path) || !is_product.iter().any(|it| path.starts_with(it)) {
+        if is_for_tests(&path) || !is_product.iter().any(|it| path.starts_with(it)) {
             continue;
         }
         for line in product_part(&text).lines() {

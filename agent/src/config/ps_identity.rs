@@ -1,0 +1,54 @@
+//! How this process looks to the vendor's stop script.
+
+use std::path::PathBuf;
+
+use super::Error;
+use crate::process::launch_spec::user_name;
+
+/// The vendor's stop script ends every process whose line in `ps` contains this word.
+pub(super) const FORBIDDEN: &str = "dolphindb";
+
+/// This process as `ps` shows it. The vendor's stop script kills by that line.
+#[derive(Debug, Clone)]
+pub struct PsIdentity {
+    /// The user's name.
+    pub user: String,
+    /// The executable's path.
+    pub executable: PathBuf,
+    /// All arguments, the program's own name included.
+    pub arguments: Vec<String>,
+}
+
+impl PsIdentity {
+    /// Reads how this process looks now.
+    pub fn own() -> Self {
+        let uid = rustix::process::geteuid().as_raw();
+        // Without a name `ps` prints the number, which is harmless.
+        let user = user_name(uid).unwrap_or_else(|| uid.to_string());
+        Self {
+            user,
+            executable: std::env::current_exe().unwrap_or_default(),
+            arguments: std::env::args_os().map(|a| a.to_string_lossy().into_owned()).collect(),
+        }
+    }
+
+    /// Refuses the word that the vendor's stop script kills by (GF0104).
+    pub fn check(&self) -> Result<(), Error> {
+        forbid("the user name", &self.user, "run the host agent as another user, such as root")?;
+        let executable = self.executable.to_string_lossy();
+        forbid("the path of its own executable", &executable, "install it in another folder")?;
+        for argument in &self.arguments {
+            let what = format!("the argument `{argument}`");
+            forbid(&what, argument, "move the file to another folder")?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn forbid(what: &str, text: &str, remedy: &'static str) -> Result<(), Error> {
+    // Whatever the case: a script that greps with -i is only a site's edit away.
+    if text.to_ascii_lowercase().contains(FORBIDDEN) {
+        return Err(Error::ForbiddenWord { what: what.to_owned(), remedy });
+    }
+    Ok(())
+}

@@ -1,0 +1,84 @@
+//! This host agent's own certificate: renewed in time, and told of when it is not.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, SystemTime},
+};
+
+use grayfin_proto::{
+    certificate_files::{self, Validity},
+    clock::system_ms,
+    v1::{Empty, host_agent_link_client::HostAgentLinkClient},
+};
+use grayfin_types::{Code, host::Problem};
+use tonic::{Request, transport::Channel};
+
+use super::Link;
+use crate::{files::PathExt, threads::may_block};
+
+/// Between two looks at it. Months are left when it is renewed.
+const LOOK_EVERY: Duration = Duration::from_hours(1);
+
+/// For the coordinator's answer.
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+
+/// Has the certificate renewed when less than a third of its life is left, for ever.
+pub(super) async fn renew_certificate(link: Arc<Link>) {
+    let tls = &link.settings.tls;
+    let mut connected = link.connected();
+    loop {
+        let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
+            return;
+        };
+        if let Some(session) = session
+            && may_block(|| tls.lifetime()).is_ok_and(|life| life.is_late(system_ms()))
+        {
+            match renew(tls, session.channel).await {
+                Ok(days) => tracing::info!(days, "this host agent's certificate was renewed"),
+                Err(why) => {
+                    tracing::warn!(code = %Code::CertificateEnds, why, "the host agent's certificate could not be renewed");
+                }
+            }
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn renew(tls: &certificate_files::TlsFiles, channel: Channel) -> Result<u64, String> {
+    let mut client = HostAgentLinkClient::new(channel);
+    let asking = client.renew_certificate(Request::new(Empty {}));
+    let answer = tokio::time::timeout(ANSWER_MAX, asking).await;
+    let answer = answer.map_err(|_| "no answer in time".to_owned())?;
+    let renewed = answer.map_err(|status| status.message().to_owned())?.into_inner();
+    let life = may_block(|| tls.renew(&renewed.pem))
+        .map_err(|e| grayfin_proto::client::error_chain(&e))?;
+    Ok(life.days_left(system_ms()))
+}
+
+/// Caches the certificate's validity by the file's modification time: every probe reports it.
+#[derive(Debug, Default)]
+pub(super) struct CertExpiryCache(Mutex<Option<(SystemTime, Validity)>>);
+
+impl CertExpiryCache {
+    pub(super) fn lifetime(&self, tls: &certificate_files::TlsFiles) -> Option<Validity> {
+        let changed = tls.cert.look_behind().and_then(|file| file.modified()).ok()?;
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.is_none_or(|(at, _)| at != changed) {
+            *known = Some((changed, tls.lifetime().ok()?));
+        }
+        known.map(|(_, life)| life)
+    }
+}
+
+/// Says that the certificate ends soon. Blocks.
+pub(super) fn note_certificate_end(
+    tls: &certificate_files::TlsFiles,
+    known: &CertExpiryCache,
+) -> Option<Problem> {
+    let (life, now_ms) = (known.lifetime(tls)?, system_ms());
+    life.is_late(now_ms).then(|| Problem {
+        code: Code::CertificateEnds,
+        subject: tls.cert.display().to_string(),
+        detail: format!("the host agent's certificate ends in {} days", life.days_left(now_ms)),
+    })
+}

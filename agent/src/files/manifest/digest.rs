@@ -1,0 +1,131 @@
+//! Digests of files, computed while they are read: SHA-256 for manifests, and a quicker one that tells whether a
+//! file still has what it had.
+
+use std::{collections::BTreeMap, fs::File, path::Path};
+
+use data_encoding::HEXLOWER;
+use sha2::{Digest as _, Sha256};
+
+use crate::files::{Disk, Error, IoControl};
+
+/// Bytes per read: large enough that system calls do not matter, small enough to stay in cache. Less
+/// than the 128 KiB from which glibc asks the kernel for memory of its own: having done so once, it
+/// keeps twice as much in each thread's arena for ever, some 15 MiB in an idle host agent.
+pub(crate) const BLOCK: usize = 64 << 10;
+
+/// A running SHA-256.
+#[derive(Debug, Clone, Default)]
+pub struct Hasher(Sha256);
+
+impl Hasher {
+    /// Adds bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// Returns the digest in hex.
+    pub fn finish(self) -> String {
+        HEXLOWER.encode(&self.0.finalize())
+    }
+}
+
+/// Without SHA instructions BLAKE3 is ten times as fast as SHA-256, and hashing counts as downtime.
+#[derive(Debug, Clone, Default)]
+struct Blake3Hasher(blake3::Hasher);
+
+impl Blake3Hasher {
+    fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// Returns the digest in hex.
+    fn finish(self) -> String {
+        HEXLOWER.encode(self.0.finalize().as_bytes())
+    }
+}
+
+/// Both digests of the same bytes.
+#[derive(Debug, Default)]
+pub struct Digests {
+    pub(super) sha256: Hasher,
+    quick: Blake3Hasher,
+}
+
+impl Digests {
+    /// Adds bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.sha256.update(bytes);
+        self.quick.update(bytes);
+    }
+
+    /// Returns SHA-256 and BLAKE3 in hex.
+    pub fn finish(self) -> (String, String) {
+        (self.sha256.finish(), self.quick.finish())
+    }
+}
+
+pub type Blake3BySha256 = BTreeMap<String, String>;
+
+/// Hashes a regular file without following a link at its name. Returns digest and length.
+pub fn hash_file(
+    disk: &dyn Disk,
+    path: &Path,
+    control: &IoControl,
+) -> Result<(String, u64), Error> {
+    let file = disk.open_read(path).map_err(Error::at("open", path))?;
+    hash_open(disk, (&file, path), &mut vec![0; BLOCK], control)
+}
+
+/// The same with the quicker digest.
+pub fn quick_hash_file(
+    disk: &dyn Disk,
+    path: &Path,
+    control: &IoControl,
+) -> Result<(String, u64), Error> {
+    let file = disk.open_read(path).map_err(Error::at("open", path))?;
+    quick_open(disk, (&file, path), &mut vec![0; BLOCK], control)
+}
+
+/// The SHA-256 of an open file.
+pub(super) fn hash_open(
+    disk: &dyn Disk,
+    file: (&File, &Path),
+    buffer: &mut [u8],
+    control: &IoControl,
+) -> Result<(String, u64), Error> {
+    let mut hasher = Hasher::default();
+    let length = read_open(disk, file, buffer, control, &mut |bytes| hasher.update(bytes))?;
+    Ok((hasher.finish(), length))
+}
+
+/// The same with the quicker digest.
+pub(crate) fn quick_open(
+    disk: &dyn Disk,
+    file: (&File, &Path),
+    buffer: &mut [u8],
+    control: &IoControl,
+) -> Result<(String, u64), Error> {
+    let mut quick = Blake3Hasher::default();
+    let length = read_open(disk, file, buffer, control, &mut |bytes| quick.update(bytes))?;
+    Ok((quick.finish(), length))
+}
+
+/// Reads an open file to its end; returns its length.
+fn read_open(
+    disk: &dyn Disk,
+    (file, path): (&File, &Path),
+    buffer: &mut [u8],
+    control: &IoControl,
+    take: &mut dyn FnMut(&[u8]),
+) -> Result<u64, Error> {
+    let mut length = 0_u64;
+    loop {
+        control.check()?;
+        let count = disk.read(file, path, buffer).map_err(Error::at("read", path))?;
+        let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
+        take(bytes);
+        length += bytes.len() as u64;
+        control.advance(bytes.len() as u64)?;
+    }
+    Ok(length)
+}

@@ -1,0 +1,130 @@
+//! Control groups: remembering a node's own, and giving helpers one that can be emptied.
+//!
+//! Everything here is as good as the machine allows. Where groups cannot be made or joined, helpers
+//! still have their supervisor, and nodes stay in the host agent's group (whose unit is shipped with
+//! `KillMode=process` for that reason).
+
+use std::{fs, io, path::PathBuf};
+
+use super::{path_of, scopes};
+
+/// Where a process is, one line per hierarchy: `0::/system.slice/x.service`.
+pub(super) fn cgroups_of(pid: u32) -> io::Result<String> {
+    fs::read_to_string(path_of(pid, "cgroup"))
+}
+
+/// Returns the innermost systemd service that a `/proc/PID/cgroup` text names.
+pub(crate) fn service_of(text: &str) -> Option<&str> {
+    systemds_group(text)?.rsplit('/').find(|part| part.ends_with(".service"))
+}
+
+/// Finds the group by which systemd knows a process in a `/proc/PID/cgroup` text.
+pub(super) fn systemds_group(text: &str) -> Option<&str> {
+    let line = text.lines().find(|line| line.starts_with("0::")).filter(|line| *line != "0::/");
+    let line = line.or_else(|| text.lines().find(|line| line.contains(":name=systemd:")))?;
+    line.splitn(3, ':').nth(2)
+}
+
+/// Tells whether a `/proc/PID/cgroup` text names this group, or one below it.
+pub(super) fn is_within(text: &str, group: &str) -> bool {
+    let group = group.trim_end_matches('/');
+    text.lines().filter_map(|line| line.splitn(3, ':').nth(2)).any(|path| {
+        path.strip_prefix(group).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}
+
+/// Tells whether a line of `/proc/PID/cgroup` names a group of somebody who is logged in. With `KillUserProcesses=yes`
+/// all that is in it ends when they log out.
+pub(super) fn ends_with_login(line: &str) -> bool {
+    line.splitn(3, ':').nth(2).is_some_and(|path| path.starts_with("/user.slice/"))
+}
+
+/// Files to which a pid must be written so that it joins the groups of a `/proc/PID/cgroup` text;
+/// those that exist, outlast a login and their node, and where this process is not already.
+pub(super) fn joins(text: &str) -> Vec<PathBuf> {
+    let own = cgroups_of(std::process::id()).unwrap_or_default();
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    text.lines()
+        .filter(|line| !own.lines().any(|mine| mine == *line) && !ends_with_login(line))
+        .filter(|line| !line.contains(scopes::PREFIX))
+        .filter_map(|line| {
+            let mut parts = line.splitn(3, ':').skip(1);
+            let (controllers, path) = (parts.next()?, parts.next()?);
+            let mount = mount_of(&mounts, controllers)?;
+            Some(mount.join(path.trim_start_matches('/')).join("cgroup.procs"))
+        })
+        .filter(|file| file.exists())
+        .collect()
+}
+
+/// Finds where a hierarchy is mounted; empty controllers mean version 2.
+pub(super) fn mount_of(mounts: &str, controllers: &str) -> Option<PathBuf> {
+    mounts.lines().find_map(|line| {
+        let (left, right) = line.split_once(" - ")?;
+        let mut right = right.split(' ');
+        let (kind, options) = (right.next()?, right.nth(1)?);
+        let fits = if controllers.is_empty() {
+            kind == "cgroup2"
+        } else {
+            kind == "cgroup"
+                && controllers.split(',').all(|c| options.split(',').any(|option| option == c))
+        };
+        fits.then(|| left.split(' ').nth(4).map(PathBuf::from)).flatten()
+    })
+}
+
+/// A group of our own for helpers.
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(super) path: PathBuf,
+}
+
+impl Group {
+    /// Makes or finds the group below our own; none where that is not possible.
+    pub(crate) fn make(name: &str) -> Option<Self> {
+        let group = Self::place(name)?;
+        match fs::create_dir(&group.path) {
+            Ok(()) => Some(group),
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Some(group),
+            Err(_) => None,
+        }
+    }
+
+    /// Finds a group that an earlier life of this process may have left.
+    pub(super) fn left_over(name: &str) -> Option<Self> {
+        Self::place(name).filter(|group| group.path.is_dir())
+    }
+
+    fn place(name: &str) -> Option<Self> {
+        let own = cgroups_of(std::process::id()).ok()?;
+        let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
+        let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+        let path = mount_of(&mounts, "")?.join(own.trim_start_matches('/')).join(name);
+        Some(Self { path })
+    }
+
+    /// The file to which a process is written that joins.
+    pub(super) fn join_file(&self) -> PathBuf {
+        self.path.join("cgroup.procs")
+    }
+
+    /// Pids in the group.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        let text = fs::read_to_string(self.join_file()).unwrap_or_default();
+        text.lines().filter_map(|line| line.parse().ok()).collect()
+    }
+
+    /// Kills everything in it, where the kernel can (5.14).
+    pub(crate) fn kill(&self) {
+        if !self.pids().is_empty() {
+            // Without this file the supervisor and the sweep do it one by one.
+            drop(fs::write(self.path.join("cgroup.kill"), "1"));
+        }
+    }
+
+    /// Removes the empty group.
+    pub(crate) fn remove(&self) {
+        // It may not be empty for a moment yet; the next helper uses it again.
+        drop(fs::remove_dir(&self.path));
+    }
+}

@@ -1,0 +1,119 @@
+//! A restore in place: parts of a backup back where they belong, while nothing can be started.
+//!
+//! Everything is restored beside its place first, which disturbs nothing and takes long. Then the
+//! interlock goes on, with a note of what is to be done, and folders are only renamed. Who finds the
+//! note after a crash or a power loss starts nothing: the restore has to be done again.
+
+use std::path::PathBuf;
+
+use grayfin_proto::client::error_chain;
+use grayfin_types::{Code, Token};
+
+use super::{Interlock, InterlockState, Restore};
+use crate::{
+    backup::{Backup, BackupStore, Error, RestorePreconditions, RestoredCopy},
+    config::Installation,
+    files::{Disk, IoControl},
+    process::installation::{InstallationProcess, members},
+    step_context::StepError,
+    steps::fail_point,
+};
+
+pub struct RestoreContext<'a> {
+    pub disk: &'a dyn Disk,
+    /// Stop flag and progress.
+    pub control: &'a IoControl,
+    pub installation: &'a Installation,
+    /// The lock that is open on it.
+    pub lock: Option<Token>,
+    /// The host agent works under it now.
+    pub at_work: bool,
+    /// Opens the backup, or refuses what may be somebody else's.
+    pub open: &'a dyn Fn(&BackupStore<'_>, &str) -> Result<Backup, Error>,
+}
+
+/// Restores parts of a backup (all but software, if none are named) where they belong; returns their
+/// paths. What was there is moved aside. Refused without an open lock, while the host agent works
+/// under it, and while a process of the installation runs.
+pub fn restore_in_place(
+    how: &RestoreContext<'_>,
+    name: &str,
+    parts: &[String],
+) -> Result<Vec<PathBuf>, StepError> {
+    let failed = |e: &Error| StepError::new(e.code(), error_chain(e));
+    let refused = |why: &str| failed(&Error::Refused { name: name.into(), why: why.into() });
+    if how.at_work {
+        return Err(refused(
+            "the host agent works on this host: wait until its sequence has ended",
+        ));
+    }
+    let lock = Interlock::of(how.installation);
+    let before = lock.interrupted()?;
+    let store = BackupStore { disk: how.disk, folder: &how.installation.backup_dir };
+    let running = how.running()?;
+    let allowed = RestorePreconditions { lock: how.lock, running: &running };
+    let all = allowed.token(name).and_then(|_| {
+        let backup = (how.open)(&store, name)?;
+        store.restore_beside(&backup, parts, allowed, how.control)
+    });
+    let all = all.map_err(|e| failed(&e))?;
+    let note = Restore {
+        backup: name.to_owned(),
+        parts: all.iter().map(|one| one.id.clone()).collect(),
+        held_before: before
+            .as_ref()
+            .map_or_else(|| lock.look() != InterlockState::Off, |before| before.held_before),
+    };
+    if before.is_some_and(|before| before.parts.iter().any(|part| !note.parts.contains(part))) {
+        how.discard(&all)?;
+        // It names the parts and the command.
+        return lock.nothing_half_restored().map(|()| Vec::new());
+    }
+    fail_point("restore.beside");
+    how.swap(&store, &lock, &note, &all)?;
+    Ok(all.into_iter().map(|one| one.path).collect())
+}
+
+impl std::fmt::Debug for RestoreContext<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Restoring").field("lock", &self.lock).finish_non_exhaustive()
+    }
+}
+
+impl RestoreContext<'_> {
+    fn swap(
+        &self,
+        store: &BackupStore<'_>,
+        lock: &Interlock,
+        note: &Restore,
+        all: &[RestoredCopy],
+    ) -> Result<(), StepError> {
+        let again = lock.interrupted()?.is_some();
+        lock.begin_restore(self.disk, note)?;
+        fail_point("restore.locked");
+        // Whoever was quicker than the interlock is seen now; nobody can come after it.
+        let running = self.running()?;
+        if !running.is_empty() {
+            if !again {
+                lock.end_restore(self.disk, note)?;
+            }
+            self.discard(all)?;
+            let text = format!("{} run by now: end them", running.join(", "));
+            return Err(StepError::new(Code::ProcessAppeared, text));
+        }
+        store.swap(all).map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))?;
+        fail_point("restore.swapped");
+        lock.end_restore(self.disk, note)
+    }
+
+    fn running(&self) -> Result<Vec<String>, StepError> {
+        let found = members(&self.installation.server_dir, &self.installation.executable);
+        let found = found.map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
+        Ok(found.iter().map(InstallationProcess::describe).collect())
+    }
+
+    fn discard(&self, all: &[RestoredCopy]) -> Result<(), StepError> {
+        let gone = all.iter().try_for_each(|one| one.discard(self.disk));
+        gone.map_err(|e| StepError::new(Code::RestoreRefused, error_chain(&e)))
+    }
+}

@@ -1,0 +1,360 @@
+//! How a command reaches the coordinators: by what the command line and the environment say, and otherwise by
+//! what `grayfin setup` has put into the caller's own folder.
+
+use std::{
+    env,
+    fs::{self, File},
+    io,
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::{Duration, SystemTime},
+};
+
+use grayfin_proto::{
+    certificate_files::{self, RevocationFile},
+    client,
+    v1::Empty,
+};
+use rustix::{fs::access, io::Errno};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::{Client, ConnectionArgs};
+use crate::{
+    cli::output::{Error, Exit},
+    raft::sha256_hex,
+};
+
+/// The name of the file in the caller's folder.
+const FILE: &str = "access.toml";
+
+/// Coordinator addresses and TLS files of the command line.
+#[derive(Debug, Clone)]
+pub(crate) struct ClientConfig {
+    /// Where the coordinators are; never empty.
+    pub(crate) addresses: Vec<String>,
+    pub(crate) files: certificate_files::TlsFiles,
+}
+
+/// The client's configuration file. Relative paths start at its folder.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClientConfigFile {
+    coordinators: Vec<String>,
+    ca: PathBuf,
+    cert: PathBuf,
+    key: PathBuf,
+}
+
+impl ClientConfig {
+    /// Puts together what is given and what is kept; what is given counts.
+    pub(crate) fn of(common: &ConnectionArgs) -> Result<Self, Error> {
+        let kept = Self::kept(common)?;
+        let given: Vec<&str> =
+            common.coordinators.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
+        let named = given.into_iter().map(client::read_address).collect::<Result<Vec<_>, _>>();
+        let named = named.map_err(|e| Error::usage(e.to_string()))?;
+        let addresses = if named.is_empty() {
+            kept.as_ref().map(|it| it.addresses.clone()).unwrap_or_default()
+        } else {
+            named
+        };
+        let mut missing = Vec::new();
+        if addresses.is_empty() {
+            missing.push("GRAYFIN_COORDINATORS");
+        }
+        let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+        match files.filter(|_| missing.is_empty()) {
+            Some(files) => Ok(Self { addresses, files }),
+            None => Err(not_set_up(&missing)),
+        }
+    }
+
+    /// Reads what is kept in the folder that is named, or else in the caller's own, or in that of whoever typed `sudo`;
+    /// none if there is nothing.
+    fn kept(common: &ConnectionArgs) -> Result<Option<Self>, Error> {
+        if let Some(folder) = common.access.as_ref().filter(|it| !it.as_os_str().is_empty()) {
+            let none = || {
+                Error::usage(format!("there is no access in `{}`", folder.display()))
+                    .hint("`--access` and GRAYFIN_ACCESS name a folder with `access.toml`")
+            };
+            return Self::read(folder)?.map(Some).ok_or_else(none);
+        }
+        for person in [UnixAccount::who_asks(), UnixAccount::current()] {
+            if let Some(kept) = Self::read(&person.folder())? {
+                return Ok(Some(kept));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads what is kept in a folder.
+    pub(crate) fn read(folder: &Path) -> Result<Option<Self>, Error> {
+        let file = folder.join(FILE);
+        let text = match fs::read_to_string(&file) {
+            Ok(text) => text,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            // Somebody else's, behind `sudo -u`.
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
+            Err(e) => {
+                return Err(Error::from_chain(Exit::Usage, &e).cause(file.display().to_string()));
+            }
+        };
+        let bad = |why: &str| Error::usage(format!("`{}`: {why}", file.display()));
+        let kept: ClientConfigFile = toml::from_str(&text).map_err(|e| bad(e.message()))?;
+        let files = certificate_files::TlsFiles {
+            ca: folder.join(kept.ca),
+            cert: folder.join(kept.cert),
+            key: folder.join(kept.key),
+        };
+        Ok(Some(Self { addresses: kept.coordinators, files }))
+    }
+
+    /// Renames a folder if it is for coordinators of another CA. Returns its new name then.
+    pub(crate) fn set_aside(folder: &Path, ca: &str) -> io::Result<Option<PathBuf>> {
+        let known = match fs::read_to_string(folder.join("ca.pem")) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            other => other?,
+        };
+        if known == ca {
+            return Ok(None);
+        }
+        let free = Self::free_beside(folder);
+        fs::rename(folder, &free)?;
+        Ok(Some(free))
+    }
+
+    /// Returns a name beside a folder that nothing has yet.
+    pub(crate) fn free_beside(folder: &Path) -> PathBuf {
+        let beside = |number: u32| folder.with_file_name(format!("grayfin-{number}"));
+        (1..).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0))
+    }
+
+    /// Writes certificate, key and addresses into a folder, for this person.
+    pub(crate) fn keep(
+        person: &UnixAccount,
+        folder: &Path,
+        coordinators: &[String],
+        (ca, cert, key): (&str, &str, &str),
+    ) -> io::Result<Self> {
+        let missing: Vec<&Path> = folder.ancestors().take_while(|it| !it.exists()).collect();
+        for made in missing.into_iter().rev() {
+            fs::DirBuilder::new().mode(0o700).create(made)?;
+            person.own(made)?;
+        }
+        let kept = ClientConfigFile {
+            coordinators: coordinators.to_vec(),
+            ca: "ca.pem".into(),
+            cert: "operator.pem".into(),
+            key: "operator.key".into(),
+        };
+        let text = toml::to_string(&kept).map_err(io::Error::other)?;
+        let note = "# Made by `grayfin setup`. Options and the variables GRAYFIN_* count before this file.\n";
+        let text = format!("{note}{text}");
+        for (name, text) in
+            [("ca.pem", ca), ("operator.pem", cert), ("operator.key", key), (FILE, text.as_str())]
+        {
+            let file = folder.join(name);
+            write_whole(&file, text, 0o600)?;
+            person.own(&file)?;
+        }
+        let file = |name: &str| folder.join(name);
+        let files = certificate_files::TlsFiles {
+            ca: file("ca.pem"),
+            cert: file("operator.pem"),
+            key: file("operator.key"),
+        };
+        Ok(Self { addresses: kept.coordinators, files })
+    }
+}
+
+/// The certificate files alone, for what is done to the files of a coordinator.
+pub(crate) fn certificates(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
+    let (kept, mut missing) = (ClientConfig::kept(common)?, Vec::new());
+    let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+    files.ok_or_else(|| not_set_up(&missing))
+}
+
+pub(super) fn files(
+    common: &ConnectionArgs,
+    kept: Option<&certificate_files::TlsFiles>,
+    missing: &mut Vec<&'static str>,
+) -> Option<certificate_files::TlsFiles> {
+    let mut one = |given: &Option<PathBuf>, kept: Option<&PathBuf>, name: &'static str| {
+        let found = given.clone().or_else(|| kept.cloned());
+        if found.is_none() {
+            missing.push(name);
+        }
+        found
+    };
+    let ca = one(&common.ca, kept.map(|it| &it.ca), "GRAYFIN_CA");
+    // One of them alone would be half of somebody else.
+    let own = kept.filter(|_| common.cert.is_none() && common.key.is_none());
+    let cert = one(&common.cert, own.map(|it| &it.cert), "GRAYFIN_CERT");
+    let key = one(&common.key, own.map(|it| &it.key), "GRAYFIN_KEY");
+    Some(certificate_files::TlsFiles { ca: ca?, cert: cert?, key: key? })
+}
+
+pub(super) fn not_set_up(missing: &[&str]) -> Error {
+    if let [one @ ("GRAYFIN_CERT" | "GRAYFIN_KEY")] = missing {
+        return Error::usage(format!("certificate and key belong together: {one} is missing"));
+    }
+    Error::usage(format!("`grayfin` is not set up for this user yet; missing: {}", missing.join(", ")))
+        .hint("run `sudo grayfin setup` on the coordinator's machine; to work from another machine, copy `~/.config/grayfin` there")
+}
+
+/// Writes a file whole, or leaves the old one. It has this mode whatever `umask` says: the coordinator's account reads
+/// a configuration that root has written.
+pub(crate) fn write_whole(file: &Path, text: &str, mode: u32) -> io::Result<()> {
+    use io::Write;
+    let mut beside = file.as_os_str().to_owned();
+    beside.push(".new");
+    match fs::remove_file(&beside) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        Ok(()) | Err(_) => {}
+    }
+    let mut new = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+    new.set_permissions(fs::Permissions::from_mode(mode))?;
+    new.write_all(text.as_bytes())?;
+    new.sync_all()?;
+    fs::rename(&beside, file)?;
+    File::open(file.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
+}
+
+// ----
+// The command line remembers which certificates were revoked, for each account: whoever has a coordinator's
+// stolen key must not fool it either.
+
+/// What is known gets old after this.
+const GOOD_FOR: Duration = Duration::from_secs(86_400);
+
+/// Nobody waits longer for news, after the work is done.
+const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// Finds what is known of the group with this CA; nothing for an account without a home.
+pub(super) fn load(ca: &Path) -> Option<RevocationFile> {
+    let home = || own_home().map(|home| home.join(".local/state"));
+    let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
+    let group = sha256_hex(&fs::read(ca).ok()?);
+    Some(RevocationFile::new(state.join("grayfin").join(format!("revoked-{group}"))))
+}
+
+/// Returns the caller's home. `sudo` may leave root with somebody else's, who could not read what root writes there.
+fn own_home() -> Option<PathBuf> {
+    let home = env::var_os("HOME").map(PathBuf::from)?;
+    let owner = fs::metadata(&home).map_or(0, |it| it.uid());
+    if owner != 0 && rustix::process::geteuid().is_root() {
+        return UnixAccount::find("0").map(|root| root.home);
+    }
+    Some(home)
+}
+
+/// Asks for news, once a day. If that fails it is tried after the next command.
+pub(super) async fn refresh(client: &Client, revoked: &RevocationFile) {
+    let asked = fs::metadata(revoked.file()).and_then(|it| it.modified());
+    if asked.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
+        return;
+    }
+    let Some(Ok(mut operator)) = client.in_order().first().map(|address| client.to(address)) else {
+        return;
+    };
+    // An older coordinator does not know the question.
+    if let Ok(Ok(answer)) = timeout(ASK_MAX, operator.revoked(Empty {})).await {
+        drop(remember(revoked, &answer.into_inner().revoked));
+    }
+}
+
+fn remember(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
+    if let Some(folder) = revoked.file().parent() {
+        fs::create_dir_all(folder)?;
+    }
+    revoked.learn(told)?;
+    let file = File::options().append(true).create(true).open(revoked.file())?;
+    file.set_modified(SystemTime::now())
+}
+
+// ----
+// Accounts of this machine: whoever typed the command, and the one that a service runs as.
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UnixAccount {
+    pub(crate) name: String,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+    pub(super) home: PathBuf,
+}
+
+impl UnixAccount {
+    /// Finds an account by its name or number, wherever the machine has its accounts from.
+    pub(crate) fn find(name: &str) -> Option<Self> {
+        let asked = Command::new("getent").args(["passwd", name]).stdin(Stdio::null()).output();
+        let told = asked.ok().filter(|done| done.status.success());
+        let text = match told {
+            Some(done) => String::from_utf8_lossy(&done.stdout).into_owned(),
+            None => fs::read_to_string("/etc/passwd").unwrap_or_default(),
+        };
+        text.lines().filter_map(Self::read).find(|it| it.name == name || it.uid.to_string() == name)
+    }
+
+    pub(super) fn read(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.split(':').collect();
+        let [name, _, uid, gid, _, home, ..] = fields.as_slice() else { return None };
+        let (uid, gid) = (uid.parse().ok()?, gid.parse().ok()?);
+        Some(Self { name: (*name).to_owned(), uid, gid, home: PathBuf::from(home) })
+    }
+
+    /// Who typed the command: behind `sudo` it is not root, unless root may not write into their home.
+    pub(crate) fn who_asks() -> Self {
+        match Self::behind_sudo() {
+            Some(person) if is_closed(&person.home) => {
+                Self::find("0").unwrap_or_else(Self::current)
+            }
+            Some(person) => person,
+            None => Self::current(),
+        }
+    }
+
+    /// Returns the home of whoever typed `sudo`, if root may not write there.
+    pub(crate) fn closed_home() -> Option<PathBuf> {
+        Self::behind_sudo().map(|person| person.home).filter(|home| is_closed(home))
+    }
+
+    fn behind_sudo() -> Option<Self> {
+        let is_root = rustix::process::geteuid().is_root();
+        let name = env::var("SUDO_USER").ok().filter(|name| is_root && name != "root")?;
+        Self::find(&name)
+    }
+
+    /// The account that this process runs as.
+    pub(crate) fn current() -> Self {
+        let uid = rustix::process::geteuid();
+        let (number, gid) = (uid.as_raw(), rustix::process::getegid().as_raw());
+        let found = Self::find(&number.to_string());
+        let home = env::var_os("HOME").map(PathBuf::from);
+        let home = home.or_else(|| found.as_ref().map(|it| it.home.clone()));
+        let name = found.map_or_else(|| number.to_string(), |it| it.name);
+        Self { name, uid: number, gid, home: home.unwrap_or_else(|| PathBuf::from("/")) }
+    }
+
+    /// Where this person keeps what `grayfin` needs.
+    pub(crate) fn folder(&self) -> PathBuf {
+        let own = self.uid == rustix::process::geteuid().as_raw();
+        let named = env::var_os("XDG_CONFIG_HOME").filter(|_| own).map(PathBuf::from);
+        let named = named.filter(|folder| folder.is_absolute());
+        named.unwrap_or_else(|| self.home.join(".config")).join("grayfin")
+    }
+
+    /// Gives a file or folder to this account; only root can give anything away.
+    pub(crate) fn own(&self, path: &Path) -> io::Result<()> {
+        if !rustix::process::geteuid().is_root() {
+            return Ok(());
+        }
+        chown(path, Some(self.uid), Some(self.gid))
+    }
+}
+
+/// Tells whether a folder refuses this process. An NFS server takes root for nobody (`root_squash`).
+pub(super) fn is_closed(folder: &Path) -> bool {
+    access(folder, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK) == Err(Errno::ACCESS)
+}

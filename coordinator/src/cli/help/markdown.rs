@@ -1,0 +1,144 @@
+//! A page of the manual on a terminal. Its form is the Markdown of `docs`, and no more of it than is used there.
+
+use crate::cli::text::{TableRow, Text, Tone};
+
+/// Draws a page.
+pub(super) fn page(markdown: &str, width: usize) -> Text {
+    let mut page = MarkdownRenderer { out: Text::default(), width, block: MarkdownBlock::None };
+    let mut fenced = false;
+    for line in markdown.lines() {
+        if line.trim_start().starts_with("```") {
+            page.end();
+            fenced = !fenced;
+        } else if fenced {
+            page.out.line(Tone::Plain, format!("    {line}"));
+        } else {
+            page.take(line);
+        }
+    }
+    page.end();
+    page.out
+}
+
+/// The kind of Markdown block that is being rendered.
+enum MarkdownBlock {
+    None,
+    /// A paragraph or an item of a list: its label and its text.
+    Words(String, String),
+    Rows(Vec<TableRow>),
+    Code,
+}
+
+struct MarkdownRenderer {
+    out: Text,
+    width: usize,
+    block: MarkdownBlock,
+}
+
+impl MarkdownRenderer {
+    fn take(&mut self, line: &str) {
+        let text = line.trim_start();
+        let indent = line.len() - text.len();
+        if text.is_empty() {
+            self.end();
+            self.out.gap();
+        } else if let Some(title) = text.strip_prefix('#') {
+            self.end();
+            self.out.paragraph(Tone::Title, "", &plain(title.trim_start_matches('#')), self.width);
+        } else if let Some(cells) = text.strip_prefix('|') {
+            self.row(cells.trim_end().trim_end_matches('|'));
+        } else if indent >= 4 && matches!(self.block, MarkdownBlock::None | MarkdownBlock::Code) {
+            self.block = MarkdownBlock::Code;
+            self.out.line(Tone::Plain, line);
+        } else if let Some((label, text)) = item(text) {
+            self.end();
+            let label = format!("{:indent$}{label}", "");
+            self.block = MarkdownBlock::Words(label, text.to_owned());
+        } else if let MarkdownBlock::Words(_, words) = &mut self.block {
+            words.push(' ');
+            words.push_str(text);
+        } else {
+            self.end();
+            self.block = MarkdownBlock::Words(" ".repeat(indent), text.to_owned());
+        }
+    }
+
+    fn row(&mut self, line: &str) {
+        // The line between head and body.
+        if line.chars().all(|letter| "-|: ".contains(letter)) {
+            return;
+        }
+        let cells: Vec<String> = line.split('|').map(|cell| plain(cell.trim())).collect();
+        let tone =
+            if matches!(self.block, MarkdownBlock::Rows(_)) { Tone::Plain } else { Tone::Title };
+        if tone == Tone::Title {
+            self.end();
+            self.block = MarkdownBlock::Rows(Vec::new());
+        }
+        if let MarkdownBlock::Rows(rows) = &mut self.block {
+            rows.push(TableRow::of(tone, cells));
+        }
+    }
+
+    /// Draws what the lines before were.
+    fn end(&mut self) {
+        match std::mem::replace(&mut self.block, MarkdownBlock::None) {
+            MarkdownBlock::None | MarkdownBlock::Code => {}
+            MarkdownBlock::Words(label, words) => {
+                self.out.paragraph(Tone::Plain, &label, &plain(&words), self.width);
+            }
+            MarkdownBlock::Rows(rows) => {
+                let size = |at: usize| -> usize {
+                    rows.iter().filter_map(|row| row.cells.get(at)).map(String::len).sum()
+                };
+                let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
+                let widest = (0..columns).max_by_key(|at| size(*at)).unwrap_or(0);
+                self.out.table(&rows, widest, self.width);
+            }
+        }
+    }
+}
+
+/// Splits the mark of a list's item from its text.
+fn item(text: &str) -> Option<(&str, &str)> {
+    let end = text.find(' ')? + 1;
+    let (mark, rest) = text.split_at_checked(end)?;
+    let number = mark.trim_end().strip_suffix('.');
+    let counts = number.is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
+    (mark == "- " || counts).then_some((mark, rest))
+}
+
+/// Removes marks that only a browser shows. A link to another page becomes the command that prints it.
+fn plain(text: &str) -> String {
+    let mut out = String::new();
+    let mut rest = text.trim();
+    while let Some((before, link)) = rest.split_once('[') {
+        out.push_str(before);
+        let parts = link.split_once("](").and_then(|(name, target)| {
+            let (target, after) = target.split_once(')')?;
+            Some((name, target, after))
+        });
+        let Some((name, target, after)) = parts else {
+            out.push('[');
+            rest = link;
+            continue;
+        };
+        let file = target.rsplit('/').next().unwrap_or(target);
+        match file.split_once(".md") {
+            _ if target.starts_with("http") => out.push_str(&format!("{name} ({target})")),
+            Some((page, _)) if page.starts_with("GF") => {
+                out.push_str(&format!("`grayfin help {page}`"));
+            }
+            Some((page, _)) => out.push_str(&format!("`grayfin help {page}.md`")),
+            None => out.push_str(name),
+        }
+        rest = after;
+    }
+    out.push_str(rest);
+    // Stars are meant only in code.
+    let parts = out.split('`').enumerate();
+    let parts: Vec<String> = parts
+        .map(|(at, part)| if at % 2 == 0 { part.replace('*', "") } else { part.to_owned() })
+        .collect();
+    parts.join("`")
+}

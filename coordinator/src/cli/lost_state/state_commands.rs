@@ -1,0 +1,264 @@
+//! Commands for the state of one coordinator: backup, restore, and going on without a majority.
+
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt, lchown},
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+use grayfin_coordinator_core::state::GroupAction;
+use grayfin_proto::{certificate_files, certificates::Identity, clock::system_ms};
+use grayfin_types::{Code, Incarnation, lost_state::RecoveryAct};
+use serde_json::json;
+
+use crate::{
+    cli::{
+        client::{self, ConnectionArgs},
+        output::{Error, Exit, Output},
+    },
+    config::Config,
+    raft::recover::{self, OfflineStore},
+};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum StateCommand {
+    /// Copy the state into one file, and check the copy. The coordinator may run
+    Backup {
+        /// The new file
+        file: PathBuf,
+        /// The coordinator's configuration file
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Restore a backup: one coordinator starts a new group. You sign this, and host agents check your signature
+    Restore {
+        /// The backup
+        file: PathBuf,
+        #[command(flatten)]
+        recover: RecoveryArgs,
+    },
+}
+
+/// Flags of the commands that raise the incarnation.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RecoveryArgs {
+    /// The configuration file of the coordinator that goes on
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// The reason, which is recorded
+    #[arg(long)]
+    pub(crate) reason: String,
+    /// Do it without a question
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+fn failed(error: &dyn std::error::Error) -> Error {
+    Error::from_chain(Exit::Refused, error)
+}
+
+pub(super) fn config(file: &Path) -> Result<Config, Error> {
+    let usage = |e: &crate::config::Error| Error::from_chain(Exit::Usage, e);
+    let config = Config::read(file).map_err(|e| usage(&e))?;
+    config.own_identity().map_err(|e| usage(&e))?;
+    Ok(config)
+}
+
+/// `state backup` and `state restore`.
+pub(crate) fn run(
+    common: &ConnectionArgs,
+    verb: &StateCommand,
+    output: Output,
+) -> Result<Exit, Error> {
+    match verb {
+        StateCommand::Backup { file, config: from } => {
+            let config = config(from)?;
+            let made = recover::backup(&config.state_dir, file).map_err(|e| failed(&e))?;
+            let document = json!({
+                "file": file, "group": made.group, "incarnation": made.incarnation,
+            });
+            output.either(&document, || {
+                format!(
+                    "`{}` has the state of group {}, incarnation {}. Keep it as safe as the state itself.\n",
+                    file.display(),
+                    made.group,
+                    made.incarnation
+                )
+            })?;
+            Ok(Exit::Done)
+        }
+        StateCommand::Restore { file, recover } => {
+            let config = config(&recover.config)?;
+            let operator = operator(common)?;
+            let warning = format!(
+                "This restores `{}`: coordinator {} starts a new group, alone. It does not know what happened after the backup. Rollouts that were running end. From then on, host agents refuse every other coordinator of the old group.",
+                file.display(),
+                config.id
+            );
+            confirm(recover, "restore", &warning, output)?;
+            recover::restore(file, &config.state_dir).map_err(|e| failed(&e))?;
+            // Older builds also made backups of diverged coordinators.
+            warn_if_diverged(&config, output);
+            let raised = recovery_act(&config, &operator, GroupAction::Restore, recover);
+            if raised.is_err() {
+                take_away(&config.state_dir);
+            }
+            print_result(GroupAction::Restore, &config, &raised?, output)
+        }
+    }
+}
+
+/// `coordinator force-recover`.
+pub(crate) fn force_recover(
+    common: &ConnectionArgs,
+    recover: &RecoveryArgs,
+    output: Output,
+) -> Result<Exit, Error> {
+    let config = config(&recover.config)?;
+    let operator = operator(common)?;
+    let warning = format!(
+        "Coordinator {} starts a new group, alone, with the state that it has. Do this only if a majority of the coordinators does not come back: what this one has not received is lost. Rollouts that were running end. From then on, host agents refuse every other coordinator of the old group.",
+        config.id
+    );
+    warn_if_diverged(&config, output);
+    confirm(recover, "force-recover", &warning, output)?;
+    let raised = recovery_act(&config, &operator, GroupAction::ForceRecover, recover)?;
+    print_result(GroupAction::ForceRecover, &config, &raised, output)
+}
+
+/// A state that cannot be opened is left to the act itself, which says why.
+fn warn_if_diverged(config: &Config, output: Output) {
+    if OfflineStore::open(&config.state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
+        output.note(&format!(
+            "WARNING: coordinator {} lacks the state that was restored before it was added. If it goes on alone, that state is lost, and certificates that were revoked in it work again. `grayfin help GF0609` names better ways.",
+            config.id
+        ));
+    }
+}
+
+/// The operator's files: host agents verify who did this.
+fn operator(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
+    let files = client::certificates(common)?;
+    match files.own_identity() {
+        Ok(Identity::Operator(_)) => Ok(files),
+        Ok(other) => Err(Error::usage(format!(
+            "this needs the certificate of an operator, and yours is `{other}`"
+        ))),
+        Err(error) => Err(Error::from_chain(Exit::Usage, &error)),
+    }
+}
+
+fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) -> Result<(), Error> {
+    if recover.reason.trim().is_empty() {
+        return Err(Error::usage("this needs a `--reason`"));
+    }
+    output.note(warning);
+    if recover.yes {
+        return Ok(());
+    }
+    if !output.can_ask() {
+        return Err(Error::no_terminal("add `--yes` to do it without a question"));
+    }
+    if output.ask(&format!("Type `{word}` to do this: "))? == word {
+        Ok(())
+    } else {
+        Err(Error::refused(Code::Aborted, "nothing was changed"))
+    }
+}
+
+fn recovery_act(
+    config: &Config,
+    operator: &certificate_files::TlsFiles,
+    act: GroupAction,
+    recover: &RecoveryArgs,
+) -> Result<(RecoveryAct, String), Error> {
+    let stopped = OfflineStore::open(&config.state_dir).map_err(|e| failed(&e))?;
+    let (from, at_ms) = (stopped.incarnation(), system_ms());
+    let recovery_act = RecoveryAct {
+        group: stopped.group(),
+        from,
+        to: next_incarnation(from, at_ms),
+        act: act.to_string(),
+        reason: recover.reason.clone(),
+        at_ms,
+    };
+    if recovery_act.group.is_empty() {
+        return Err(Error::usage(format!(
+            "the state in `{}` belongs to no group: there is nothing to restore or recover",
+            config.state_dir.display()
+        )));
+    }
+    let (signed, by) =
+        grayfin_proto::recovery_act::sign(operator, &recovery_act).map_err(|e| failed(&e))?;
+    // A signature that host agents would not accept must not end the old incarnation.
+    grayfin_proto::recovery_act::verify(&config.tls.ca, &signed).map_err(|e| failed(&e))?;
+    stopped.go_on_alone(config.id, act, &recovery_act, signed, &by).map_err(|e| failed(&e))?;
+    Ok((recovery_act, by))
+}
+
+/// Makes an incarnation that no other act has made: one backup may be put back again and again, also on
+/// several machines at once, and host agents tell those groups apart by nothing else. It fits into the
+/// 53 bits that every reader of JSON keeps.
+pub(super) fn next_incarnation(from: Incarnation, at_ms: u64) -> Incarnation {
+    let chance = uuid::Uuid::new_v4().as_u64_pair().1 % 1_000;
+    let now = at_ms.saturating_mul(1_000);
+    Incarnation(from.0.max(now).saturating_add(1 + chance))
+}
+
+/// Gives what root has written to the account that the coordinator runs as: the owner of its key.
+pub(super) fn hand_over(state_dir: &Path, key: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let account = fs::metadata(key)?;
+    let give = |path: &Path| lchown(path, Some(account.uid()), Some(account.gid()));
+    if fs::metadata(state_dir)?.uid() == 0 {
+        give(state_dir)?;
+    }
+    for entry in fs::read_dir(state_dir)? {
+        let entry = entry?;
+        let seen = entry.metadata()?;
+        // A file with a second name may be somebody else's.
+        if seen.is_file() && seen.uid() == 0 && seen.nlink() == 1 {
+            give(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn take_away(state_dir: &Path) {
+    for ending in ["", "-wal", "-shm"] {
+        let file = state_dir.join(format!("{}{ending}", crate::raft::FILE_NAME));
+        if let Err(error) = fs::remove_file(&file)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(file = %file.display(), %error, "the half-restored state stays");
+        }
+    }
+}
+
+fn print_result(
+    act: GroupAction,
+    config: &Config,
+    (recovery_act, by): &(RecoveryAct, String),
+    output: Output,
+) -> Result<Exit, Error> {
+    if let Err(error) = hand_over(&config.state_dir, &config.tls.key) {
+        output.note(&format!(
+            "Before you start the coordinator, give `{}` to its account: {error}",
+            config.state_dir.display()
+        ));
+    }
+    let document = json!({
+        "act": act.word(), "coordinator": config.id, "group": recovery_act.group,
+        "from": recovery_act.from, "to": recovery_act.to, "by": by,
+    });
+    output.either(&document, || {
+        format!(
+            "Coordinator {} now goes on alone with group {}, incarnation {}. Start it, then add new coordinators.\n",
+            config.id, recovery_act.group, recovery_act.to
+        )
+    })?;
+    Ok(Exit::Done)
+}

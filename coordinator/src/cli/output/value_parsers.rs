@@ -1,0 +1,84 @@
+//! Values of the command line.
+
+use std::str::FromStr;
+
+use grayfin_types::{ClusterId, HostId};
+
+/// Reads a version as people write it: the vendor's package names begin it with a V.
+pub(crate) fn version(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let number = text.strip_prefix(['V', 'v']).filter(|rest| rest.starts_with(char::is_numeric));
+    Ok(number.unwrap_or(text).to_owned())
+}
+
+/// `CHECK=REASON`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Override {
+    pub(crate) gate: String,
+    pub(crate) reason: String,
+}
+
+impl FromStr for Override {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.split_once('=') {
+            Some((gate, reason)) if !gate.is_empty() && !reason.trim().is_empty() => {
+                Ok(Self { gate: gate.to_owned(), reason: reason.trim().to_owned() })
+            }
+            _ => Err(format!("`{text}` is not of the form CHECK=REASON")),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CanaryChoice {
+    /// A database of its own.
+    New,
+    /// Nothing is written.
+    Off,
+    /// A table that the site provides.
+    Table { database: String, table: String },
+}
+
+impl FromStr for CanaryChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "new" => return Ok(Self::New),
+            "off" => return Ok(Self::Off),
+            _ => {}
+        }
+        let named = text.strip_prefix("table:").and_then(|name| name.rsplit_once('.'));
+        match named {
+            Some((database, table)) if !database.is_empty() && !table.is_empty() => {
+                let database = if database.starts_with("dfs://") {
+                    database.to_owned()
+                } else {
+                    format!("dfs://{database}")
+                };
+                Ok(Self::Table { database, table: table.to_owned() })
+            }
+            _ => Err(format!("`{text}` is not one of `new`, `off`, `table DB.TABLE`")),
+        }
+    }
+}
+
+/// A host of a cluster: `CLUSTER/HOST`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ClusterHost {
+    pub(crate) cluster: ClusterId,
+    pub(crate) host: HostId,
+}
+
+impl FromStr for ClusterHost {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let both = text.split_once('/').and_then(|(cluster, host)| {
+            Some(Self { cluster: cluster.parse().ok()?, host: host.parse().ok()? })
+        });
+        both.ok_or_else(|| format!("`{text}` does not name cluster and host: write `CLUSTER/HOST`"))
+    }
+}

@@ -1,0 +1,193 @@
+//! `assess`: known problems of a version that concern this cluster.
+
+use clap::Args;
+use grayfin_types::{
+    ClusterId, Code, DdbVersion,
+    known_problems::{self, Assessment, Risk, Severity},
+    plan::PlanRequest,
+    text::some,
+};
+
+use super::{compatibility, fetch_plan};
+use crate::cli::{
+    client::Client,
+    output::{Error, Exit, Output, version},
+    show,
+    text::{Text, Tone},
+};
+
+/// Which path is assessed.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct AssessArgs {
+    /// The cluster; not needed if there is only one
+    #[arg(env = "GRAYFIN_CLUSTER")]
+    pub(crate) cluster: Option<ClusterId>,
+    /// The new version, e.g. `3.00.5`
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    pub(crate) to: String,
+}
+
+/// Assesses the path to a version.
+pub(crate) async fn run(
+    client: &Client,
+    asked: &AssessArgs,
+    output: Output,
+) -> Result<Exit, Error> {
+    // A version that is none is refused before anybody looks.
+    asked
+        .to
+        .parse::<DdbVersion>()
+        .map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
+    let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", asked.to);
+    let cluster = show::cluster(client, asked.cluster.as_ref(), again).await?;
+    let answer = fetch_plan(client, &PlanRequest::new(cluster, asked.to.clone()), output).await?;
+    let Some(assessment) = answer.assessment else {
+        let reasons: Vec<_> =
+            answer.findings.iter().flat_map(|f| f.decision.reasons().to_vec()).collect();
+        if answer.plan.is_some() || reasons.is_empty() {
+            return Err(Error::refused(
+                Code::BadRequest,
+                "these coordinators are too old for `assess`",
+            )
+            .hint("upgrade the coordinators to the version of this program"));
+        }
+        return Err(Error::from_reasons("cannot assess this upgrade", &reasons));
+    };
+    output.view(&assessment, |width| draw_assessment(&assessment, width))?;
+    Ok(assessment_verdict(&assessment))
+}
+
+/// 1 if something must be fixed first, 3 if some facts are unknown, otherwise 0.
+fn assessment_verdict(assessment: &Assessment) -> Exit {
+    if assessment.risks.iter().any(|risk| risk.severity == Severity::Blocks) {
+        Exit::Refused
+    } else if assessment.complete {
+        Exit::Done
+    } else {
+        Exit::Held
+    }
+}
+
+// ----
+// A risk assessment, for people.
+
+/// How many places, and how many different things there, are shown for one risk; `--json` has all.
+const SHOWN: usize = 5;
+
+/// The column in which the text begins.
+const INDENT: usize = 10;
+
+/// Writes an assessment in full.
+pub(super) fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
+    let mut out = Text::default();
+    out.paragraph(Tone::Plain, "", &format!("{}: {}", assessment.cluster, path(assessment)), width);
+    let level = format!("compatibility: {}", compatibility(&assessment.compatibility));
+    labelled(&mut out, "", &level, width);
+    for risk in &assessment.risks {
+        out.gap();
+        one(&mut out, risk, width);
+    }
+    out.gap();
+    out.paragraph(Tone::Plain, "", &conclusion(assessment), width);
+    out
+}
+
+/// Writes what matters of it below a plan or preflight.
+pub(super) fn short(assessment: &Assessment, width: usize) -> Text {
+    let mut out = Text::default();
+    let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
+    let grave = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
+    let sum = format!("{}: {}", path(assessment), conclusion(assessment));
+    out.paragraph(Tone::Plain, "", &sum, width);
+    for risk in grave {
+        labelled(&mut out, word(risk.severity), &risk.what, width);
+    }
+    if !assessment.risks.is_empty() {
+        let more =
+            if notes > 0 { format!(", and has {}", some(notes, "note")) } else { String::new() };
+        let command = format!("grayfin assess {} --to {}", assessment.cluster, assessment.to);
+        let hint = format!("`{command}` says what to do about each{more}");
+        out.paragraph(Tone::Plain, "", &hint, width);
+    }
+    out
+}
+
+fn path(assessment: &Assessment) -> String {
+    let from: Vec<String> = assessment.from.iter().map(ToString::to_string).collect();
+    let from = if from.is_empty() { "no other version".to_owned() } else { from.join(" and ") };
+    format!("{from} to {}", assessment.to)
+}
+
+/// Sums it up. That there is no known problem is said only if all facts were known.
+fn conclusion(assessment: &Assessment) -> String {
+    let count = |severity| assessment.risks.iter().filter(|risk| risk.severity == severity).count();
+    let (blocks, unknown, risks) =
+        (count(Severity::Blocks), count(Severity::Unknown), count(Severity::Risk));
+    let mut words = Vec::new();
+    if blocks > 0 {
+        words.push(format!("{} to fix first", some(blocks, "problem")));
+    }
+    if unknown > 0 {
+        words.push(format!("{unknown} unknown"));
+    } else if !assessment.complete {
+        words.push("not every fact is known".to_owned());
+    }
+    if risks > 0 {
+        words.push(format!("{} to prepare for", some(risks, "risk")));
+    }
+    if words.is_empty() { "no known problem".to_owned() } else { words.join(", ") }
+}
+
+fn one(out: &mut Text, risk: &Risk, width: usize) {
+    labelled(out, word(risk.severity), &risk.what, width);
+    labelled(out, "  effect", &risk.effect, width);
+    for (at, seen) in here(&risk.evidence).iter().enumerate() {
+        labelled(out, if at == 0 { "  here" } else { "" }, seen, width);
+    }
+    labelled(out, "  do", &risk.remedy, width);
+    if !risk.source.is_empty() {
+        labelled(out, "  page", &risk.source, width);
+    }
+}
+
+/// Says what was seen, once for all places where it is the same.
+fn here(evidence: &[known_problems::Evidence]) -> Vec<String> {
+    let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
+    for seen in evidence {
+        let host = seen.host.as_ref().map(ToString::to_string).unwrap_or_default();
+        let place = format!("{host} {}", seen.subject).trim().to_owned();
+        match groups.iter_mut().find(|(value, _)| *value == seen.value) {
+            Some((_, places)) => places.push(place),
+            None => groups.push((&seen.value, vec![place])),
+        }
+    }
+    let more = groups.len().saturating_sub(SHOWN);
+    let mut lines: Vec<String> = groups
+        .iter()
+        .take(SHOWN)
+        .map(|(value, places)| format!("{}: {value}", few(places)))
+        .collect();
+    if more > 0 {
+        lines.push(format!("and {more} more"));
+    }
+    lines
+}
+
+fn few(places: &[String]) -> String {
+    let more = places.len().saturating_sub(SHOWN);
+    let first = places.get(..SHOWN).unwrap_or(places).join(", ");
+    if more == 0 { first } else { format!("{first} and {more} more") }
+}
+
+const fn word(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Blocks => "BLOCKS",
+        Severity::Unknown => "UNKNOWN",
+        Severity::Risk => "RISK",
+        Severity::Note => "NOTE",
+    }
+}
+
+fn labelled(out: &mut Text, label: &str, text: &str, width: usize) {
+    out.paragraph(Tone::Plain, &format!("{label:<INDENT$}"), text, width);
+}

@@ -1,0 +1,57 @@
+//! The notifications that could not be delivered, for status output.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use grayfin_types::{RolloutId, notices::Notice};
+
+use crate::notifiers::DeliveryError;
+
+/// Rollouts that are remembered.
+const ROLLOUTS_MAX: usize = 200;
+
+/// The last failure of each notifier, per rollout. A success clears it.
+#[derive(Debug, Default)]
+pub struct DeliveryFailures(Mutex<BTreeMap<RolloutId, BTreeMap<String, DeliveryError>>>);
+
+impl DeliveryFailures {
+    pub(super) fn all(
+        &self,
+    ) -> MutexGuard<'_, BTreeMap<RolloutId, BTreeMap<String, DeliveryError>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a notifier's delivery result; success clears its failure.
+    pub(crate) fn note(&self, notice: &Notice, way: &str, told: &Result<(), DeliveryError>) {
+        let Some(rollout) = &notice.rollout else { return };
+        let mut all = self.all();
+        match told {
+            Ok(()) => {
+                let ways = all.get_mut(rollout);
+                ways.and_then(|ways| ways.remove(way));
+            }
+            Err(failure) => {
+                let ways = all.entry(rollout.clone()).or_default();
+                ways.insert(way.to_owned(), failure.clone());
+            }
+        }
+        all.retain(|_, ways| !ways.is_empty());
+        if all.len() > ROLLOUTS_MAX {
+            all.pop_first();
+        }
+    }
+
+    /// Says of a rollout what was not told, and why. What the site's program said may hold secrets: only operators read
+    /// that.
+    pub(crate) fn of(&self, rollout: &RolloutId, for_operator: bool) -> Vec<String> {
+        let all = self.all();
+        let ways = all.get(rollout).into_iter().flatten();
+        ways.map(|(way, failure)| {
+            let said = if for_operator { failure.describe() } else { failure.why.clone() };
+            format!("{way}: {said}")
+        })
+        .collect()
+    }
+}

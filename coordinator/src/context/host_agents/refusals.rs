@@ -1,0 +1,237 @@
+//! Host agents that run and are not let in, or that do not follow these coordinators: `grayfin hosts` says
+//! so. Otherwise only their own logs would.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
+
+use grayfin_coordinator_core::State;
+use grayfin_proto::{
+    certificates::Identity,
+    server::{self, RejectedClient, RejectionReason},
+    v1,
+};
+use grayfin_types::{Code, HostId, host::Problem, rollout::HostLine};
+use tonic::Status;
+
+use crate::{config::Config, raft::running_ms};
+
+/// A host agent that is refused tries again at least every half minute.
+const REMEMBERED: Duration = Duration::from_secs(150);
+
+/// Whoever does not take our certificate is not known by name. One who tries so often is no person.
+const TRIES_MIN: u32 = 3;
+
+/// A host agent that was started again comes before its last session has ended, which takes some seconds. One that
+/// comes for longer is a second one.
+pub(super) const DOUBLE_MIN: Duration = Duration::from_secs(15);
+
+/// The last refusal that was logged for a host agent, and when.
+#[derive(Debug)]
+struct LoggedRefusal {
+    code: Code,
+    why: String,
+    at: Instant,
+}
+
+/// A host agent that comes under the name of one that is connected.
+#[derive(Debug)]
+pub(super) struct DuplicateAgent {
+    why: String,
+    pub(super) since: Instant,
+    at: Instant,
+}
+
+/// Who is refused, as far as this coordinator knows.
+#[derive(Debug, Default)]
+pub struct Refusals {
+    said: Mutex<BTreeMap<HostId, LoggedRefusal>>,
+    pub(super) doubles: Mutex<BTreeMap<HostId, DuplicateAgent>>,
+    door: OnceLock<server::TlsServer>,
+}
+
+impl Refusals {
+    /// Takes the place where connections come in: it knows whom TLS turns away.
+    pub(crate) fn watch(&self, door: server::TlsServer) {
+        // There is one for each coordinator.
+        self.door.set(door).ok();
+    }
+
+    /// Notes why a host's agent has no session.
+    pub(crate) fn note(&self, host: &HostId, code: Code, why: impl Into<String>) {
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        said.retain(|_, it| it.at.elapsed() < REMEMBERED);
+        said.insert(host.clone(), LoggedRefusal { code, why: why.into(), at: Instant::now() });
+    }
+
+    /// Notes why a session did not begin, if the host's agent was refused.
+    pub(crate) fn note_status(&self, host: &HostId, status: &Status) {
+        let refused = [
+            tonic::Code::PermissionDenied,
+            tonic::Code::Unauthenticated,
+            tonic::Code::InvalidArgument,
+            // This coordinator serves as many as it can.
+            tonic::Code::ResourceExhausted,
+        ];
+        if !refused.contains(&status.code()) {
+            return;
+        }
+        let text = status.message();
+        let coded =
+            text.split_once(": ").and_then(|(code, why)| Some((Code::from_text(code)?, why)));
+        let (code, why) = coded.unwrap_or((Code::BadIdentity, text));
+        self.note(host, code, format!("its agent runs and is refused: {why}"));
+    }
+
+    /// Notes that a host's agent does not follow these coordinators.
+    pub(crate) fn note_theirs(&self, host: &HostId, refusal: &v1::Refusal, config: &Config) {
+        let code = Code::from_text(&refusal.code).unwrap_or(Code::CoordinatorRefused);
+        let (why, remedy) = (grayfin_types::text::cut(&refusal.why), remedy(host, config));
+        let why = format!(
+            "its agent runs, but does not follow these coordinators: {why}. If they were set up anew, {remedy}"
+        );
+        self.note(host, code, why);
+    }
+
+    /// Notes that another host agent than the one that is connected comes under a host's name.
+    pub(crate) fn note_double(&self, host: &HostId, why: impl Into<String>) {
+        let (now, why) = (Instant::now(), why.into());
+        let mut doubles = self.doubles.lock().unwrap_or_else(PoisonError::into_inner);
+        doubles.retain(|_, it| it.at.elapsed() < REMEMBERED);
+        let since = doubles.get(host).map_or(now, |known| known.since);
+        doubles.insert(host.clone(), DuplicateAgent { why, since, at: now });
+    }
+
+    /// Says why a host's agent has no session.
+    pub(crate) fn of(&self, host: &HostId) -> Option<(Code, String)> {
+        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let lately = said.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
+        lately.map(|it| (it.code, it.why.clone()))
+    }
+
+    /// Adds what is known to the list of hosts. Hosts that were never let in are added, too.
+    pub(crate) fn add_to(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
+        let mut found: Vec<(HostId, Code, String)> = Vec::new();
+        {
+            let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+            let lately = said.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
+            found.extend(lately.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
+        }
+        let turned = self.door.get().map(server::TlsServer::turned_away).unwrap_or_default();
+        found.extend(turned.iter().filter_map(|it| by_tls(it, state, config)));
+        for (host, code, detail) in found {
+            let known = lines.iter_mut().find(|line| line.host == host);
+            // It was let in since.
+            if known.as_ref().is_some_and(|line| line.connected) {
+                continue;
+            }
+            let problem = Problem { code, subject: host.to_string(), detail };
+            match known {
+                Some(line) => line.problems.push(problem),
+                None => lines.push(stranger(host, problem)),
+            }
+        }
+        self.add_doubles(lines);
+        add_silent(lines, state);
+        add_awaited(lines, running_ms());
+    }
+
+    /// Adds to hosts whose agents are connected who else comes under their names.
+    pub(super) fn add_doubles(&self, lines: &mut [HostLine]) {
+        let doubles = self.doubles.lock().unwrap_or_else(PoisonError::into_inner);
+        for line in lines.iter_mut().filter(|line| line.connected) {
+            let lately = doubles.get(&line.host).filter(|it| it.at.elapsed() < REMEMBERED);
+            if let Some(double) = lately.filter(|it| it.at.duration_since(it.since) >= DOUBLE_MIN) {
+                let (code, subject) = (Code::BadIdentity, line.host.to_string());
+                line.problems.push(Problem { code, subject, detail: double.why.clone() });
+            }
+        }
+    }
+}
+
+/// A host agent that has lost its coordinator tries again at least so often.
+pub(super) const BACK_WITHIN_MS: u64 = 30_000;
+
+/// Says of hosts that are away that they may only be on their way: this coordinator has just been started.
+pub(super) fn add_awaited(lines: &mut [HostLine], running_ms: u64) {
+    let away = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
+    for line in lines.iter_mut().filter(away).filter(|_| running_ms < BACK_WITHIN_MS) {
+        let detail = "its agent is awaited: this coordinator has just been started. Look again in half a minute";
+        let (code, subject) = (Code::AgentMissing, line.host.to_string());
+        line.problems.push(Problem { code, subject, detail: detail.to_owned() });
+    }
+}
+
+/// Adds hosts that have joined, and whose agents never called.
+pub(super) fn add_silent(lines: &mut Vec<HostLine>, state: &State) {
+    let joined = state.joining.hosts.iter().filter(|(_, joined)| !joined.left);
+    for (host, _) in joined.filter(|(host, _)| state.hosts.get(host).is_none()) {
+        if lines.iter().all(|line| line.host != *host) {
+            let detail = "it has joined, and its agent has not called yet. Where there is no service, start it there: `grayfin-agent join` says how";
+            let (code, subject) = (Code::AgentMissing, host.to_string());
+            let problem = Problem { code, subject, detail: detail.to_owned() };
+            lines.push(stranger(host.clone(), problem));
+        }
+    }
+}
+
+pub(super) fn stranger(host: HostId, problem: Problem) -> HostLine {
+    HostLine {
+        host,
+        clusters: Vec::new(),
+        connected: false,
+        agent_version: String::new(),
+        boot_id: None,
+        facts_age_ms: None,
+        nodes: Vec::new(),
+        open_lock: None,
+        problems: vec![problem],
+    }
+}
+
+/// Says who was turned away by TLS and why, if it is a host agent.
+fn by_tls(
+    turned: &RejectedClient,
+    state: &State,
+    config: &Config,
+) -> Option<(HostId, Code, String)> {
+    // On a socket for both, 10.0.0.1 is ::ffff:10.0.0.1.
+    let address = turned.address.to_canonical().to_string();
+    let host = match &turned.who {
+        Some(Identity::HostAgent { host, .. }) => host.clone(),
+        Some(Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_)) => {
+            return None;
+        }
+        None if turned.reason != RejectionReason::RefusesUs || turned.times < TRIES_MIN => {
+            return None;
+        }
+        None => at(&address, state).or_else(|| HostId::new(address.replace(':', "-")).ok())?,
+    };
+    // Anybody can make a certificate with this name.
+    let (remedy, reason) = (remedy(&host, config), &turned.reason);
+    let somebody = if turned.who.is_some() {
+        format!("somebody at {address} calls itself {host}, but {reason}")
+    } else {
+        format!("somebody calls again and again from {address}: {reason}")
+    };
+    let detail = format!("{somebody}. If that is the host agent of this server, {remedy}");
+    Some((host, Code::BadIdentity, detail))
+}
+
+/// Finds the host whose nodes have an address.
+pub(super) fn at(address: &str, state: &State) -> Option<HostId> {
+    let joined = state.joining.hosts.iter();
+    joined.filter(|(_, it)| it.addresses.contains(address)).map(|(host, _)| host.clone()).next()
+}
+
+/// What gives a host a certificate that is taken.
+fn remedy(host: &HostId, config: &Config) -> String {
+    if config.issuer_dir.is_some() {
+        return format!("run `sudo grayfin-agent join --replace {}` there", config.advertise);
+    }
+    format!(
+        "issue a new certificate with `grayfin pki issue --dir FOLDER --out {host} agent {host} --generation N`: FOLDER has the CA's key, and N is one more than before"
+    )
+}

@@ -1,0 +1,133 @@
+//! Merges commands that wait at the same time into one log entry.
+
+use std::time::Duration;
+
+use grayfin_coordinator_core::{Response, StampedCmd};
+use openraft::error::{ClientWriteError, ForwardToLeader, RaftError};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::raft::{self, Batch, NodeInfo, Raft, StoreRefusal, TypeConfig};
+
+/// The most commands in one entry, unless one proposer has more. 256 reports of 1 KiB stay far below what one append
+/// carries.
+const BATCH_MAX: usize = 256;
+
+/// Commands that wait before proposers are slowed down.
+const QUEUE: usize = 1024;
+
+/// The engine itself waits for ever without a majority. The longest failover with the default
+/// timing takes about 3 s.
+const PROPOSE_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) type ProposalResult = Result<Vec<Response>, StoreRefusal>;
+type QueuedProposal = (Vec<StampedCmd>, oneshot::Sender<ProposalResult>);
+
+/// The number of commands in a proposal, and the channel for their responses.
+type Responder = (usize, oneshot::Sender<ProposalResult>);
+
+/// Handle to the proposing task, which ends with its last handle.
+#[derive(Debug, Clone)]
+pub(crate) struct Proposer {
+    queue: mpsc::Sender<QueuedProposal>,
+}
+
+impl Proposer {
+    /// Starts the task.
+    pub(crate) fn start(raft: Raft) -> Self {
+        let (queue, mut waiting) = mpsc::channel::<QueuedProposal>(QUEUE);
+        tokio::spawn(async move {
+            let mut taken = Vec::with_capacity(BATCH_MAX);
+            while waiting.recv_many(&mut taken, BATCH_MAX).await > 0 {
+                while !taken.is_empty() {
+                    let (commands, askers) = next_entry(&mut taken);
+                    if !askers.is_empty() {
+                        answer_all(write(&raft, commands).await, askers);
+                    }
+                }
+            }
+        });
+        Self { queue }
+    }
+
+    /// Proposes commands and waits for what applying them answers.
+    pub(crate) async fn commit(&self, commands: Vec<StampedCmd>) -> ProposalResult {
+        let (answer, answered) = oneshot::channel();
+        let stopped = || StoreRefusal::Stopped("the proposer has ended".to_owned());
+        let work = async {
+            self.queue.send((commands, answer)).await.map_err(|_| stopped())?;
+            answered.await.map_err(|_| stopped())?
+        };
+        tokio::time::timeout(PROPOSE_MAX, work).await.unwrap_or(Err(StoreRefusal::NoQuorum))
+    }
+}
+
+/// Takes commands for one entry. Many wait when host agents come back after a while and report what they did.
+pub(super) fn next_entry(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
+    let mut count = 0;
+    let fit = taken.iter().take_while(|(some, _)| {
+        count += some.len();
+        count <= BATCH_MAX
+    });
+    let fit = fit.count().max(1);
+    let (mut commands, mut askers) = (Vec::new(), Vec::new());
+    for (some, answer) in taken.drain(..fit) {
+        // Whoever gave up waiting was told that the outcome is unknown: better not to do it any more.
+        if !answer.is_closed() {
+            askers.push((some.len(), answer));
+            commands.extend(some);
+        }
+    }
+    (commands, askers)
+}
+
+/// Writes one entry. A test may end the process before and after it.
+async fn write(raft: &Raft, commands: Vec<StampedCmd>) -> WriteResponse {
+    let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
+    raft::pass_commit_points(&kinds, "before");
+    let written = raft.client_write(Batch { commands }).await;
+    if written.is_ok() {
+        raft::pass_commit_points(&kinds, "after");
+    }
+    written
+}
+
+/// openraft's result for an entry that was applied or refused.
+pub(super) type WriteResponse = Result<
+    openraft::raft::ClientWriteResponse<TypeConfig>,
+    RaftError<u64, ClientWriteError<u64, NodeInfo>>,
+>;
+
+fn answer_all(written: WriteResponse, askers: Vec<Responder>) {
+    match written {
+        Ok(written) => {
+            let mut responses = written.data.responses.into_iter();
+            for (count, answer) in askers {
+                // Nobody may be waiting any more.
+                drop(answer.send(Ok(responses.by_ref().take(count).collect())));
+            }
+        }
+        Err(error) => {
+            let refused = refused(error);
+            for (_, answer) in askers {
+                drop(answer.send(Err(refused.clone())));
+            }
+        }
+    }
+}
+
+/// Says why the engine did not write an entry.
+pub(super) fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) -> StoreRefusal {
+    match error {
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => elsewhere(forward),
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
+            StoreRefusal::Group(error.to_string())
+        }
+        RaftError::Fatal(fatal) => StoreRefusal::Stopped(fatal.to_string()),
+    }
+}
+
+/// Names the coordinator that leads instead, where it is known.
+pub(super) fn elsewhere(forward: ForwardToLeader<u64, NodeInfo>) -> StoreRefusal {
+    let address = forward.leader_node.map(|node| node.address);
+    StoreRefusal::NotLeader { leader: forward.leader_id.zip(address) }
+}

@@ -1,0 +1,77 @@
+//! Certificates that nobody accepts any more: kept in a file, so that a restart forgets none.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, Write},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+/// The stored list of revoked serial numbers and host agents.
+#[derive(Debug)]
+pub struct RevocationFile {
+    pub(super) file: PathBuf,
+    /// None before the file was read.
+    pub(super) names: Mutex<Option<Arc<BTreeSet<String>>>>,
+    /// Some are not in the file yet. Held while that is written.
+    unsaved: Mutex<bool>,
+}
+
+impl RevocationFile {
+    /// They are kept in this file; each has a line of its own.
+    pub const fn new(file: PathBuf) -> Self {
+        Self { file, names: Mutex::new(None), unsaved: Mutex::new(false) }
+    }
+
+    /// Returns where they are kept.
+    pub fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// Returns them. As long as the file cannot be read, nobody knows whom to trust.
+    pub fn names(&self) -> io::Result<Arc<BTreeSet<String>>> {
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = &*names {
+            return Ok(Arc::clone(known));
+        }
+        let text = match fs::read_to_string(&self.file) {
+            Ok(text) => text,
+            // There is no file before the first one is revoked.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) => {
+                let why = format!(
+                    "cannot read which certificates were revoked, from `{}`: {error}; if the file is damaged, remove it: the coordinators send the list again",
+                    self.file.display()
+                );
+                return Err(io::Error::new(error.kind(), why));
+            }
+        };
+        let read: Arc<BTreeSet<String>> = Arc::new(text.lines().map(str::to_owned).collect());
+        *names = Some(Arc::clone(&read));
+        Ok(read)
+    }
+
+    /// Adds what a coordinator says. None is ever accepted again: a shorter list proves nothing. If the file
+    /// cannot be written, they are known all the same, and the next call tries again.
+    pub fn learn(&self, told: &[String]) -> io::Result<()> {
+        let mut unsaved = self.unsaved.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.names()?;
+        *unsaved |= told.iter().any(|name| !known.contains(name));
+        if !*unsaved {
+            return Ok(());
+        }
+        let all: BTreeSet<String> = known.iter().chain(told).cloned().collect();
+        let text: String = all.iter().map(|name| format!("{name}\n")).collect();
+        *self.names.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(all));
+        let new = self.file.with_extension("new");
+        let mut file = File::create(&new)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(new, &self.file)?;
+        // Without this a power loss may bring the old list back.
+        File::open(self.file.with_file_name("."))?.sync_all()?;
+        *unsaved = false;
+        Ok(())
+    }
+}

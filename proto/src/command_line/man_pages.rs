@@ -1,0 +1,50 @@
+//! Manual pages and completions, made from a program's own command line so that they never say anything else.
+
+use std::{
+    fs,
+    io::{self},
+    path::Path,
+};
+
+use clap::Command;
+use clap_complete::Shell;
+
+/// Where each shell looks for completions below a `share` folder.
+const SHELLS: [(Shell, &str); 3] = [
+    (Shell::Bash, "bash-completion/completions"),
+    (Shell::Zsh, "zsh/site-functions"),
+    (Shell::Fish, "fish/vendor_completions.d"),
+];
+
+/// Writes both below a `share` folder, such as `/usr/local/share` or `~/.local/share`.
+pub fn write_manual(command: &Command, share: &Path) -> io::Result<()> {
+    let pages = share.join("man/man1");
+    fs::create_dir_all(&pages)?;
+    clap_mangen::generate_to(command.clone(), pages)?;
+    let name = command.get_name();
+    let mut visible = visible(command);
+    for (shell, folder) in SHELLS {
+        let folder = share.join(folder);
+        fs::create_dir_all(&folder)?;
+        let made = clap_complete::generate_to(shell, &mut visible, name, &folder)?;
+        if shell == Shell::Bash {
+            // Bash loads the file that has the command's name.
+            fs::rename(made, folder.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// The command as far as completions need it, without hidden subcommands, which they would offer.
+fn visible(command: &Command) -> Command {
+    let name = command.get_name().to_owned();
+    let about = command.get_about().cloned().unwrap_or_default();
+    let version = command.get_version().map(str::to_owned);
+    let subcommands = command.get_subcommands().filter(|one| !one.is_hide_set()).map(visible);
+    let copy = Command::new(name).about(about).args(command.get_arguments().cloned());
+    let copy = copy.subcommands(subcommands);
+    match version {
+        Some(version) => copy.version(version),
+        None => copy,
+    }
+}

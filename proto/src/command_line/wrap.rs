@@ -1,0 +1,171 @@
+//! Text in lines that fit a terminal.
+
+use std::{
+    borrow::Cow,
+    io::{self, IsTerminal, Write},
+    os::fd::AsFd,
+};
+
+use grayfin_language::translate;
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+
+/// Fewer columns than this are no terminal that somebody reads on.
+const COLUMNS_MIN: usize = 40;
+
+/// Letters with which no line of Chinese begins.
+const CLOSING: &str = "，。、；：！？）》」』】”’";
+
+/// And with which none ends.
+const OPENING: &str = "（《「『【“‘";
+
+/// Returns how many columns the terminal has that this is connected to, if it is.
+pub fn columns(place: impl AsFd + IsTerminal) -> Option<usize> {
+    let size = if place.is_terminal() { rustix::termios::tcgetwinsize(place).ok() } else { None };
+    size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns >= COLUMNS_MIN)
+}
+
+/// Returns a text as standard error should have it: in the reader's language, with lines that fit where that is a
+/// terminal, and nothing in them that a terminal obeys.
+pub fn for_stderr(text: &str) -> String {
+    for_reader(text, columns(io::stderr()))
+}
+
+/// The same for standard output.
+pub fn for_stdout(text: &str) -> String {
+    for_reader(text, columns(io::stdout()))
+}
+
+fn for_reader(text: &str, columns: Option<usize>) -> String {
+    let text = harmless(&translate(text)).into_owned();
+    match columns {
+        Some(columns) => fitted(&text, columns),
+        None => text,
+    }
+}
+
+/// Tells whether a terminal would do something instead of showing a letter, or show others in another order. Names of
+/// files and words of other people may have some, and could hide a line or show a false one.
+pub(super) fn is_obeyed(letter: char) -> bool {
+    let orders = ['\u{200e}'..='\u{200f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{2069}'];
+    letter.is_control() || orders.iter().any(|range| range.contains(&letter))
+}
+
+/// Replaces letters that a terminal obeys. Ends of lines and tabs stay.
+pub fn harmless(text: &str) -> Cow<'_, str> {
+    let obeyed = |letter: char| is_obeyed(letter) && !matches!(letter, '\n' | '\t');
+    if text.contains(obeyed) {
+        Cow::Owned(text.replace(obeyed, "\u{fffd}"))
+    } else {
+        Cow::Borrowed(text)
+    }
+}
+
+/// The same for what has to stay in one line.
+pub fn harmless_line(text: &str) -> Cow<'_, str> {
+    match harmless(text) {
+        line if line.contains(['\n', '\t']) => Cow::Owned(line.replace(['\n', '\t'], " ")),
+        line => line,
+    }
+}
+
+/// Writes letters that a terminal obeys in a JSON document as `\\u009b`, which is the same for whoever reads it.
+pub fn harmless_json(document: &str) -> Cow<'_, str> {
+    if !document.contains(is_obeyed) {
+        return Cow::Borrowed(document);
+    }
+    let escaped = |letter: char| {
+        if is_obeyed(letter) { format!("\\u{:04x}", u32::from(letter)) } else { letter.to_string() }
+    };
+    Cow::Owned(document.chars().map(escaped).collect())
+}
+
+/// Filters out control characters, so that foreign text cannot drive the terminal.
+#[derive(Debug)]
+pub struct SanitizingWriter<W>(pub W);
+
+impl<W: Write> Write for SanitizingWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(harmless(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Breaks the lines that are too long. Their parts begin where the line began.
+pub fn fitted(text: &str, columns: usize) -> String {
+    let mut out = String::new();
+    for line in text.split_inclusive('\n') {
+        let words = line.trim_start_matches(' ');
+        if line.trim_end().width() <= columns {
+            out.push_str(line);
+            continue;
+        }
+        let indent = " ".repeat(line.len() - words.len());
+        let parts = wrap(words, columns.saturating_sub(indent.len()));
+        let parts: Vec<String> = parts.iter().map(|part| format!("{indent}{part}")).collect();
+        out.push_str(&parts.join("\n"));
+        if line.ends_with('\n') {
+            out.push('\n');
+        }
+    }
+    out
+}
+
+/// Breaks text at spaces into lines of at most `width` columns, and Chinese between its letters. A longer word stands
+/// alone, and a command in backticks stays in one line if there is one that is long enough, so that both can be copied.
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut line = String::new();
+    for word in split_words(text, width) {
+        for (at, part) in parts(&word).into_iter().enumerate() {
+            let space = usize::from(at == 0 && !line.is_empty());
+            if !line.is_empty() && line.width() + space + part.width() > width {
+                lines.push(std::mem::take(&mut line));
+            } else if space > 0 {
+                line.push(' ');
+            }
+            line.push_str(&part);
+        }
+    }
+    lines.push(line);
+    lines
+}
+
+/// Splits text at spaces, but for those in a command that fits into a line.
+fn split_words(text: &str, width: usize) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match words.last_mut() {
+            Some(last)
+                if last.matches('`').count() % 2 == 1
+                    && last.width() + 1 + word.width() <= width =>
+            {
+                last.push(' ');
+                last.push_str(word);
+            }
+            Some(_) | None => words.push(word.to_owned()),
+        }
+    }
+    words
+}
+
+/// Splits a word where a line may end within it: beside letters that take two columns, but not in backticks.
+fn parts(word: &str) -> Vec<String> {
+    let is_wide = |letter: char| letter.width() == Some(2);
+    let mut parts: Vec<String> = Vec::new();
+    let (is_closed, mut is_quoted) = (word.matches('`').count().is_multiple_of(2), false);
+    for letter in word.chars() {
+        let last = parts.last().map_or("", String::as_str);
+        let is_open = is_quoted || last.ends_with(|it| OPENING.contains(it));
+        is_quoted ^= is_closed && letter == '`';
+        let is_beside = last.chars().next_back().is_none_or(|it| is_wide(it) || is_wide(letter));
+        match parts.last_mut() {
+            Some(last) if is_open || !is_beside || CLOSING.contains(letter) => last.push(letter),
+            Some(_) | None => parts.push(letter.to_string()),
+        }
+    }
+    parts
+}

@@ -1,0 +1,44 @@
+//! Concurrency limits per client.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+/// Counts the slots in use per client.
+#[derive(Debug, Default)]
+pub struct ConcurrencyLimits {
+    taken: Mutex<BTreeMap<String, usize>>,
+}
+
+impl ConcurrencyLimits {
+    /// Takes one, unless this client has so many already.
+    pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<CallSlot> {
+        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = taken.get(who).copied().unwrap_or_default();
+        if count >= max {
+            return None;
+        }
+        taken.insert(who.to_owned(), count + 1);
+        Some(CallSlot { places: Arc::clone(self), who: who.to_owned() })
+    }
+}
+
+/// A slot in the caller's concurrency limit, released on drop.
+#[derive(Debug)]
+pub struct CallSlot {
+    places: Arc<ConcurrencyLimits>,
+    pub(super) who: String,
+}
+
+impl Drop for CallSlot {
+    fn drop(&mut self) {
+        let mut taken = self.places.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = taken.get_mut(&self.who) {
+            *count = count.saturating_sub(1);
+            if *count == 0 {
+                taken.remove(&self.who);
+            }
+        }
+    }
+}
