@@ -1,7 +1,9 @@
 //! What a step is given (its work, a durable memory, limits, a way to cancel it), and what it gives back.
 
 use std::{
+    borrow::Cow,
     fmt,
+    marker::PhantomData,
     path::{Path, PathBuf},
     pin::Pin,
     sync::Arc,
@@ -12,10 +14,11 @@ use grayfin_agent_core::entries::Event;
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
-    host_sequence::{ReportKind, Step},
+    host_sequence::ReportKind,
     plan::{HostPlan, Package, Plan, UpgradeMode},
     reason::Reason,
     rule::{check_rule, mutant_active},
+    step::Step,
     text::{duration, millis},
     vouch::VouchedFact,
 };
@@ -60,8 +63,28 @@ impl StepError {
     }
 }
 
-// ----
-// What a step is given: its work, its durable memory, its links to the outside, its limits.
+/// The name under which steps record a value in the ledger, with the value's type. Names are stored: never change one.
+#[derive(Debug, Clone)]
+pub struct Key<T> {
+    name: Cow<'static, str>,
+    value: PhantomData<fn() -> T>,
+}
+
+impl<T> Key<T> {
+    pub const fn new(name: &'static str) -> Self {
+        Self { name: Cow::Borrowed(name), value: PhantomData }
+    }
+
+    /// Derives a key of the same type, for example one for each process.
+    #[must_use]
+    pub fn with_suffix(&self, suffix: &str) -> Self {
+        Self { name: Cow::Owned([&self.name, suffix].concat()), value: PhantomData }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
 
 /// A future behind a pointer, for ports that are used as trait objects.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -401,19 +424,21 @@ impl Context {
     /// Records an original value unless one is recorded under `key`; returns the one that counts.
     pub fn capture<T: Serialize + DeserializeOwned>(
         &self,
-        key: &str,
+        typed: &Key<T>,
         value: &T,
     ) -> Result<T, StepError> {
+        let key = typed.name();
         if self.records.captured(key).is_none() {
             let value = json(key, value)?;
             self.append(Event::Captured { key: key.to_owned(), value })?;
         }
-        self.captured(key)?
+        self.captured(typed)?
             .ok_or_else(|| StepError::new(Code::Internal, format!("`{key}` was not recorded")))
     }
 
     /// Reads what was captured under `key` in this lock.
-    pub fn captured<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StepError> {
+    pub fn captured<T: DeserializeOwned>(&self, key: &Key<T>) -> Result<Option<T>, StepError> {
+        let key = key.name();
         self.records.captured(key).map(|value| from_json(key, value)).transpose()
     }
 
@@ -423,7 +448,8 @@ impl Context {
     }
 
     /// Appends a line to this step's journal. Blocks for the time of an fsync.
-    pub fn journal<T: Serialize>(&self, key: &str, value: &T) -> Result<(), StepError> {
+    pub fn journal<T: Serialize>(&self, key: &Key<T>, value: &T) -> Result<(), StepError> {
+        let key = key.name();
         let value = json(key, value)?;
         self.append(Event::Journal { step: self.step, key: key.to_owned(), value })
     }
@@ -432,8 +458,9 @@ impl Context {
     pub fn journalled<T: DeserializeOwned>(
         &self,
         step: Step,
-        key: &str,
+        key: &Key<T>,
     ) -> Result<Vec<T>, StepError> {
+        let key = key.name();
         self.records.journal(step, key).into_iter().map(|value| from_json(key, value)).collect()
     }
 

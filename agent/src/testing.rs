@@ -18,8 +18,9 @@ use std::{
 use grayfin_agent_core::entries::Event;
 use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
-    host_sequence::{ReportKind, Step},
+    host_sequence::ReportKind,
     plan::{HostPlan, Package, Plan, UpgradeMode},
+    step::Step,
 };
 use serde_json::Value;
 

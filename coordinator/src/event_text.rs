@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
     State,
-    status_view::{canary, doing, waits},
+    status_view::{canary, waits},
 };
 use grayfin_types::{
     Code, RolloutId, Seq,
@@ -164,7 +164,7 @@ const fn state_words(state: RolloutState) -> &'static str {
 }
 
 fn reported(report: &Report) -> String {
-    let (host, step) = (&report.host, doing(report.step));
+    let (host, step) = (&report.host, report.step.spec().wording);
     let step = if report.undo { format!("undoing: {step}") } else { step.to_owned() };
     let seen = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
     match &report.happened {
@@ -183,20 +183,25 @@ fn reported(report: &Report) -> String {
         }
         ReportKind::Node { alias, state } => format!("{host}: {alias} {state}{seen}"),
         ReportKind::State { state } => match state {
-            SequenceState::Running { step } => format!("{host}: goes on with {}", doing(*step)),
+            SequenceState::Running { step } => {
+                format!("{host}: goes on with {}", step.spec().wording)
+            }
             SequenceState::Lent => format!("{host}: is lent to the tool"),
             SequenceState::Up => format!("{host}: is up"),
             SequenceState::Refused { code, message, .. } => {
                 format!("{host}: failed a check, nothing was changed: {message} ({code})")
             }
             SequenceState::Undone { step, code, message } => {
-                let step = doing(*step);
+                let step = step.spec().wording;
                 format!(
                     "{host}: failed while {step}, the old version runs again: {message} ({code})"
                 )
             }
             SequenceState::Failed { step, code, message, .. } => {
-                format!("{host}: failed while {} and needs you: {message} ({code})", doing(*step))
+                format!(
+                    "{host}: failed while {} and needs you: {message} ({code})",
+                    step.spec().wording
+                )
             }
             SequenceState::Closed => format!("{host}: has closed its lock"),
         },

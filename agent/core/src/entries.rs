@@ -5,9 +5,10 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Term, Token,
-    host_sequence::{Report, ReportKind, SequenceState, Step, VerifiedBackup},
+    host_sequence::{Report, ReportKind, SequenceState, VerifiedBackup},
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
+    step::Step,
     temporary_settings::{LegacySettingOrder, TemporarySetting, TemporarySettings},
     vouch::Vouch,
 };
@@ -140,7 +141,7 @@ impl EntryBody {
             | Self::Ordered {
                 answer: OrderResponse { state: Some(SequenceState::Running { step }), .. },
                 ..
-            } => form_of(*step),
+            } => step.spec().since.ledger,
             Self::Made { .. }
             | Self::Raised { .. }
             | Self::Welcomed { .. }
@@ -150,21 +151,6 @@ impl EntryBody {
             | Self::CanaryAnswered { .. }
             | Self::Sequence { .. } => 1,
         }
-    }
-}
-
-/// Returns the oldest form that has a step. One that is added gets a form of its own, the next
-/// [`VERSION`]: older builds then say that the ledger is newer, and not that it is damaged.
-const fn form_of(step: Step) -> u8 {
-    match step {
-        Step::Stage
-        | Step::Guard
-        | Step::Quiesce
-        | Step::Stop
-        | Step::Backup
-        | Step::Upgrade
-        | Step::Start
-        | Step::Join => 1,
     }
 }
 

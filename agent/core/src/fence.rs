@@ -2,9 +2,10 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId, Token,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     lost_state::{Readmit, RecoveryAct},
     rule::{check_rule, mutant_active},
+    step::Step,
 };
 
 use crate::{

@@ -7,9 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_types::{
     ClusterId, Code, NodeAlias, RolloutId, Token,
-    host_sequence::{SequenceState, Step, VerifiedBackup},
+    host_sequence::{SequenceState, VerifiedBackup},
     plan::Plan,
     rule::{check_rule, mutant_active},
+    step::{Rollback, Step},
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -302,7 +303,7 @@ impl HostLock {
 
     /// Repeats start and join. After the first start no earlier step is repeated.
     fn start_again(&mut self) {
-        self.steps.retain(|step, _| *step < Step::Start);
+        self.steps.retain(|step, _| !step.is_past_first_start());
     }
 
     fn undo_again(&mut self) {
@@ -325,8 +326,7 @@ impl HostLock {
         while let Some(missing) = self.current()
             && missing < *step
             && !self.steps.contains_key(&missing)
-            && !UNDOABLE.contains(&missing)
-            && missing != Step::Start
+            && missing.spec().rollback == Rollback::None
         {
             self.steps.insert(missing, StepProgress::Done);
         }
@@ -494,7 +494,7 @@ impl HostLock {
     fn going_down(&mut self, nodes: &[NodeAlias], marks: &[String]) -> Result<(), String> {
         let stopping = self.phase == Phase::Forward
             && self.done(Step::Guard)
-            && matches!(self.current(), Some(Step::Quiesce | Step::Stop));
+            && self.current().is_some_and(Step::takes_nodes_down);
         if !stopping {
             return Err("nodes go down outside `quiesce` and `stop`".to_owned());
         }
@@ -530,7 +530,7 @@ impl HostLock {
             }
             // What was started again is gone again.
             Phase::Undoing => {
-                for step in [Step::Quiesce, Step::Stop] {
+                for step in Step::ALL.into_iter().filter(|step| step.takes_nodes_down()) {
                     if let Some(progress @ StepProgress::Undone) = self.steps.get_mut(&step) {
                         *progress = StepProgress::Failed;
                     }
@@ -566,9 +566,6 @@ impl HostLock {
 //
 // `next` is called again and again by the runner, and after a crash by the next life of it. It
 // needs no memory but the `HostLock`: if the last outcome was lost, the step is looked at again.
-
-/// Steps with effects that are undone, in the order of undoing.
-pub const UNDOABLE: [Step; 4] = [Step::Upgrade, Step::Backup, Step::Stop, Step::Quiesce];
 
 /// The steps of a turn that another tool takes.
 const TURN: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];
@@ -742,7 +739,7 @@ fn fail(step: Step, code: Code, message: String) -> NextAction {
 }
 
 fn undoing(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
-    let begun = UNDOABLE.into_iter().find(|step| lock.begun(*step));
+    let begun = Step::rollback_order().find(|step| lock.begun(*step));
     let Some(step) = begun.or_else(|| lock.undo_once_more()) else {
         return NextAction::Write(Event::Ended { state: undone(lock) });
     };

@@ -136,7 +136,7 @@ mod tests {
         sync::{Arc, mpsc},
     };
 
-    use grayfin_types::host_sequence::{ReportKind, Step};
+    use grayfin_types::{host_sequence::ReportKind, step::Step};
 
     use super::*;
     use crate::{
@@ -279,7 +279,10 @@ mod tests {
             std::thread::spawn(move || {
                 ended.recv().unwrap_err();
                 drop(access);
-                say.send(ctx.files().change(path).is_ok() || ctx.journal("late", &1).is_ok())
+                say.send(
+                    ctx.files().change(path).is_ok()
+                        || ctx.journal(&crate::step_context::Key::new("late"), &1).is_ok(),
+                )
             });
             std::future::pending()
         };

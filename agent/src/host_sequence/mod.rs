@@ -27,9 +27,10 @@ use grayfin_agent_core::{
 use grayfin_proto::{clock, failpoint};
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
     plan::Plan,
     rule::mutant_active,
+    step::Step,
     text::millis,
 };
 use serde_json::Value;

@@ -13,7 +13,7 @@ use grayfin_agent_core::{
     state,
 };
 use grayfin_proto::failpoint;
-use grayfin_types::{Code, OrderNumber, Token, host_sequence::Step, plan};
+use grayfin_types::{Code, OrderNumber, Token, plan, step::Step};
 use tokio::sync::{Mutex, watch};
 
 use crate::{

@@ -8,9 +8,11 @@
 use grayfin_agent_core::{
     EntryBody,
     entries::{Event, StagingEvent, Task},
-    host_sequence::UNDOABLE,
 };
-use grayfin_types::host_sequence::{SequenceState, Step};
+use grayfin_types::{
+    host_sequence::SequenceState,
+    step::{Rollback, Step},
+};
 
 /// Actions that surround each step.
 const ACTS: [&str; 4] = ["settle", "check", "execute", "verify"];
@@ -105,7 +107,7 @@ pub fn fail_points() -> Vec<String> {
             kinds.push(format!("{kind}.{step}"));
         }
         acts.extend(ACTS.iter().map(|act| format!("{act}.{step}")));
-        if UNDOABLE.contains(&step) || step == Step::Start {
+        if step.spec().rollback != Rollback::None {
             for kind in ["undo_started", "undone", "undo_failed"] {
                 kinds.push(format!("{kind}.{step}"));
             }

@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 
 use grayfin_agent_core::entries::{Authority, Event, Task};
 use grayfin_types::{
-    ClusterId, Incarnation, Term, Token,
-    host_sequence::{SequenceState, Step},
+    ClusterId, Incarnation, Term, Token, host_sequence::SequenceState, step::Step,
 };
 
 use super::*;

@@ -14,17 +14,16 @@ use crate::{
     process::{LaunchSpec, Owner, launch::Program, launch_spec::account_environment},
     step_context::{Context, StepError, process_error},
     steps::HostSteps,
+    steps::quiesce::launch_specs,
 };
 
-impl HostSteps {
-    /// The account for one of the site's commands in this lock.
-    pub(super) fn account(&self, ctx: &Context, command: &[String]) -> Result<Owner, StepError> {
-        let (installation, how) = (ctx.installation(), self.how_run(ctx)?);
-        let owner = account_of(installation, &how)?;
-        not_guessed(&owner, installation, &how)?;
-        only_root_writes(&owner, installation, command)?;
-        Ok(owner)
-    }
+/// The account for one of the site's commands in this lock.
+pub(super) fn script_account(ctx: &Context, command: &[String]) -> Result<Owner, StepError> {
+    let (installation, how) = (ctx.installation(), launch_specs(ctx)?);
+    let owner = account_of(installation, &how)?;
+    not_guessed(&owner, installation, &how)?;
+    only_root_writes(&owner, installation, command)?;
+    Ok(owner)
 }
 
 /// One of the site's commands as that account, with what a login would give it.

@@ -13,7 +13,7 @@ use std::{
 
 use grayfin_agent_core::entries::BACKUP_TAKEN;
 use grayfin_proto::client::error_chain;
-use grayfin_types::{Code, host_sequence::Step, text::bytes};
+use grayfin_types::{Code, step::Step, text::bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -24,7 +24,12 @@ use crate::{
     files::{Disk, IoControl, PathExt, RealDisk, create_dirs_durably, remove_tree},
     host::state_folders::BackupSource,
     probe::node_control::LocalNode,
-    step_context::{Boxed, Context, StepError, StepSummary},
+    step_context::{Boxed, Context, Key, StepError, StepSummary},
+    steps::{
+        HostStep, ensure_nothing_runs, guard::check_host, interlock_of,
+        node_identity::unacknowledged, quiesce::backup_sources, stage::create_backup_dir,
+        stage::select_parts, stop::put_executable_back, upgrade::compare_with_backup,
+    },
     steps::{
         HostSteps, Precheck, backup_error, control, fail_point, file_error,
         interlock::InterlockState,
@@ -39,7 +44,9 @@ const UNPACED: u64 = 256 << 20;
 const KEPT_MAX: u64 = 8 << 20;
 
 /// The journal's key for the name that was chosen.
-const NAME: &str = "name";
+const NAME: Key<String> = Key::new("name");
+
+const PROOF: Key<BackupProof> = Key::new(BACKUP_TAKEN);
 
 /// The ledger's record of a verified backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -49,78 +56,19 @@ struct BackupProof {
     bytes: u64,
 }
 
-impl HostSteps {
-    /// Copies what it can of the backup while the nodes still run: with them down, only what has changed
-    /// since has to be copied. Where that cannot be written, a backup could not either, and nothing is
-    /// stopped for it.
-    pub(super) async fn copy_early(&self, ctx: &Context) -> Result<String, StepError> {
-        let here = self.nodes_here(ctx, |_| true).await?;
-        let accepted = ctx.plan().down.as_deref().unwrap_or_default();
-        let runs = |node: &&LocalNode| node.process.is_some();
-        let is_up = |node: &LocalNode| runs(&node) || accepted.contains(&node.spec.alias);
-        if here.iter().filter(runs).count() == 0 || !here.iter().all(is_up) {
-            // Time counts already, and what was copied before is still there.
-            return Ok(String::new());
-        }
-        let parts = self.select_parts(ctx).await?;
-        let this = self.clone();
-        let copied = ctx.blocking(move |ctx| {
-            volume_answers(ctx)?;
-            this.backup_folder(ctx)?;
-            let policy = &ctx.plan().policy;
-            let limit = Duration::from_millis(policy.backup_timeout_ms);
-            let until = Instant::now() + limit;
-            let (control, expected) = measured(ctx);
-            let done = copy_before_stop(&PrecopyRequest {
-                disk: &*this.disk,
-                control: &control.paced(COPY_PACE).but_the_first(UNPACED),
-                backup_dir: &ctx.installation().backup_dir,
-                host: &ctx.work().host,
-                cluster: &ctx.installation().cluster,
-                token: ctx.token(),
-                parts: &parts,
-                floor_bytes: policy.free_floor_bytes,
-                until,
-                expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
-            });
-            let done = done.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
-            // Copied and read back.
-            let total = expected.load(Ordering::Relaxed) / 2;
-            if Instant::now() >= until && is_too_slow(done.bytes, total, limit) {
-                return Err(too_slow(ctx, done.bytes, total));
-            }
-            Ok(done)
-        });
-        let done = copied.await?;
-        fail_point("step.quiesce.copied");
-        // That may have taken an hour, and the guard's look is as old.
-        self.could_go_and_come_back(ctx).await?;
-        Ok(format!("{} files, {} copied before", done.files, bytes(done.bytes)))
-    }
+/// The step `backup`. Turns the interlock on and backs up metadata and software.
+pub(super) struct BackupStep;
 
-    /// Removes what was copied early for a backup that is not made.
-    pub(super) async fn drop_early(&self, ctx: &Context) {
-        let this = self.clone();
-        let dropped = ctx.blocking(move |ctx| {
-            volume_answers(ctx)?;
-            let owner = (&ctx.work().host, &ctx.installation().cluster);
-            remove_early(&*this.disk, &ctx.installation().backup_dir, owner, None)
-                .map_err(|e| file_error(ctx, Code::UndoFailed, &e))
-        });
-        if let Err(error) = dropped.await {
-            tracing::warn!(%error, "an early copy stays until the next upgrade has ended");
-        }
-    }
-
-    pub(super) async fn check_backup(&self, ctx: &Context) -> Result<Precheck, StepError> {
-        let this = self.clone();
+impl HostStep for BackupStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
+        let this = host.clone();
         ctx.blocking(move |ctx| {
-            this.nothing_runs(ctx)?;
+            ensure_nothing_runs(ctx)?;
             // Also in the life after one that this volume has held up.
             volume_answers(ctx)?;
-            let lock = this.interlock(ctx);
+            let lock = interlock_of(ctx);
             Ok(match lock.look() {
-                InterlockState::On if this.has_backup(ctx)? => Precheck::AlreadyDone,
+                InterlockState::On if has_backup(&this, ctx)? => Precheck::AlreadyDone,
                 InterlockState::On | InterlockState::Off => Precheck::Ready,
                 InterlockState::Both => Precheck::Refused(lock.both()),
                 InterlockState::Neither => Precheck::Refused(lock.neither()),
@@ -129,82 +77,20 @@ impl HostSteps {
         .await
     }
 
-    /// Tells whether this sequence has a backup that lacks nothing, so that it takes no other one.
-    pub(super) fn has_backup(&self, ctx: &Context) -> Result<bool, StepError> {
-        let Some(proven) = self.proven(ctx)? else { return Ok(false) };
-        Ok(self.interlock(ctx).look() == InterlockState::On && !self.is_outdated(ctx, &proven)?)
-    }
-
-    pub(super) async fn back_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.clone();
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let this = host.clone();
         let parts = ctx.blocking(move |ctx| {
-            this.lock_up(ctx)?;
-            this.parts(ctx)
+            engage_interlock(&this, ctx)?;
+            backup_sources(ctx)
         });
-        self.back_up_parts(ctx, parts.await?, BACKUP_TAKEN).await
+        back_up_parts(host, ctx, parts.await?, &PROOF).await
     }
 
-    /// Keeps everybody from starting a node.
-    pub(super) fn lock_up(&self, ctx: &Context) -> Result<(), StepError> {
-        self.nothing_runs(ctx)?;
-        self.interlock(ctx).turn_on(&*self.disk)?;
-        fail_point("step.backup.locked");
-        // Whoever was quicker than the interlock is seen now; nobody can come after it.
-        self.nothing_runs(ctx)
-    }
-
-    /// Copies parts into a backup of their own and proves it. The ledger has the proof under `key`.
-    async fn back_up_parts(
-        &self,
-        ctx: &Context,
-        parts: Vec<BackupSource>,
-        key: &'static str,
-    ) -> Result<StepSummary, StepError> {
-        let mine = ctx.clone();
-        let ask = move || -> Boxed<'static, bool> {
-            let ctx = mine.clone();
-            Box::pin(async move { ctx.blocking(volume_answers).await.is_ok() })
-        };
-        tokio::select! {
-            biased;
-            done = self.copy_all(ctx, parts, key) => done,
-            () = until_silent(&ask) => Err(silent(ctx)),
-        }
-    }
-
-    async fn copy_all(
-        &self,
-        ctx: &Context,
-        parts: Vec<BackupSource>,
-        key: &'static str,
-    ) -> Result<StepSummary, StepError> {
-        let this = self.clone();
-        let name = ctx.blocking(move |ctx| {
-            this.backup_folder(ctx)?;
-            this.backup_name(ctx)
-        });
-        let name = name.await?;
-        let (this, mine) = (self.clone(), ctx.clone());
-        let copying = while_wanted(move |wanted| this.take_backup(&mine, name, &parts, wanted));
-        let taken = copying.await?;
-        let this = self.clone();
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let this = host.clone();
         ctx.blocking(move |ctx| {
-            fail_point("step.backup.taken");
-            this.nothing_runs(ctx)?;
-            let name = taken.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let seen = format!("backup `{name}`: {} files, {}", taken.files, bytes(taken.bytes));
-            let proven = BackupProof { name, digest: taken.digest, bytes: taken.bytes };
-            ctx.journal(key, &proven)?;
-            Ok(seen.into())
-        })
-        .await
-    }
-
-    pub(super) async fn verify_backup(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.clone();
-        ctx.blocking(move |ctx| {
-            this.nothing_runs(ctx)?;
-            if this.interlock(ctx).look() != InterlockState::On {
+            ensure_nothing_runs(ctx)?;
+            if interlock_of(ctx).look() != InterlockState::On {
                 let text = "the interlock is not on";
                 return Err(StepError::new(Code::BackupIncomplete, text));
             }
@@ -213,7 +99,7 @@ impl HostSteps {
                     "the backup of this sequence is not there or not the one that was proven";
                 StepError::new(Code::BackupIncomplete, text)
             };
-            let BackupProof { name, digest, .. } = this.proven(ctx)?.ok_or_else(missing)?;
+            let BackupProof { name, digest, .. } = backup_proof(ctx)?.ok_or_else(missing)?;
             let store = BackupStore { disk: &*this.disk, folder: &ctx.installation().backup_dir };
             // Its manifest names everything in it, and was written when all of that was proven.
             let is_there = store.has_manifest(&name, &digest, &control(ctx));
@@ -225,12 +111,12 @@ impl HostSteps {
         .await
     }
 
-    pub(super) async fn undo_backup(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.put_executable_back(ctx).await?;
+    async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        put_executable_back(host, ctx).await?;
         fail_point("step.backup.unlocked");
-        let this = self.clone();
+        let this = host.clone();
         ctx.blocking(move |ctx| {
-            let names: Vec<String> = ctx.journalled(Step::Backup, NAME)?;
+            let names: Vec<String> = ctx.journalled(Step::Backup, &NAME)?;
             if !names.is_empty()
                 && let Err(error) = volume_answers(ctx)
             {
@@ -250,95 +136,219 @@ impl HostSteps {
         })
         .await
     }
+}
 
-    /// Reads this host and writes to the volume of the backups, and does nothing else: it may go on alone.
-    fn take_backup(
-        &self,
-        ctx: &Context,
-        name: String,
-        parts: &[BackupSource],
-        wanted: Weak<()>,
-    ) -> Result<CompletedBackup, StepError> {
+/// Copies what it can of the backup while the nodes still run: with them down, only what has changed
+/// since has to be copied. Where that cannot be written, a backup could not either, and nothing is
+/// stopped for it.
+pub(super) async fn precopy(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
+    let here = host.local_nodes(ctx, |_| true).await?;
+    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
+    let runs = |node: &&LocalNode| node.process.is_some();
+    let is_up = |node: &LocalNode| runs(&node) || accepted.contains(&node.spec.alias);
+    if here.iter().filter(runs).count() == 0 || !here.iter().all(is_up) {
+        // Time counts already, and what was copied before is still there.
+        return Ok(String::new());
+    }
+    let parts = select_parts(host, ctx).await?;
+    let this = host.clone();
+    let copied = ctx.blocking(move |ctx| {
+        volume_answers(ctx)?;
+        create_backup_dir(&this, ctx)?;
+        let policy = &ctx.plan().policy;
+        let limit = Duration::from_millis(policy.backup_timeout_ms);
+        let until = Instant::now() + limit;
         let (control, expected) = measured(ctx);
-        let mine = ctx.clone();
-        let control =
-            control.stopped_by(move || wanted.strong_count() == 0 || mine.check().is_err());
-        let header = BackupHeader {
-            name,
-            cluster: ctx.plan().cluster.clone(),
-            host: ctx.work().host.clone(),
-            rollout: ctx.work().rollout.clone(),
-            token: ctx.token(),
-            created_ms: ctx.wall_ms(),
-            from: ctx.host_plan().from.clone(),
-            to: ctx.plan().target.clone(),
-            parts: Vec::new(),
-        };
-        let taken = take(&BackupRequest {
-            disk: &*self.disk,
-            control: &control,
+        let done = copy_before_stop(&PrecopyRequest {
+            disk: &*this.disk,
+            control: &control.paced(COPY_PACE).but_the_first(UNPACED),
             backup_dir: &ctx.installation().backup_dir,
-            header,
-            parts,
-            moved: &[("executable".to_owned(), self.interlock(ctx).held)],
+            host: &ctx.work().host,
+            cluster: &ctx.installation().cluster,
+            token: ctx.token(),
+            parts: &parts,
+            floor_bytes: policy.free_floor_bytes,
+            until,
             expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
         });
-        let taken = taken.map_err(|e| backup_error(ctx, &e))?;
-        if let Err(error) = keep_manifest(ctx, &taken) {
-            tracing::warn!(%error, "the way back will need the volume of the backups");
+        let done = done.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
+        // Copied and read back.
+        let total = expected.load(Ordering::Relaxed) / 2;
+        if Instant::now() >= until && is_too_slow(done.bytes, total, limit) {
+            return Err(too_slow(ctx, done.bytes, total));
         }
-        Ok(taken)
-    }
+        Ok(done)
+    });
+    let done = copied.await?;
+    fail_point("step.quiesce.copied");
+    // That may have taken an hour, and the guard's look is as old.
+    check_host(host, ctx).await?;
+    Ok(format!("{} files, {} copied before", done.files, bytes(done.bytes)))
+}
 
-    /// The name of this sequence's backup: chosen once, and free.
-    fn backup_name(&self, ctx: &Context) -> Result<String, StepError> {
-        let folder = &ctx.installation().backup_dir;
-        let known: Vec<String> = ctx.journalled(ctx.step(), NAME)?;
-        // One that was completed by an attempt whose proof did not reach the ledger stays as it is;
-        // this attempt takes its own.
-        if let Some(name) = known.last().filter(|name| !folder.join(name).is_there()) {
-            return Ok(name.clone());
-        }
-        let base = backup::name(&ctx.plan().cluster, ctx.wall_ms(), ctx.token());
-        let mut name = base.clone();
-        let mut number = 2_u32;
-        while folder.join(&name).is_there() {
-            name = format!("{base}-{number}");
-            number = number.saturating_add(1);
-        }
-        ctx.journal(NAME, &name)?;
-        Ok(name)
-    }
-
-    fn proven(&self, ctx: &Context) -> Result<Option<BackupProof>, StepError> {
-        Ok(ctx.journalled::<BackupProof>(Step::Backup, BACKUP_TAKEN)?.pop())
-    }
-
-    /// Tells whether this sequence has proven a backup, without a look at it: its volume may not answer.
-    pub(super) fn is_backed_up(&self, ctx: &Context) -> Result<bool, StepError> {
-        Ok(self.proven(ctx)?.is_some())
-    }
-
-    /// Opens the backup that this sequence proved; none if there is none, or if it is another one.
-    pub(super) fn own_backup(&self, ctx: &Context) -> Result<Option<Backup>, StepError> {
-        let Some(proven) = self.proven(ctx)? else { return Ok(None) };
+/// Removes what was copied early for a backup that is not made.
+pub(super) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
+    let this = host.clone();
+    let dropped = ctx.blocking(move |ctx| {
         volume_answers(ctx)?;
-        let disk: &dyn Disk = &*self.disk;
-        let store = BackupStore { disk, folder: &ctx.installation().backup_dir };
-        let backup = store.open(&proven.name).map_err(|e| backup_error(ctx, &e))?;
-        Ok((backup.digest == proven.digest).then_some(backup))
+        let owner = (&ctx.work().host, &ctx.installation().cluster);
+        remove_early(&*this.disk, &ctx.installation().backup_dir, owner, None)
+            .map_err(|e| file_error(ctx, Code::UndoFailed, &e))
+    });
+    if let Err(error) = dropped.await {
+        tracing::warn!(%error, "an early copy stays until the next upgrade has ended");
     }
+}
 
-    /// The same for comparing only: what it names, without its files. Its own volume may be gone by now, and a host
-    /// whose software is whole has to start without it.
-    pub(super) fn own_manifest(&self, ctx: &Context) -> Result<Option<Backup>, StepError> {
-        let Some(proven) = self.proven(ctx)? else { return Ok(None) };
-        let folder = manifests(ctx);
-        let store = BackupStore { disk: &*self.disk, folder: &folder };
-        match store.open(&proven.name) {
-            Ok(kept) if kept.digest == proven.digest => Ok(Some(kept)),
-            Ok(_) | Err(_) => self.own_backup(ctx),
-        }
+/// Tells whether this sequence has a backup that lacks nothing, so that it takes no other one.
+pub(super) fn has_backup(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    let Some(proven) = backup_proof(ctx)? else { return Ok(false) };
+    Ok(interlock_of(ctx).look() == InterlockState::On && !is_outdated(host, ctx, &proven)?)
+}
+
+/// Keeps everybody from starting a node.
+pub(super) fn engage_interlock(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    ensure_nothing_runs(ctx)?;
+    interlock_of(ctx).turn_on(&*host.disk)?;
+    fail_point("step.backup.locked");
+    // Whoever was quicker than the interlock is seen now; nobody can come after it.
+    ensure_nothing_runs(ctx)
+}
+
+/// Copies parts into a backup of their own and proves it. The ledger has the proof under `key`.
+async fn back_up_parts(
+    host: &HostSteps,
+    ctx: &Context,
+    parts: Vec<BackupSource>,
+    key: &Key<BackupProof>,
+) -> Result<StepSummary, StepError> {
+    let mine = ctx.clone();
+    let ask = move || -> Boxed<'static, bool> {
+        let ctx = mine.clone();
+        Box::pin(async move { ctx.blocking(volume_answers).await.is_ok() })
+    };
+    tokio::select! {
+        biased;
+        done = copy_all(host, ctx, parts, key) => done,
+        () = until_silent(&ask) => Err(silent(ctx)),
+    }
+}
+
+async fn copy_all(
+    host: &HostSteps,
+    ctx: &Context,
+    parts: Vec<BackupSource>,
+    key: &Key<BackupProof>,
+) -> Result<StepSummary, StepError> {
+    let this = host.clone();
+    let name = ctx.blocking(move |ctx| {
+        create_backup_dir(&this, ctx)?;
+        backup_name(ctx)
+    });
+    let name = name.await?;
+    let (this, mine) = (host.clone(), ctx.clone());
+    let copying = while_wanted(move |wanted| take_backup(&this, &mine, name, &parts, wanted));
+    let taken = copying.await?;
+
+    let key = key.clone();
+    ctx.blocking(move |ctx| {
+        fail_point("step.backup.taken");
+        ensure_nothing_runs(ctx)?;
+        let name = taken.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let seen = format!("backup `{name}`: {} files, {}", taken.files, bytes(taken.bytes));
+        let proven = BackupProof { name, digest: taken.digest, bytes: taken.bytes };
+        ctx.journal(&key, &proven)?;
+        Ok(seen.into())
+    })
+    .await
+}
+
+/// Reads this host and writes to the volume of the backups, and does nothing else: it may go on alone.
+fn take_backup(
+    host: &HostSteps,
+    ctx: &Context,
+    name: String,
+    parts: &[BackupSource],
+    wanted: Weak<()>,
+) -> Result<CompletedBackup, StepError> {
+    let (control, expected) = measured(ctx);
+    let mine = ctx.clone();
+    let control = control.stopped_by(move || wanted.strong_count() == 0 || mine.check().is_err());
+    let header = BackupHeader {
+        name,
+        cluster: ctx.plan().cluster.clone(),
+        host: ctx.work().host.clone(),
+        rollout: ctx.work().rollout.clone(),
+        token: ctx.token(),
+        created_ms: ctx.wall_ms(),
+        from: ctx.host_plan().from.clone(),
+        to: ctx.plan().target.clone(),
+        parts: Vec::new(),
+    };
+    let taken = take(&BackupRequest {
+        disk: &*host.disk,
+        control: &control,
+        backup_dir: &ctx.installation().backup_dir,
+        header,
+        parts,
+        moved: &[("executable".to_owned(), interlock_of(ctx).held)],
+        expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
+    });
+    let taken = taken.map_err(|e| backup_error(ctx, &e))?;
+    if let Err(error) = keep_manifest(ctx, &taken) {
+        tracing::warn!(%error, "the way back will need the volume of the backups");
+    }
+    Ok(taken)
+}
+
+/// The name of this sequence's backup: chosen once, and free.
+fn backup_name(ctx: &Context) -> Result<String, StepError> {
+    let folder = &ctx.installation().backup_dir;
+    let known: Vec<String> = ctx.journalled(ctx.step(), &NAME)?;
+    // One that was completed by an attempt whose proof did not reach the ledger stays as it is;
+    // this attempt takes its own.
+    if let Some(name) = known.last().filter(|name| !folder.join(name).is_there()) {
+        return Ok(name.clone());
+    }
+    let base = backup::name(&ctx.plan().cluster, ctx.wall_ms(), ctx.token());
+    let mut name = base.clone();
+    let mut number = 2_u32;
+    while folder.join(&name).is_there() {
+        name = format!("{base}-{number}");
+        number = number.saturating_add(1);
+    }
+    ctx.journal(&NAME, &name)?;
+    Ok(name)
+}
+
+fn backup_proof(ctx: &Context) -> Result<Option<BackupProof>, StepError> {
+    Ok(ctx.journalled(Step::Backup, &PROOF)?.pop())
+}
+
+/// Tells whether this sequence has proven a backup, without a look at it: its volume may not answer.
+pub(super) fn is_backed_up(ctx: &Context) -> Result<bool, StepError> {
+    Ok(backup_proof(ctx)?.is_some())
+}
+
+/// Opens the backup that this sequence proved; none if there is none, or if it is another one.
+pub(super) fn open_backup(host: &HostSteps, ctx: &Context) -> Result<Option<Backup>, StepError> {
+    let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
+    volume_answers(ctx)?;
+    let disk: &dyn Disk = &*host.disk;
+    let store = BackupStore { disk, folder: &ctx.installation().backup_dir };
+    let backup = store.open(&proven.name).map_err(|e| backup_error(ctx, &e))?;
+    Ok((backup.digest == proven.digest).then_some(backup))
+}
+
+/// The same for comparing only: what it names, without its files. Its own volume may be gone by now, and a host
+/// whose software is whole has to start without it.
+pub(super) fn open_manifest(host: &HostSteps, ctx: &Context) -> Result<Option<Backup>, StepError> {
+    let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
+    let folder = manifests(ctx);
+    let store = BackupStore { disk: &*host.disk, folder: &folder };
+    match store.open(&proven.name) {
+        Ok(kept) if kept.digest == proven.digest => Ok(Some(kept)),
+        Ok(_) | Err(_) => open_backup(host, ctx),
     }
 }
 
@@ -399,84 +409,91 @@ fn measured(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
 // with the one before: what has changed since may be in a form that the old version cannot read (S12).
 
 /// The key under which the step `upgrade` notes such a backup.
-const AGAIN: &str = "backed-up-again";
+const SECOND_BACKUP: Key<BackupProof> = Key::new("backed-up-again");
 
 /// The key under which the step `guard` notes the name of a backup that an operator was told is missing.
-const TOLD_MISSING: &str = "told-missing";
+const REPORTED_MISSING: Key<Vec<String>> = Key::new("told-missing");
 
-impl HostSteps {
-    /// Fails if the backup that this sequence has proven is not there any more. Before there is one, none is missed.
-    /// Its volume may be lost for good: whoever retries after having been told goes on without it, and
-    /// [`Self::back_up_again`] backs up what is there now.
-    pub(super) fn backup_is_there(&self, ctx: &Context) -> Result<(), StepError> {
-        let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, BACKUP_TAKEN)?;
-        let Some(BackupProof { name, digest, .. }) = backups.pop() else { return Ok(()) };
-        volume_answers(ctx)?;
-        let folder = &ctx.installation().backup_dir;
-        let store = BackupStore { disk: &*self.disk, folder };
-        let is_there = store.has_manifest(&name, &digest, &control(ctx));
-        if is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
-            return Ok(());
-        }
-        if self.not_yet_told(ctx, TOLD_MISSING, vec![name.clone()])?.is_empty() {
-            return Ok(());
-        }
-        let text = format!(
-            "the backup `{name}` of this host is not in `{}` any more: mount its volume, or put it back there, and \
+/// Fails if the backup that this sequence has proven is not there any more. Before there is one, none is missed.
+/// Its volume may be lost for good: whoever retries after having been told goes on without it, and
+/// [`Self::back_up_again`] backs up what is there now.
+pub(super) fn ensure_backup_exists(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, &PROOF)?;
+    let Some(BackupProof { name, digest, .. }) = backups.pop() else { return Ok(()) };
+    volume_answers(ctx)?;
+    let folder = &ctx.installation().backup_dir;
+    let store = BackupStore { disk: &*host.disk, folder };
+    let is_there = store.has_manifest(&name, &digest, &control(ctx));
+    if is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
+        return Ok(());
+    }
+    if unacknowledged(ctx, &REPORTED_MISSING, vec![name.clone()])?.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "the backup `{name}` of this host is not in `{}` any more: mount its volume, or put it back there, and \
              retry. If it is lost for good, retry without it: then the metadata are backed up as they are now, and \
              the upgrade goes on",
-            folder.display()
-        );
-        Err(StepError::new(Code::BackupIncomplete, text))
-    }
+        folder.display()
+    );
+    Err(StepError::new(Code::BackupIncomplete, text))
+}
 
-    /// Backs up what has changed, and says so. Somebody may also have put the executable back: it is locked again.
-    pub(super) async fn back_up_again(&self, ctx: &Context) -> Result<String, StepError> {
-        let this = self.clone();
-        let parts = ctx.blocking(move |ctx| {
-            if ctx.backup_may_be_old() && this.interlock(ctx).look() == InterlockState::Off {
-                this.lock_up(ctx)?;
-            }
-            this.changed_metadata(ctx)
-        });
-        let parts = parts.await?;
-        if parts.is_empty() {
-            return Ok(String::new());
+/// Backs up what has changed, and says so. Somebody may also have put the executable back: it is locked again.
+pub(super) async fn back_up_again(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
+    let this = host.clone();
+    let parts = ctx.blocking(move |ctx| {
+        if ctx.backup_may_be_old() && interlock_of(ctx).look() == InterlockState::Off {
+            engage_interlock(&this, ctx)?;
         }
-        let seen = self.back_up_parts(ctx, parts, AGAIN).await?;
-        Ok(format!("the backup lacked what has changed since, or was gone; {}", seen.0))
+        changed_metadata(&this, ctx)
+    });
+    let parts = parts.await?;
+    if parts.is_empty() {
+        return Ok(String::new());
     }
+    let seen = back_up_parts(host, ctx, parts, &SECOND_BACKUP).await?;
+    Ok(format!("the backup lacked what has changed since, or was gone; {}", seen.0))
+}
 
-    /// Returns all metadata if any of them are not as in the last backup.
-    pub(super) fn changed_metadata(&self, ctx: &Context) -> Result<Vec<BackupSource>, StepError> {
-        let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, BACKUP_TAKEN)?;
-        backups.extend(ctx.journalled::<BackupProof>(Step::Upgrade, AGAIN)?);
-        let Some(last) = backups.last() else { return Ok(Vec::new()) };
-        if !self.is_outdated(ctx, last)? {
-            return Ok(Vec::new());
-        }
-        let mut parts = self.parts(ctx)?;
-        parts.retain(BackupSource::is_metadata);
-        // Somebody may have moved damaged ones away.
-        parts.iter_mut().for_each(|part| part.required = false);
-        Ok(parts)
+/// Returns all metadata if any of them are not as in the last backup.
+pub(super) fn changed_metadata(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<BackupSource>, StepError> {
+    let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, &PROOF)?;
+    backups.extend(ctx.journalled(Step::Upgrade, &SECOND_BACKUP)?);
+    let Some(last) = backups.last() else { return Ok(Vec::new()) };
+    if !is_outdated(host, ctx, last)? {
+        return Ok(Vec::new());
     }
+    let mut parts = backup_sources(ctx)?;
+    parts.retain(BackupSource::is_metadata);
+    // Somebody may have moved damaged ones away.
+    parts.iter_mut().for_each(|part| part.required = false);
+    Ok(parts)
+}
 
-    /// Tells whether a backup lacks what nodes have written since, or is gone. Only after a failed undoing can that be:
-    /// otherwise nothing has run, and nobody waits for this.
-    fn is_outdated(&self, ctx: &Context, proven: &BackupProof) -> Result<bool, StepError> {
-        if !ctx.backup_may_be_old() {
-            return Ok(false);
-        }
-        volume_answers(ctx)?;
-        let store = BackupStore { disk: &*self.disk, folder: &ctx.installation().backup_dir };
-        let backup = store.open(&proven.name).ok().filter(|it| it.digest == proven.digest);
-        let Some(backup) = backup else { return Ok(true) };
-        match self.same_as(ctx, &backup, &BackupSource::is_metadata, Code::BackupSourceChanged) {
-            Ok(()) => Ok(false),
-            Err(error) if error.code == Code::BackupSourceChanged => Ok(true),
-            Err(error) => Err(error),
-        }
+/// Tells whether a backup lacks what nodes have written since, or is gone. Only after a failed undoing can that be:
+/// otherwise nothing has run, and nobody waits for this.
+fn is_outdated(host: &HostSteps, ctx: &Context, proven: &BackupProof) -> Result<bool, StepError> {
+    if !ctx.backup_may_be_old() {
+        return Ok(false);
+    }
+    volume_answers(ctx)?;
+    let store = BackupStore { disk: &*host.disk, folder: &ctx.installation().backup_dir };
+    let backup = store.open(&proven.name).ok().filter(|it| it.digest == proven.digest);
+    let Some(backup) = backup else { return Ok(true) };
+    match compare_with_backup(
+        host,
+        ctx,
+        &backup,
+        &BackupSource::is_metadata,
+        Code::BackupSourceChanged,
+    ) {
+        Ok(()) => Ok(false),
+        Err(error) if error.code == Code::BackupSourceChanged => Ok(true),
+        Err(error) => Err(error),
     }
 }
 
@@ -518,13 +535,13 @@ mod tests {
         // Nothing of ours is as deep, so it is not removed.
         fs::create_dir_all(partial.join("deep/".repeat(70))).unwrap();
         let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Backup);
-        ctx.journal(NAME, &"b1").unwrap();
+        ctx.journal(&NAME, &"b1".to_owned()).unwrap();
         let steps = HostSteps::new(BTreeMap::new());
-        steps.interlock(&ctx).turn_on(&*steps.disk).unwrap();
-        assert_eq!(steps.interlock(&ctx).look(), InterlockState::On);
+        interlock_of(&ctx).turn_on(&*steps.disk).unwrap();
+        assert_eq!(interlock_of(&ctx).look(), InterlockState::On);
 
-        steps.undo_backup(&ctx).await.unwrap();
-        assert_eq!(steps.interlock(&ctx).look(), InterlockState::Off);
+        BackupStep::undo(&steps, &ctx).await.unwrap();
+        assert_eq!(interlock_of(&ctx).look(), InterlockState::Off);
         assert!(partial.exists());
     }
 
@@ -554,9 +571,9 @@ mod tests {
             let work = StepInput { installation: Arc::new(installation), work_dir, ..work() };
             let double = Arc::new(FakeEnvironment::default());
             let backup = double.context(work, Step::Backup);
-            backup.capture("backup-parts", &parts).unwrap();
+            backup.capture(&Key::new("backup-parts"), &parts).unwrap();
             let steps = HostSteps::new(BTreeMap::new());
-            steps.back_up(&backup).await.unwrap();
+            BackupStep::execute(&steps, &backup).await.unwrap();
             Self { dir, double, backup, steps }
         }
 
@@ -576,24 +593,24 @@ mod tests {
         let upgrade = host.context(Step::Upgrade);
 
         // Somebody has run the old version by hand.
-        steps.interlock(&upgrade).turn_off(&*steps.disk).unwrap();
+        interlock_of(&upgrade).turn_off(&*steps.disk).unwrap();
         fs::write(raft.join("raftWAL"), "newer").unwrap();
-        assert_eq!(steps.back_up_again(&upgrade).await.unwrap(), "", "undoing has not failed");
-        assert_eq!((steps.interlock(&upgrade).look(), host.count()), (InterlockState::Off, 1));
+        assert_eq!(back_up_again(&steps, &upgrade).await.unwrap(), "", "undoing has not failed");
+        assert_eq!((interlock_of(&upgrade).look(), host.count()), (InterlockState::Off, 1));
         host.double.set_backup_may_be_old(true);
-        let seen = steps.back_up_again(&upgrade).await.unwrap();
+        let seen = back_up_again(&steps, &upgrade).await.unwrap();
         assert!(seen.contains("backup `trade-"), "{seen}");
-        assert_eq!((steps.interlock(&upgrade).look(), host.count()), (InterlockState::On, 2));
-        assert_eq!(steps.back_up_again(&upgrade).await.unwrap(), "", "it has them now");
+        assert_eq!((interlock_of(&upgrade).look(), host.count()), (InterlockState::On, 2));
+        assert_eq!(back_up_again(&steps, &upgrade).await.unwrap(), "", "it has them now");
 
         // The way back is still open only with the metadata of before.
-        let first = steps.own_manifest(&upgrade).unwrap().unwrap();
+        let first = open_manifest(&steps, &upgrade).unwrap().unwrap();
         assert_eq!(first.bytes(), 3);
         // So the step `backup`, if it has to be done again, backs up everything anew.
-        let found = steps.check_backup(&host.backup).await.unwrap();
+        let found = BackupStep::precheck(&steps, &host.backup).await.unwrap();
         assert_eq!(found, Precheck::Ready);
         fs::remove_dir_all(&raft).unwrap();
-        let seen = steps.back_up_again(&upgrade).await.unwrap();
+        let seen = back_up_again(&steps, &upgrade).await.unwrap();
         assert!(seen.contains("0 files"), "moved away, {seen}");
     }
 
@@ -602,17 +619,20 @@ mod tests {
         let host = BackedUp::new().await;
         let guard = host.context(Step::Guard);
         host.double.set_backup_may_be_old(true);
-        host.steps.backup_is_there(&guard).unwrap();
+        ensure_backup_exists(&host.steps, &guard).unwrap();
         fs::remove_dir_all(&guard.installation().backup_dir).unwrap();
-        let error = host.steps.backup_is_there(&guard).unwrap_err();
+        let error = ensure_backup_exists(&host.steps, &guard).unwrap_err();
         assert_eq!(error.code, Code::BackupIncomplete, "{error}");
         assert!(error.message.contains("retry without it"), "{error}");
         // The host agent died before it could tell anybody.
         let again = guard.clone().with_attempt(2);
-        assert!(host.steps.backup_is_there(&again).is_err(), "nobody has decided anything yet");
-        host.steps.backup_is_there(&guard).unwrap();
-        host.steps.backup_is_there(&again).unwrap();
-        let seen = host.steps.back_up_again(&host.context(Step::Upgrade)).await.unwrap();
+        assert!(
+            ensure_backup_exists(&host.steps, &again).is_err(),
+            "nobody has decided anything yet"
+        );
+        ensure_backup_exists(&host.steps, &guard).unwrap();
+        ensure_backup_exists(&host.steps, &again).unwrap();
+        let seen = back_up_again(&host.steps, &host.context(Step::Upgrade)).await.unwrap();
         assert!(seen.contains("1 files, 3 B"), "{seen}");
         assert_eq!(host.count(), 1);
     }

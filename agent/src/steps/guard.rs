@@ -1,19 +1,24 @@
 //! Step `guard`: may this host go down, as seen from here, now (S4)? It changes nothing.
 
-mod config_drift;
+pub(super) mod config_drift;
 
 use std::time::Duration;
 
 use grayfin_types::{
     Code, NodeAlias,
-    host_sequence::Step,
     rule::mutant_active,
+    step::Step,
     text::{duration, millis},
 };
 use tokio::time::Instant;
 
 use crate::{
     step_context::{Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
+    steps::{
+        HostStep, backup::ensure_backup_exists, backup::is_backed_up,
+        guard::config_drift::ensure_no_drift, installation_processes, interlock_of,
+        node_identity::wait_for_volumes, start::log_excerpt,
+    },
     steps::{HostSteps, Precheck, interlock::InterlockState},
 };
 
@@ -25,16 +30,19 @@ const NO_PATIENCE: Duration = Duration::from_secs(10);
 /// Pause between two checks, for each permission that is denied is an event in the log.
 const NO_PAUSE: Duration = Duration::from_secs(1);
 
-impl HostSteps {
-    pub(super) async fn check_guard(&self, ctx: &Context) -> Result<Precheck, StepError> {
-        let this = self.clone();
+/// The step `guard`. Checks that this host may go down and can come back.
+pub(super) struct GuardStep;
+
+impl HostStep for GuardStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
+        let this = host.clone();
         let found = ctx.blocking(move |ctx| {
-            if ctx.left_down().is_some() && this.members(ctx)?.is_empty() {
+            if ctx.left_down().is_some() && installation_processes(ctx)?.is_empty() {
                 return Ok(None);
             }
-            match this.interlock(ctx).look() {
+            match interlock_of(ctx).look() {
                 // The steps that would stop it are done already; undoing proves what runs.
-                InterlockState::Off if ctx.left_down().is_some() && this.is_backed_up(ctx)? => {
+                InterlockState::Off if ctx.left_down().is_some() && is_backed_up(ctx)? => {
                     let text = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
                         first starts all of them with the old version; retry when they run";
                     Err(StepError::new(Code::ProcessAppeared, text))
@@ -47,7 +55,7 @@ impl HostSteps {
                 }
                 InterlockState::Off => Ok(Some(Precheck::Ready)),
                 InterlockState::On | InterlockState::Both | InterlockState::Neither => {
-                    let open = this.interlock(ctx).open;
+                    let open = interlock_of(ctx).open;
                     let text = format!("the executable is not simply at `{}`", open.display());
                     Err(StepError::new(Code::GuardRefused, text))
                 }
@@ -55,129 +63,129 @@ impl HostSteps {
         });
         match found.await? {
             Some(found) => Ok(found),
-            None => self.is_down_already(ctx).await,
+            None => precheck_stopped_host(ctx).await,
         }
     }
 
-    /// This lock has stopped the host, undoing that has failed, and nothing runs here. So there is nothing that a guard
-    /// could keep from being stopped, and no other host may go down meanwhile. An operator who retries then wants the
-    /// host up: forward, for it may be that only the new version can read the metadata.
-    async fn is_down_already(&self, ctx: &Context) -> Result<Precheck, StepError> {
-        self.interlock(ctx).nothing_half_restored()?;
-        // Before anything is given up that leads back: what differs may only be a volume that is not mounted.
-        self.data_are_there(ctx).await?;
-        Ok(Precheck::AlreadyDone)
-    }
-
-    pub(super) async fn guard(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.could_go_and_come_back(ctx).await?;
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        check_host(host, ctx).await?;
         // This asks for permission already, so that a rollout that may not go on ends before anything is
         // prepared.
-        let (_go, seen) = self.may_stop(ctx, &all_nodes(ctx)).await?;
+        let (_go, seen) = acquire_permit(host, ctx, &all_nodes(ctx)).await?;
         Ok(seen)
     }
 
-    /// Looks at the host itself: all that is to be stopped runs, and could start again.
-    pub(super) async fn could_go_and_come_back(&self, ctx: &Context) -> Result<(), StepError> {
-        self.everything_runs(ctx).await?;
-        self.could_start_again(ctx).await?;
-        self.settings_are_the_same(ctx).await
-    }
-
-    /// Asks for a permit to take `nodes` down, and judges from here as if all of this host were gone. A
-    /// node may be silent for a moment, a chunk between two versions: a no is asked again, the permit
-    /// with it, before it counts. So is one that was said while the chunks were still being counted.
-    pub(super) async fn may_stop(
-        &self,
-        ctx: &Context,
-        nodes: &[NodeAlias],
-    ) -> Result<(StopPermit, StepSummary), StepError> {
-        let mut until = ctx.now() + NO_PATIENCE;
-        loop {
-            let no = match self.may_stop_now(ctx, nodes).await {
-                Ok(may) => return Ok(may),
-                Err(no) => no,
-            };
-            if ctx.with_deadline(self.nodes(ctx).chunks_counted(ctx)).await? {
-                until = ctx.now() + NO_PATIENCE;
-            } else if ctx.now() >= until {
-                return Err(no);
-            }
-            // This also ends the step if it has to stop.
-            ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
-        }
-    }
-
-    async fn may_stop_now(
-        &self,
-        ctx: &Context,
-        nodes: &[NodeAlias],
-    ) -> Result<(StopPermit, StepSummary), StepError> {
-        let permit = ctx.ask_permit(nodes).await?;
-        if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
-            return Ok((permit, StepSummary::default()));
-        }
-        let began = ctx.now();
-        let seen = ctx.with_deadline(self.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
-        Ok((renewed(ctx, nodes, permit, began).await?, seen))
-    }
-
-    /// A node that has ended since the rollout was planned may be unable to start again. Nothing else is
-    /// stopped beside it, unless an operator accepted that it is down.
-    pub(super) async fn everything_runs(&self, ctx: &Context) -> Result<(), StepError> {
-        let plan = ctx.plan();
-        let any = plan.down.is_none() && plan.overrides.iter().any(|it| it.gate == NODES_GATE);
-        let accepted = plan.down.as_deref().unwrap_or_default();
-        let here = self.nodes_here(ctx, |_| true).await?;
-        let ended = here
-            .into_iter()
-            .find(|it| it.process.is_none() && !any && !accepted.contains(&it.spec.alias));
-        let Some(node) = ended else { return Ok(()) };
-        let (alias, said) = (&node.spec.alias, self.last_words(ctx, &node.spec).await);
-        let text = if ctx.left_down().is_some_and(|down| down.contains(alias)) {
-            format!(
-                "`{alias}` was still down since the attempt before, and other nodes of this host run. So the old \
-                 version is started first: retry when all of them run. If one cannot start any more, end all \
-                 nodes of this host and retry: then the upgrade goes on{said}"
-            )
-        } else {
-            format!(
-                "`{alias}` has ended, and nobody was to stop it: start it before anything else is stopped{said}"
-            )
-        };
-        Err(StepError::new(Code::NodeDown, text))
-    }
-
-    /// S14: what is stopped must be able to come back. Asked before the first node goes down, for much may
-    /// have changed since the rollout began.
-    pub(super) async fn could_start_again(&self, ctx: &Context) -> Result<(), StepError> {
-        let until = ctx.now() + NO_PATIENCE;
-        let found = loop {
-            let found = ctx.with_deadline(self.nodes(ctx).obstacles(ctx)).await?;
-            let unknown = found.iter().any(|problem| problem.code == Code::FactUnknown);
-            if !unknown || ctx.now() >= until {
-                break found;
-            }
-            ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
-        };
-        let first = found.first().filter(|_| !mutant_active("next-start-proven"));
-        let Some(first) = first else { return Ok(()) };
-        let more = match found.len() {
-            1 => String::new(),
-            count => format!(" ({} more)", count - 1),
-        };
-        Err(StepError::new(first.code, format!("`{}`: {}{more}", first.subject, first.detail)))
-    }
-
-    pub(super) async fn verify_guard(&self, ctx: &Context) -> Result<StepSummary, StepError> {
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         // If there is one, it was proven when the nodes were stopped, perhaps days ago. Once the new version has
         // started, nothing else has the old metadata (S6).
-        let this = self.clone();
-        ctx.blocking(move |ctx| this.backup_is_there(ctx)).await?;
-        let here = self.nodes_here(ctx, |_| true).await?;
+        let this = host.clone();
+        ctx.blocking(move |ctx| ensure_backup_exists(&this, ctx)).await?;
+        let here = host.local_nodes(ctx, |_| true).await?;
         let running = here.iter().filter(|node| node.process.is_some()).count();
         Ok(format!("{running} of {} nodes run here", here.len()).into())
     }
+}
+
+/// This lock has stopped the host, undoing that has failed, and nothing runs here. So there is nothing that a guard
+/// could keep from being stopped, and no other host may go down meanwhile. An operator who retries then wants the
+/// host up: forward, for it may be that only the new version can read the metadata.
+async fn precheck_stopped_host(ctx: &Context) -> Result<Precheck, StepError> {
+    interlock_of(ctx).nothing_half_restored()?;
+    // Before anything is given up that leads back: what differs may only be a volume that is not mounted.
+    wait_for_volumes(ctx).await?;
+    Ok(Precheck::AlreadyDone)
+}
+
+/// Looks at the host itself: all that is to be stopped runs, and could start again.
+pub(super) async fn check_host(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    ensure_all_running(host, ctx).await?;
+    ensure_restartable(host, ctx).await?;
+    ensure_no_drift(host, ctx).await
+}
+
+/// Asks for a permit to take `nodes` down, and judges from here as if all of this host were gone. A
+/// node may be silent for a moment, a chunk between two versions: a no is asked again, the permit
+/// with it, before it counts. So is one that was said while the chunks were still being counted.
+pub(super) async fn acquire_permit(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[NodeAlias],
+) -> Result<(StopPermit, StepSummary), StepError> {
+    let mut until = ctx.now() + NO_PATIENCE;
+    loop {
+        let no = match try_acquire_permit(host, ctx, nodes).await {
+            Ok(may) => return Ok(may),
+            Err(no) => no,
+        };
+        if ctx.with_deadline(host.nodes(ctx).chunks_counted(ctx)).await? {
+            until = ctx.now() + NO_PATIENCE;
+        } else if ctx.now() >= until {
+            return Err(no);
+        }
+        // This also ends the step if it has to stop.
+        ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
+    }
+}
+
+async fn try_acquire_permit(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[NodeAlias],
+) -> Result<(StopPermit, StepSummary), StepError> {
+    let permit = ctx.ask_permit(nodes).await?;
+    if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
+        return Ok((permit, StepSummary::default()));
+    }
+    let began = ctx.now();
+    let seen = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
+    Ok((renewed(ctx, nodes, permit, began).await?, seen))
+}
+
+/// A node that has ended since the rollout was planned may be unable to start again. Nothing else is
+/// stopped beside it, unless an operator accepted that it is down.
+pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let plan = ctx.plan();
+    let any = plan.down.is_none() && plan.overrides.iter().any(|it| it.gate == NODES_GATE);
+    let accepted = plan.down.as_deref().unwrap_or_default();
+    let here = host.local_nodes(ctx, |_| true).await?;
+    let ended = here
+        .into_iter()
+        .find(|it| it.process.is_none() && !any && !accepted.contains(&it.spec.alias));
+    let Some(node) = ended else { return Ok(()) };
+    let (alias, said) = (&node.spec.alias, log_excerpt(host, ctx, &node.spec).await);
+    let text = if ctx.left_down().is_some_and(|down| down.contains(alias)) {
+        format!(
+            "`{alias}` was still down since the attempt before, and other nodes of this host run. So the old \
+                 version is started first: retry when all of them run. If one cannot start any more, end all \
+                 nodes of this host and retry: then the upgrade goes on{said}"
+        )
+    } else {
+        format!(
+            "`{alias}` has ended, and nobody was to stop it: start it before anything else is stopped{said}"
+        )
+    };
+    Err(StepError::new(Code::NodeDown, text))
+}
+
+/// S14: what is stopped must be able to come back. Asked before the first node goes down, for much may
+/// have changed since the rollout began.
+pub(super) async fn ensure_restartable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let until = ctx.now() + NO_PATIENCE;
+    let found = loop {
+        let found = ctx.with_deadline(host.nodes(ctx).obstacles(ctx)).await?;
+        let unknown = found.iter().any(|problem| problem.code == Code::FactUnknown);
+        if !unknown || ctx.now() >= until {
+            break found;
+        }
+        ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
+    };
+    let first = found.first().filter(|_| !mutant_active("next-start-proven"));
+    let Some(first) = first else { return Ok(()) };
+    let more = match found.len() {
+        1 => String::new(),
+        count => format!(" ({} more)", count - 1),
+    };
+    Err(StepError::new(first.code, format!("`{}`: {}{more}", first.subject, first.detail)))
 }
 
 /// Every node of this host: each down action is judged as if all of them were gone.

@@ -1,7 +1,7 @@
 //! Step `join`: every node of the host is proven to run the new version and to be ready, and nothing
 //! that lived only in memory is missing without having been accepted.
 
-mod hooks;
+pub(super) mod hooks;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,13 @@ use tokio::time::Instant;
 
 use crate::{
     probe::node_control::{LocalNode, NodeSelfReport},
-    step_context::{Backoff, Context, StepError, StepSummary},
+    step_context::{Backoff, Context, Key, StepError, StepSummary},
+    steps::{
+        HostStep, join::hooks::put_into_service, node_identity::ensure_same_nodes,
+        node_identity::unacknowledged, quiesce::memory_before, start::describe_waiting,
+        start::log_excerpt, start::log_marks, start::runs_installed_executable,
+        systemd::move_into_scopes, systemd::start_dependent_units,
+    },
     steps::{
         HostSteps, Precheck,
         quiesce::joined,
@@ -40,29 +46,32 @@ const UNREADABLE_VERSION: Duration = Duration::from_secs(10);
 const SCRIPT_PAUSE: Duration = Duration::from_secs(5);
 
 /// What an operator was told that is lost.
-const TOLD_LOST: &str = "told-lost";
+const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
 
 /// Missing objects named in a message; the rest is counted.
 const SHOWN_MAX: usize = 5;
 
-impl HostSteps {
-    pub(super) async fn check_join(&self, _: &Context) -> Result<Precheck, StepError> {
+/// The step `join`. Waits until every node is ready on the new version.
+pub(super) struct JoinStep;
+
+impl HostStep for JoinStep {
+    async fn precheck(_: &HostSteps, _: &Context) -> Result<Precheck, StepError> {
         Ok(Precheck::Ready)
     }
 
-    pub(crate) async fn join(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let mut pauses = self.pauses_until_logs_grow(ctx).await?;
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let mut pauses = host.backoff_on_logs(ctx).await?;
         let mut still = StartProgress::new(ctx, ctx.remaining());
         let (mut ready, mut loaded) = (BTreeSet::new(), BTreeMap::new());
-        let scopes = self.give_scopes(ctx).await;
+        let scopes = move_into_scopes(host, ctx).await;
         let mut unreadable_since = None;
         loop {
             let (mut waiting, mut unreadable) = (Vec::new(), 0);
-            for node in self.nodes_here(ctx, |_| true).await? {
+            for node in host.local_nodes(ctx, |_| true).await? {
                 let look =
-                    ctx.with_deadline(self.nodes(ctx).look(ctx, &node, &self.marks(ctx)?)).await?;
-                match self.check_node(ctx, &node, &look).await? {
-                    None if self.still_loads(ctx, &node, &look, &mut loaded).await? => {
+                    ctx.with_deadline(host.nodes(ctx).look(ctx, &node, &log_marks(ctx)?)).await?;
+                match check_node(host, ctx, &node, &look).await? {
+                    None if is_loading(host, ctx, &node, &look, &mut loaded).await? => {
                         waiting.push((node, "its startup script has not run yet".to_owned()));
                     }
                     None => {
@@ -84,33 +93,33 @@ impl HostSteps {
             if unreadable_since.is_some_and(|since| ctx.now() >= since + UNREADABLE_VERSION) {
                 return Err(StepError::new(
                     Code::JoinFailed,
-                    self.what_is_missing(ctx, &waiting).await,
+                    describe_waiting(host, ctx, &waiting).await,
                 ));
             }
             still.tell(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
             if let Err(stop) = pauses.pause(ctx).await {
-                let missing = self.what_is_missing(ctx, &waiting).await;
+                let missing = describe_waiting(host, ctx, &waiting).await;
                 let text = format!("{}; {missing}", stop.message);
                 let timed_out = stop.code == Code::StepTimeout;
                 let code = if timed_out { Code::JoinFailed } else { stop.code };
                 return Err(StepError::new(code, text));
             }
         }
-        self.same_nodes(ctx).await?;
+        ensure_same_nodes(host, ctx).await?;
         // Both may start what makes shared tables and subscriptions again.
-        let tied = self.start_tied(ctx).await?;
-        let in_service = self.put_into_service(ctx).await?;
-        self.nothing_lost(ctx).await?;
+        let tied = start_dependent_units(ctx).await?;
+        let in_service = put_into_service(host, ctx).await?;
+        ensure_nothing_lost(host, ctx).await?;
         let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
         Ok(joined([ready, scopes, tied, in_service]))
     }
 
-    pub(super) async fn verify_join(&self, ctx: &Context) -> Result<StepSummary, StepError> {
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let mut count = 0;
-        for node in self.nodes_here(ctx, |_| true).await? {
+        for node in host.local_nodes(ctx, |_| true).await? {
             let look =
-                ctx.with_deadline(self.nodes(ctx).look(ctx, &node, &self.marks(ctx)?)).await?;
-            if let Some(why) = self.check_node(ctx, &node, &look).await? {
+                ctx.with_deadline(host.nodes(ctx).look(ctx, &node, &log_marks(ctx)?)).await?;
+            if let Some(why) = check_node(host, ctx, &node, &look).await? {
                 let text = format!("`{}`: {why}", node.spec.alias);
                 return Err(StepError::new(Code::JoinFailed, text));
             }
@@ -118,189 +127,181 @@ impl HostSteps {
         }
         Ok(format!("{count} nodes answer with {}", ctx.plan().target).into())
     }
+}
 
-    /// Says what is still missing of a node, none if nothing is; fails where waiting cannot help.
-    async fn check_node(
-        &self,
-        ctx: &Context,
-        node: &LocalNode,
-        look: &NodeSelfReport,
-    ) -> Result<Option<String>, StepError> {
-        let alias = &node.spec.alias;
-        let Some(process) = &node.process else {
-            let said = self.last_words(ctx, &node.spec).await;
-            let text = format!("`{alias}` has ended after its start{said}");
-            return Err(StepError::new(Code::JoinFailed, text));
-        };
-        if !self.runs_new(ctx, node) {
+/// Says what is still missing of a node, none if nothing is; fails where waiting cannot help.
+async fn check_node(
+    host: &HostSteps,
+    ctx: &Context,
+    node: &LocalNode,
+    look: &NodeSelfReport,
+) -> Result<Option<String>, StepError> {
+    let alias = &node.spec.alias;
+    let Some(process) = &node.process else {
+        let said = log_excerpt(host, ctx, &node.spec).await;
+        let text = format!("`{alias}` has ended after its start{said}");
+        return Err(StepError::new(Code::JoinFailed, text));
+    };
+    if !runs_installed_executable(ctx, node) {
+        let text = format!(
+            "`{alias}` (process {}) runs `{}`, which is not the new executable: end it, and retry",
+            process.pid, process.executable
+        );
+        return Err(StepError::new(Code::VersionNotReached, text));
+    }
+    let target = &ctx.plan().target;
+    match &look.version {
+        Observed::Known(version) if may_be(version, target) => {}
+        Observed::Known(version) => {
             let text = format!(
-                "`{alias}` (process {}) runs `{}`, which is not the new executable: end it, and retry",
-                process.pid, process.executable
+                "`{alias}` answers with {version}, not with {target}: the package is not what its name says. \
+                     End the nodes of this host, put the software of {target} in its place by hand, and retry"
             );
             return Err(StepError::new(Code::VersionNotReached, text));
         }
-        let target = &ctx.plan().target;
-        match &look.version {
-            Observed::Known(version) if may_be(version, target) => {}
-            Observed::Known(version) => {
-                let text = format!(
-                    "`{alias}` answers with {version}, not with {target}: the package is not what its name says. \
-                     End the nodes of this host, put the software of {target} in its place by hand, and retry"
-                );
-                return Err(StepError::new(Code::VersionNotReached, text));
-            }
-            Observed::Unknown(why) => {
-                let missing = format!("it does not tell its version: {why}");
-                if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Version, missing) {
-                    return Ok(Some(missing));
-                }
-            }
-        }
-        match &look.ready {
-            Observed::Known(true) => {}
-            Observed::Known(false) => return Ok(Some("it is not ready yet".to_owned())),
-            Observed::Unknown(why) => {
-                let missing = format!("it may not be ready: {why}");
-                if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Readiness, missing) {
-                    return Ok(Some(missing));
-                }
-            }
-        }
-        if let Some(Observed::Unknown(why)) = &look.leader {
-            return Ok(Some(format!("it names no leader: {why}")));
-        }
-        Ok(None)
-    }
-
-    /// Tells whether a data or compute node that answers has not run its startup script yet: then its start marker is
-    /// not in its log. Not every version may write one. So it is not waited for long unless the log says that a script
-    /// runs, and never until the step has to end.
-    async fn still_loads(
-        &self,
-        ctx: &Context,
-        node: &LocalNode,
-        look: &NodeSelfReport,
-        loaded: &mut BTreeMap<NodeAlias, Instant>,
-    ) -> Result<bool, StepError> {
-        let is_loading =
-            look.start_marker == Observed::Known(false) && works_on_data(node.spec.role);
-        if !is_loading || ctx.remaining() < TELLS_MEMORY * 2 {
-            return Ok(false);
-        }
-        let alias = &node.spec.alias;
-        if ctx.with_deadline(self.nodes(ctx).runs_script(node, &self.marks(ctx)?)).await? {
-            loaded.remove(alias);
-            return Ok(true);
-        }
-        let since = *loaded.entry(alias.clone()).or_insert_with(|| ctx.now());
-        Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT)
-    }
-
-    /// What the nodes of this host hold only in memory; none if that is unknown, and an operator lets it pass.
-    pub(super) async fn memory_now(
-        &self,
-        ctx: &Context,
-    ) -> Result<Option<Vec<MemoryObject>>, StepError> {
-        let (until, mut pauses) = (ctx.now() + TELLS_MEMORY, Backoff::default());
-        loop {
-            match ctx.with_deadline(self.nodes(ctx).memory(ctx)).await? {
-                Err(unknown) if unknown.code == Code::FactUnknown => {
-                    if ctx.is_vouched(VouchedFact::Memory) || ignores_memory(ctx) {
-                        return Ok(None);
-                    }
-                    if ctx.now() >= until {
-                        let message = with_remedy(ctx, VouchedFact::Memory, &unknown.message);
-                        return Err(StepError { message, ..unknown });
-                    }
-                    pauses.pause(ctx).await?;
-                }
-                told => return told.map(Some),
+        Observed::Unknown(why) => {
+            let missing = format!("it does not tell its version: {why}");
+            if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Version, missing) {
+                return Ok(Some(missing));
             }
         }
     }
-
-    /// S13: what was only in memory is there again, or its loss was accepted by name, or by a retry after it was named.
-    async fn nothing_lost(&self, ctx: &Context) -> Result<(), StepError> {
-        let before = self.memory_before(ctx)?;
-        if before.is_empty() {
-            return Ok(());
+    match &look.ready {
+        Observed::Known(true) => {}
+        Observed::Known(false) => return Ok(Some("it is not ready yet".to_owned())),
+        Observed::Unknown(why) => {
+            let missing = format!("it may not be ready: {why}");
+            if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Readiness, missing) {
+                return Ok(Some(missing));
+            }
         }
-        let soon = || ctx.now() + STARTUP_SCRIPT.min(ctx.remaining() / 2);
-        let (mut deadline, mut script_runs) = (soon(), false);
-        let (mut pauses, mut still) =
-            (Backoff::default(), StartProgress::new(ctx, ctx.remaining()));
-        loop {
-            let accepted = &ctx.plan().accepted_losses;
-            let now = self.memory_now(ctx).await;
-            let lost =
-                now.map(|now| now.map(|now| lost(&before, &now, accepted)).unwrap_or_default());
-            if lost.as_ref().is_ok_and(Vec::is_empty) {
-                return Ok(());
-            }
-            if lost.is_err() || ctx.now() >= deadline {
-                let ran = script_runs;
-                script_runs = self.script_runs(ctx, &mut still).await?;
-                let has_time = ctx.remaining() > TELLS_MEMORY * 2;
-                if !(has_time && (ran || script_runs)) {
-                    return self.tell_lost(ctx, lost?, script_runs);
+    }
+    if let Some(Observed::Unknown(why)) = &look.leader {
+        return Ok(Some(format!("it names no leader: {why}")));
+    }
+    Ok(None)
+}
+
+/// Tells whether a data or compute node that answers has not run its startup script yet: then its start marker is
+/// not in its log. Not every version may write one. So it is not waited for long unless the log says that a script
+/// runs, and never until the step has to end.
+async fn is_loading(
+    host: &HostSteps,
+    ctx: &Context,
+    node: &LocalNode,
+    look: &NodeSelfReport,
+    loaded: &mut BTreeMap<NodeAlias, Instant>,
+) -> Result<bool, StepError> {
+    let is_loading = look.start_marker == Observed::Known(false) && works_on_data(node.spec.role);
+    if !is_loading || ctx.remaining() < TELLS_MEMORY * 2 {
+        return Ok(false);
+    }
+    let alias = &node.spec.alias;
+    if ctx.with_deadline(host.nodes(ctx).runs_script(node, &log_marks(ctx)?)).await? {
+        loaded.remove(alias);
+        return Ok(true);
+    }
+    let since = *loaded.entry(alias.clone()).or_insert_with(|| ctx.now());
+    Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT)
+}
+
+/// What the nodes of this host hold only in memory; none if that is unknown, and an operator lets it pass.
+pub(super) async fn memory_objects(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<Vec<MemoryObject>>, StepError> {
+    let (until, mut pauses) = (ctx.now() + TELLS_MEMORY, Backoff::default());
+    loop {
+        match ctx.with_deadline(host.nodes(ctx).memory(ctx)).await? {
+            Err(unknown) if unknown.code == Code::FactUnknown => {
+                if ctx.is_vouched(VouchedFact::Memory) || ignores_memory(ctx) {
+                    return Ok(None);
                 }
-                // What it makes last, and the next script, may come a moment after its end.
-                deadline = soon();
-            }
-            if script_runs {
-                ctx.with_deadline(tokio::time::sleep(SCRIPT_PAUSE)).await?;
-            } else {
+                if ctx.now() >= until {
+                    let message = with_remedy(ctx, VouchedFact::Memory, &unknown.message);
+                    return Err(StepError { message, ..unknown });
+                }
                 pauses.pause(ctx).await?;
             }
+            told => return told.map(Some),
         }
     }
+}
 
-    /// Fails with what is lost, unless an operator was told before, and retries.
-    fn tell_lost(
-        &self,
-        ctx: &Context,
-        lost: Vec<String>,
-        script_runs: bool,
-    ) -> Result<(), StepError> {
-        if ignores_memory(ctx) {
-            tracing::warn!(?lost, "these were in memory; the check is overridden");
-            return Ok(());
-        }
-        let lost = self.not_yet_told(ctx, TOLD_LOST, lost)?;
-        if lost.is_empty() {
-            return Ok(());
-        }
-        let shown: Vec<&str> = lost.iter().take(SHOWN_MAX).map(String::as_str).collect();
-        let more = if lost.len() > SHOWN_MAX { ", …" } else { "" };
-        let way = if script_runs {
-            "A startup script still runs: wait for its end, then retry. What is still missing then is given up"
-        } else {
-            "Make them again; or retry, and the upgrade goes on without them"
-        };
-        let text = format!(
-            "{} things that were in memory are not there again, and nobody accepted that: {}{more}. {way}",
-            lost.len(),
-            shown.join(", ")
-        );
-        Err(StepError::new(Code::MemoryLoss, text))
+/// S13: what was only in memory is there again, or its loss was accepted by name, or by a retry after it was named.
+async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let before = memory_before(ctx)?;
+    if before.is_empty() {
+        return Ok(());
     }
-
-    /// Tells whether a startup script still runs. Some take half an hour, and before their end a node has no scheduled
-    /// jobs.
-    async fn script_runs(
-        &self,
-        ctx: &Context,
-        still: &mut StartProgress,
-    ) -> Result<bool, StepError> {
-        let (marks, mut busy) = (self.marks(ctx)?, Vec::new());
-        for node in self.nodes_here(ctx, works_on_data).await? {
-            if ctx.with_deadline(self.nodes(ctx).runs_script(&node, &marks)).await? {
-                busy.push(node);
+    let soon = || ctx.now() + STARTUP_SCRIPT.min(ctx.remaining() / 2);
+    let (mut deadline, mut script_runs) = (soon(), false);
+    let (mut pauses, mut still) = (Backoff::default(), StartProgress::new(ctx, ctx.remaining()));
+    loop {
+        let accepted = &ctx.plan().accepted_losses;
+        let now = memory_objects(host, ctx).await;
+        let lost = now.map(|now| now.map(|now| lost(&before, &now, accepted)).unwrap_or_default());
+        if lost.as_ref().is_ok_and(Vec::is_empty) {
+            return Ok(());
+        }
+        if lost.is_err() || ctx.now() >= deadline {
+            let ran = script_runs;
+            script_runs = is_script_running(host, ctx, &mut still).await?;
+            let has_time = ctx.remaining() > TELLS_MEMORY * 2;
+            if !(has_time && (ran || script_runs)) {
+                return report_lost(ctx, lost?, script_runs);
             }
+            // What it makes last, and the next script, may come a moment after its end.
+            deadline = soon();
         }
-        still.tell(ctx, busy.iter().map(|node| (node, "its startup script still runs")));
-        Ok(!busy.is_empty())
+        if script_runs {
+            ctx.with_deadline(tokio::time::sleep(SCRIPT_PAUSE)).await?;
+        } else {
+            pauses.pause(ctx).await?;
+        }
     }
+}
+
+/// Fails with what is lost, unless an operator was told before, and retries.
+fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<(), StepError> {
+    if ignores_memory(ctx) {
+        tracing::warn!(?lost, "these were in memory; the check is overridden");
+        return Ok(());
+    }
+    let lost = unacknowledged(ctx, &REPORTED_LOST, lost)?;
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let shown: Vec<&str> = lost.iter().take(SHOWN_MAX).map(String::as_str).collect();
+    let more = if lost.len() > SHOWN_MAX { ", …" } else { "" };
+    let way = if script_runs {
+        "A startup script still runs: wait for its end, then retry. What is still missing then is given up"
+    } else {
+        "Make them again; or retry, and the upgrade goes on without them"
+    };
+    let text = format!(
+        "{} things that were in memory are not there again, and nobody accepted that: {}{more}. {way}",
+        lost.len(),
+        shown.join(", ")
+    );
+    Err(StepError::new(Code::MemoryLoss, text))
+}
+
+/// Tells whether a startup script still runs. Some take half an hour, and before their end a node has no scheduled
+/// jobs.
+async fn is_script_running(
+    host: &HostSteps,
+    ctx: &Context,
+    still: &mut StartProgress,
+) -> Result<bool, StepError> {
+    let (marks, mut busy) = (log_marks(ctx)?, Vec::new());
+    for node in host.local_nodes(ctx, works_on_data).await? {
+        if ctx.with_deadline(host.nodes(ctx).runs_script(&node, &marks)).await? {
+            busy.push(node);
+        }
+    }
+    still.tell(ctx, busy.iter().map(|node| (node, "its startup script still runs")));
+    Ok(!busy.is_empty())
 }
 
 /// Tells whether the rollout was started with `--override memory-loss`.

@@ -2,7 +2,7 @@
 //!
 //! The runner ([`crate::host_sequence`]) decides nothing itself: the pure core (`grayfin_agent_core`) says
 //! which step comes next, the runner writes the intent to the ledger and calls an [`Executor`].
-//! The real executor is [`HostSteps`]; each step has a module of its own here. The
+//! The real executor is [`HostSteps`]; each row of the step table is a `HostStep` in a module here. The
 //! runner's tests use scripted executors.
 //!
 //! # How one step is run
@@ -12,8 +12,7 @@
 //!                    └─ Ready ─ [intent] ─ execute ─ verify ┘
 //! failed ─ for each begun step, last one first: [intent] ─ undo ─ [undone]
 //! ```
-//! `[…]` is a durable write. `Stage` and `Guard` change nothing that must be undone: their `undo` is
-//! never called.
+//! `[…]` is a durable write. `undo` is called only for steps whose row has a rollback.
 //!
 //! # Rules for whoever implements a step
 //! 1. **Any call may be the first of a new process.** After a crash the runner calls `settle`, then
@@ -63,11 +62,14 @@ use std::{
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    ClusterId, Code, NodeAlias, Token, host_sequence::Step, ids::NodeRole, rule::check_rule,
+    ClusterId, Code, NodeAlias, Token,
+    ids::NodeRole,
+    rule::check_rule,
+    step::{Rollback, Step},
 };
 use tokio::time::Instant;
 
-use self::{interlock::Interlock, quiesce::joined, start::with_accepted, stop::DOWN};
+use self::{interlock::Interlock, start::with_accepted, stop::DOWN};
 use crate::{
     config::Installation,
     files::{self, Disk, IoControl, RealDisk},
@@ -83,6 +85,7 @@ use crate::{
     step_context::{Backoff, Context, StepError, StepSummary, process_error},
 };
 
+pub use guard::config_drift::snapshot_settings;
 pub use interlock::{RestoreContext, restore_in_place};
 
 /// What a look before a step found.
@@ -130,8 +133,8 @@ pub trait Executor: Send + Sync + 'static {
         ctx: &Context,
     ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
-    /// Takes back what `step` did. Called for `Upgrade`, `Backup`, `Stop` and `Quiesce`, in this
-    /// order, only before the first-start intent, or after `undo` of `Start` has proven that nothing came of it.
+    /// Takes back what `step` did. Called in [`Step::rollback_order`],
+    /// only before the first-start intent, or after `undo` of `Start` has proven that nothing came of it.
     fn undo(
         &self,
         step: Step,
@@ -143,8 +146,39 @@ pub trait Executor: Send + Sync + 'static {
     fn tidy(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
 }
 
-// ----
-// The real executor: the effects of the host sequence on this host.
+/// The implementation of one row of the step table. The methods are those of [`Executor`].
+trait HostStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError>;
+
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError>;
+
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError>;
+
+    /// A step whose row has a rollback must override this: otherwise its rollback fails.
+    async fn undo(_: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let step = ctx.step();
+        if step.spec().rollback == Rollback::None {
+            return Ok(format!("step `{step}` has nothing to undo").into());
+        }
+        Err(StepError::new(Code::Internal, format!("step `{step}` has nothing to undo")))
+    }
+}
+
+/// Calls a method of [`HostStep`] on the type that implements `$step`.
+macro_rules! dispatch {
+    ($step:expr, $method:ident $arguments:tt) => {
+        match $step {
+            Step::Stage => stage::StageStep::$method $arguments.await,
+            Step::Guard => guard::GuardStep::$method $arguments.await,
+            Step::Quiesce => quiesce::QuiesceStep::$method $arguments.await,
+            Step::Stop => stop::StopStep::$method $arguments.await,
+            Step::Backup => backup::BackupStep::$method $arguments.await,
+            Step::Upgrade => upgrade::UpgradeStep::$method $arguments.await,
+            Step::Start => start::StartStep::$method $arguments.await,
+            Step::Join => join::JoinStep::$method $arguments.await,
+        }
+    };
+}
 
 /// How long it may stay unclear which process is which node. A process that is just being started looks
 /// like its parent, for milliseconds, or for longer if the machine has no free memory.
@@ -186,7 +220,7 @@ fn fail_point(name: &'static str) {
     grayfin_proto::failpoint::pass_fail_point(&[name]);
 }
 
-/// Carries out steps on this host.
+/// The real [`Executor`]. It holds what all steps need: the node clients, the disk and the process launcher.
 #[derive(Clone)]
 pub struct HostSteps {
     nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>,
@@ -250,33 +284,6 @@ impl HostSteps {
         &**nodes.expect("each installation of the configuration has its nodes")
     }
 
-    /// Every process of the installation, known node or not.
-    fn members(&self, ctx: &Context) -> Result<Vec<InstallationProcess>, StepError> {
-        let installation = ctx.installation();
-        members(&installation.server_dir, &installation.executable)
-            .map_err(|e| process_error(&e, "look for processes of the installation"))
-    }
-
-    /// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
-    fn nothing_runs(&self, ctx: &Context) -> Result<(), StepError> {
-        self.interlock(ctx).nothing_half_restored()?;
-        let members = self.members(ctx)?;
-        if check_rule("nothing-runs", members.is_empty()) {
-            return Ok(());
-        }
-        let shown: Vec<String> = members.iter().map(InstallationProcess::describe).collect();
-        let text = format!("{} run while none may: end them", shown.join(", "));
-        Err(StepError::new(Code::ProcessAppeared, text))
-    }
-
-    fn interlock(&self, ctx: &Context) -> Interlock {
-        Interlock::of(ctx.installation())
-    }
-
-    fn systemctl(&self, ctx: &Context) -> Systemctl {
-        Systemctl::new(&ctx.installation().units.systemctl)
-    }
-
     fn helper(&self, ctx: &Context) -> Helper {
         let scope = Scope::new(&ctx.work().state_dir, ctx.installation().cluster.as_str());
         Helper::new(self.launcher.clone(), scope)
@@ -284,27 +291,21 @@ impl HostSteps {
 
     /// Opens the staged package of the plan.
     fn staged(&self, ctx: &Context) -> Result<Option<StagedPackage>, StepError> {
-        let place = self.stage_place(ctx);
+        let place = stage_dir(ctx);
         let staged =
             StagedPackage::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
         let wanted = &ctx.plan().package.sha256;
         Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(wanted)))
     }
 
-    fn stage_place(&self, ctx: &Context) -> PathBuf {
-        let (installation, state_dir) = (ctx.installation(), &ctx.work().state_dir);
-        let (cluster, sha256) = (installation.cluster.as_str(), &ctx.plan().package.sha256);
-        packages::stage_place(&installation.server_dir, state_dir, cluster, sha256)
-    }
-
     /// The nodes of this host, those for which `wanted` says yes. A process that is just being made
     /// looks like nobody, or like its parent: only what stays unclear counts.
-    async fn nodes_here(
+    async fn local_nodes(
         &self,
         ctx: &Context,
         wanted: impl Fn(NodeRole) -> bool,
     ) -> Result<Vec<LocalNode>, StepError> {
-        let was_stopped = ctx.captured::<bool>(DOWN)?.is_some();
+        let was_stopped = ctx.captured(&DOWN)?.is_some();
         let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
         let mut pauses = Backoff::default();
         loop {
@@ -322,18 +323,18 @@ impl HostSteps {
     }
 
     /// Makes pauses that end when a node of this host writes to its log.
-    async fn pauses_until_logs_grow(&self, ctx: &Context) -> Result<Backoff, StepError> {
-        let here = self.nodes_here(ctx, |_| true).await?;
+    async fn backoff_on_logs(&self, ctx: &Context) -> Result<Backoff, StepError> {
+        let here = self.local_nodes(ctx, |_| true).await?;
         Ok(Backoff::until_lines_in(here.iter().filter_map(|node| node.log.as_deref())))
     }
 
     /// Those of them that have a process.
-    async fn running_here(
+    async fn running_nodes(
         &self,
         ctx: &Context,
         wanted: impl Fn(NodeRole) -> bool,
     ) -> Result<Vec<LocalNode>, StepError> {
-        let mut here = self.nodes_here(ctx, wanted).await?;
+        let mut here = self.local_nodes(ctx, wanted).await?;
         here.retain(|node| node.process.is_some());
         Ok(here)
     }
@@ -347,82 +348,74 @@ impl Executor for HostSteps {
     }
 
     async fn precheck(&self, step: Step, ctx: &Context) -> Precheck {
-        let this = self.for_call(ctx);
-        let found = match step {
-            _ if ctx.plan().turn.is_some() => Ok(Precheck::Ready),
-            Step::Stage => this.check_stage(ctx).await,
-            Step::Guard => this.check_guard(ctx).await,
-            Step::Quiesce => this.check_quiesce(ctx).await,
-            Step::Stop => this.check_stop(ctx).await,
-            Step::Backup => this.check_backup(ctx).await,
-            Step::Upgrade => this.check_upgrade(ctx).await,
-            Step::Start => this.check_start(ctx).await,
-            Step::Join => this.check_join(ctx).await,
-        };
-        found.unwrap_or_else(Precheck::Refused)
+        if ctx.plan().turn.is_some() {
+            return Precheck::Ready;
+        }
+        dispatch!(step, precheck(&self.for_call(ctx), ctx)).unwrap_or_else(Precheck::Refused)
     }
 
     async fn execute(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.for_call(ctx);
-        let done = match step {
-            _ if ctx.plan().turn.is_some() => this.step_of_turn(step, ctx).await,
-            Step::Stage => this.stage(ctx).await,
-            Step::Guard => this.guard(ctx).await,
-            Step::Quiesce => this.quiesce(ctx).await,
-            Step::Stop => this.stop(ctx).await,
-            Step::Backup => this.back_up(ctx).await,
-            Step::Upgrade => this.upgrade(ctx).await,
-            Step::Start => this.start(ctx).await,
-            Step::Join => this.join(ctx).await,
+        let host = self.for_call(ctx);
+        let done = if ctx.plan().turn.is_some() {
+            turn::execute_step(&host, step, ctx).await
+        } else {
+            dispatch!(step, execute(&host, ctx))
         };
         done.map_err(|error| with_accepted(ctx, error))
     }
 
     async fn verify(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.for_call(ctx);
-        let done = match step {
-            // They only look, and the tool should not wait after the last check.
-            _ if ctx.plan().turn.is_some() => Ok(StepSummary::default()),
-            Step::Stage => this.verify_stage(ctx).await,
-            Step::Guard => this.verify_guard(ctx).await,
-            Step::Quiesce => this.verify_quiesce(ctx).await,
-            Step::Stop => this.verify_stop(ctx).await,
-            Step::Backup => this.verify_backup(ctx).await,
-            Step::Upgrade => this.verify_upgrade(ctx).await,
-            Step::Start => this.verify_start(ctx).await,
-            Step::Join => this.verify_join(ctx).await,
-        };
-        done.map_err(|error| with_accepted(ctx, error))
+        if ctx.plan().turn.is_some() {
+            // A turn's steps change nothing, and the tool should not wait after the last check.
+            return Ok(StepSummary::default());
+        }
+        dispatch!(step, verify(&self.for_call(ctx), ctx)).map_err(|error| with_accepted(ctx, error))
     }
 
     async fn undo(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.for_call(ctx);
-        if step == Step::Start {
-            return this.take_start_back(ctx).await;
-        }
-        if ctx.first_start() {
+        if ctx.first_start() && !matches!(step.spec().rollback, Rollback::IfUnchanged(_)) {
             let text = "the new version may have been started: Grayfin cannot go back";
             return Err(StepError::new(Code::UndoImpossible, text));
         }
-        match step {
-            Step::Upgrade => this.undo_upgrade(ctx).await,
-            Step::Backup => this.undo_backup(ctx).await,
-            Step::Stop => this.undo_stop(ctx).await,
-            Step::Quiesce => {
-                let seen = this.undo_quiesce(ctx).await?.0;
-                let seen = joined([seen, this.give_scopes(ctx).await, this.start_tied(ctx).await?]);
-                this.back_into_service(ctx, seen).await
-            }
-            Step::Stage | Step::Guard | Step::Start | Step::Join => {
-                Ok(format!("step `{step}` has nothing to undo").into())
-            }
-        }
+        dispatch!(step, undo(&self.for_call(ctx), ctx))
     }
 
     async fn tidy(&self, ctx: &Context) -> Result<(), StepError> {
-        let this = self.for_call(ctx);
-        this.tidy_up(ctx).await
+        stage::clean_up(&self.for_call(ctx), ctx).await
     }
+}
+
+/// Every process of the installation, known node or not.
+fn installation_processes(ctx: &Context) -> Result<Vec<InstallationProcess>, StepError> {
+    let installation = ctx.installation();
+    members(&installation.server_dir, &installation.executable)
+        .map_err(|e| process_error(&e, "look for processes of the installation"))
+}
+
+/// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
+fn ensure_nothing_runs(ctx: &Context) -> Result<(), StepError> {
+    interlock_of(ctx).nothing_half_restored()?;
+    let members = installation_processes(ctx)?;
+    if check_rule("nothing-runs", members.is_empty()) {
+        return Ok(());
+    }
+    let shown: Vec<String> = members.iter().map(InstallationProcess::describe).collect();
+    let text = format!("{} run while none may: end them", shown.join(", "));
+    Err(StepError::new(Code::ProcessAppeared, text))
+}
+
+fn interlock_of(ctx: &Context) -> Interlock {
+    Interlock::of(ctx.installation())
+}
+
+fn systemctl_of(ctx: &Context) -> Systemctl {
+    Systemctl::new(&ctx.installation().units.systemctl)
+}
+
+fn stage_dir(ctx: &Context) -> PathBuf {
+    let (installation, state_dir) = (ctx.installation(), &ctx.work().state_dir);
+    let (cluster, sha256) = (installation.cluster.as_str(), &ctx.plan().package.sha256);
+    packages::stage_place(&installation.server_dir, state_dir, cluster, sha256)
 }
 
 /// A control for work that blocks: it stops when the step has to.

@@ -22,15 +22,16 @@ use serde::{Deserialize, Serialize};
 use crate::{
     files::{PathExt, decode_path, encode_path},
     host::state_folders::{BackupSource, CHUNKS, NodeSource, volumes},
-    step_context::{Backoff, Context, StepError},
+    step_context::{Backoff, Context, Key, StepError},
     steps::HostSteps,
+    steps::{backup::is_backed_up, quiesce::backup_sources, stage::select_parts},
 };
 
 /// What the nodes were like before they were stopped.
-const SAME: &str = "same";
+const IDENTITIES: Key<IdentitySnapshot> = Key::new("same");
 
 /// What an operator was told that may be meant so.
-const TOLD: &str = "told-groups";
+const REPORTED_CHANGES: Key<Vec<String>> = Key::new("told-groups");
 
 /// Partitions are dropped at any time, and the cluster's checks look at each chunk that is left. A node with less
 /// than one in so many of its chunks has lost them.
@@ -91,137 +92,133 @@ struct IdentitySnapshot {
     notes_start: bool,
 }
 
-impl HostSteps {
-    /// Remembers what the nodes are like.
-    pub(super) async fn capture_same(&self, ctx: &Context) -> Result<(), StepError> {
-        if ctx.captured::<IdentitySnapshot>(SAME)?.is_none() {
-            let nodes = self.look_at_nodes(ctx).await?;
-            let live = ctx.with_deadline(self.nodes(ctx).live_settings(ctx)).await?;
-            let groups = live.ok().map(|live| live.groups);
-            let chunks = ctx.with_deadline(self.nodes(ctx).chunks(ctx)).await?;
-            ctx.capture(SAME, &IdentitySnapshot { nodes, groups, chunks, notes_start: true })?;
-        }
-        Ok(())
+/// Remembers what the nodes are like.
+pub(super) async fn capture_identities(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if ctx.captured(&IDENTITIES)?.is_none() {
+        let nodes = read_identities(host, ctx).await?;
+        let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
+        let groups = live.ok().map(|live| live.groups);
+        let chunks = ctx.with_deadline(host.nodes(ctx).chunks(ctx)).await?;
+        ctx.capture(&IDENTITIES, &IdentitySnapshot { nodes, groups, chunks, notes_start: true })?;
     }
+    Ok(())
+}
 
-    /// Tells whether it is written down in this lock when data and compute nodes are told to start.
-    pub(super) fn notes_start(&self, ctx: &Context) -> Result<bool, StepError> {
-        Ok(ctx.captured::<IdentitySnapshot>(SAME)?.is_some_and(|before| before.notes_start))
-    }
+/// Tells whether it is written down in this lock when data and compute nodes are told to start.
+pub(super) fn records_start_intent(ctx: &Context) -> Result<bool, StepError> {
+    Ok(ctx.captured(&IDENTITIES)?.is_some_and(|before| before.notes_start))
+}
 
-    /// Waits for what the nodes had on disk when they were stopped. After a reboot a volume may be mounted late, or
-    /// not at all, and a node that starts without it begins with nothing.
-    pub(super) async fn data_are_there(&self, ctx: &Context) -> Result<(), StepError> {
-        let before = ctx.captured::<IdentitySnapshot>(SAME)?.unwrap_or_default().nodes;
-        // A backup has proven that these were there.
-        let mut parts = if self.is_backed_up(ctx)? { self.parts(ctx)? } else { Vec::new() };
-        parts.retain(|part| part.required && part.is_metadata());
-        let (looked_for, token) = (Arc::new((before, parts)), ctx.token());
-        let until = ctx.now() + ctx.remaining() / SHARE;
-        let mut pauses = Backoff::default();
-        loop {
-            let all = Arc::clone(&looked_for);
-            let looked = ctx.blocking(move |_| Ok(absent(&all.0, &all.1, token)));
-            let Some(gone) = looked.await? else { return Ok(()) };
-            if ctx.now() >= until {
-                let text = format!(
-                    "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
+/// Waits for what the nodes had on disk when they were stopped. After a reboot a volume may be mounted late, or
+/// not at all, and a node that starts without it begins with nothing.
+pub(super) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
+    let before = ctx.captured(&IDENTITIES)?.unwrap_or_default().nodes;
+    // A backup has proven that these were there.
+    let mut parts = if is_backed_up(ctx)? { backup_sources(ctx)? } else { Vec::new() };
+    parts.retain(|part| part.required && part.is_metadata());
+    let (looked_for, token) = (Arc::new((before, parts)), ctx.token());
+    let until = ctx.now() + ctx.remaining() / SHARE;
+    let mut pauses = Backoff::default();
+    loop {
+        let all = Arc::clone(&looked_for);
+        let looked = ctx.blocking(move |_| Ok(absent(&all.0, &all.1, token)));
+        let Some(gone) = looked.await? else { return Ok(()) };
+        if ctx.now() >= until {
+            let text = format!(
+                "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
                      started without them. Is its volume mounted? Mount it and retry. If it is lost for good, {}",
-                    gone.display(),
-                    if_lost(&gone, token)
-                );
-                return Err(StepError::new(Code::StartFailed, text));
+                gone.display(),
+                if_lost(&gone, token)
+            );
+            return Err(StepError::new(Code::StartFailed, text));
+        }
+        pauses.pause(ctx).await?;
+    }
+}
+
+/// Fails with everything that is not as it was.
+pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    // A version that stopped them may have remembered nothing but where their metadata lay.
+    let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
+    let token = ctx.token();
+    let mut differ = differences(&before.nodes, &read_identities(host, ctx).await?, token);
+    differ.extend(moved(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
+    let or_meant = if differ.is_empty() {
+        String::new()
+    } else {
+        let mark = mark(token);
+        format!(
+            ". If a folder is meant to be another one, put an empty file `{mark}` into it, and retry"
+        )
+    };
+    let mut meant = fewer(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunks(ctx)).await?);
+    // Meanwhile others have taken its place, if they were allowed to.
+    if !meant.is_empty()
+        && ctx.plan().policy.recovery == RecoveryPolicy::Allow
+        && ctx.with_deadline(host.nodes(ctx).copies_chunks(ctx)).await?
+    {
+        meant.clear();
+    }
+    if let Some(groups) = &before.groups {
+        let own: Vec<&NodeAlias> = before.nodes.iter().map(|node| &node.alias).collect();
+        meant.extend(left(&own, groups, &wait_for_groups(host, ctx).await?));
+    }
+    differ.extend(unacknowledged(ctx, &REPORTED_CHANGES, meant)?);
+    if check_rule("same-node-again", differ.is_empty()) {
+        return Ok(());
+    }
+    let text = format!(
+        "{}. Its old state is untouched: find out what has changed, put that right, and retry{or_meant}",
+        differ.join("; ")
+    );
+    Err(StepError::new(Code::JoinFailed, text))
+}
+
+/// Returns what no operator was told of yet. Groups and data are changed by people, perhaps just now, and a job
+/// that was running is gone for good: whoever retries after having been told means it. `about` is the key in the
+/// step's journal.
+pub(super) fn unacknowledged(
+    ctx: &Context,
+    about: &Key<Vec<String>>,
+    found: Vec<String>,
+) -> Result<Vec<String>, StepError> {
+    let meant = about.with_suffix("-meant");
+    let is_last = |key: &Key<Vec<String>>| {
+        let all = ctx.journalled(ctx.step(), key);
+        all.map(|all| all.last() == Some(&found))
+    };
+    if found.is_empty() || is_last(&meant)? {
+        return Ok(Vec::new());
+    }
+    let told = is_last(about)?;
+    if told && ctx.is_ordered() {
+        ctx.journal(&meant, &found)?;
+        return Ok(Vec::new());
+    }
+    if !told {
+        ctx.journal(about, &found)?;
+    }
+    Ok(found)
+}
+
+async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIdentity>, StepError> {
+    let sources = ctx.with_deadline(host.nodes(ctx).sources(ctx)).await??;
+    ctx.blocking(move |_| Ok(sources.iter().map(node).collect())).await
+}
+
+/// They were known before, so they must be known again.
+async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
+    let until = ctx.now() + ctx.remaining() / SHARE;
+    let mut pauses = Backoff::default();
+    loop {
+        match ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await? {
+            Ok(live) => return Ok(live.groups),
+            Err(why) if ctx.now() >= until => {
+                let text = format!("in which Raft groups the nodes are now is unknown: {why}");
+                return Err(StepError::new(Code::JoinFailed, text));
             }
-            pauses.pause(ctx).await?;
-        }
-    }
-
-    /// Fails with everything that is not as it was.
-    pub(super) async fn same_nodes(&self, ctx: &Context) -> Result<(), StepError> {
-        // A version that stopped them may have remembered nothing but where their metadata lay.
-        let before = ctx.captured::<IdentitySnapshot>(SAME)?.unwrap_or_default();
-        let token = ctx.token();
-        let mut differ = differences(&before.nodes, &self.look_at_nodes(ctx).await?, token);
-        differ.extend(moved(&self.parts(ctx)?, &self.select_parts(ctx).await?, token));
-        let or_meant = if differ.is_empty() {
-            String::new()
-        } else {
-            let mark = mark(token);
-            format!(
-                ". If a folder is meant to be another one, put an empty file `{mark}` into it, and retry"
-            )
-        };
-        let mut meant =
-            fewer(&before.chunks, &ctx.with_deadline(self.nodes(ctx).chunks(ctx)).await?);
-        // Meanwhile others have taken its place, if they were allowed to.
-        if !meant.is_empty()
-            && ctx.plan().policy.recovery == RecoveryPolicy::Allow
-            && ctx.with_deadline(self.nodes(ctx).copies_chunks(ctx)).await?
-        {
-            meant.clear();
-        }
-        if let Some(groups) = &before.groups {
-            let own: Vec<&NodeAlias> = before.nodes.iter().map(|node| &node.alias).collect();
-            meant.extend(left(&own, groups, &self.groups_now(ctx).await?));
-        }
-        differ.extend(self.not_yet_told(ctx, TOLD, meant)?);
-        if check_rule("same-node-again", differ.is_empty()) {
-            return Ok(());
-        }
-        let text = format!(
-            "{}. Its old state is untouched: find out what has changed, put that right, and retry{or_meant}",
-            differ.join("; ")
-        );
-        Err(StepError::new(Code::JoinFailed, text))
-    }
-
-    /// Returns what no operator was told of yet. Groups and data are changed by people, perhaps just now, and a job
-    /// that was running is gone for good: whoever retries after having been told means it. `about` is the key in the
-    /// step's journal.
-    pub(super) fn not_yet_told(
-        &self,
-        ctx: &Context,
-        about: &str,
-        found: Vec<String>,
-    ) -> Result<Vec<String>, StepError> {
-        let meant = format!("{about}-meant");
-        let is_last = |key: &str| {
-            let all = ctx.journalled::<Vec<String>>(ctx.step(), key);
-            all.map(|all| all.last() == Some(&found))
-        };
-        if found.is_empty() || is_last(&meant)? {
-            return Ok(Vec::new());
-        }
-        let told = is_last(about)?;
-        if told && ctx.is_ordered() {
-            ctx.journal(&meant, &found)?;
-            return Ok(Vec::new());
-        }
-        if !told {
-            ctx.journal(about, &found)?;
-        }
-        Ok(found)
-    }
-
-    async fn look_at_nodes(&self, ctx: &Context) -> Result<Vec<NodeIdentity>, StepError> {
-        let sources = ctx.with_deadline(self.nodes(ctx).sources(ctx)).await??;
-        ctx.blocking(move |_| Ok(sources.iter().map(node).collect())).await
-    }
-
-    /// They were known before, so they must be known again.
-    async fn groups_now(&self, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
-        let until = ctx.now() + ctx.remaining() / SHARE;
-        let mut pauses = Backoff::default();
-        loop {
-            match ctx.with_deadline(self.nodes(ctx).live_settings(ctx)).await? {
-                Ok(live) => return Ok(live.groups),
-                Err(why) if ctx.now() >= until => {
-                    let text = format!("in which Raft groups the nodes are now is unknown: {why}");
-                    return Err(StepError::new(Code::JoinFailed, text));
-                }
-                Err(_) => {
-                    pauses.pause(ctx).await?;
-                }
+            Err(_) => {
+                pauses.pause(ctx).await?;
             }
         }
     }

@@ -23,6 +23,11 @@ use crate::{
     process::Owner,
     step_context::{Boxed, Context, StepError, StepSummary, process_error},
     steps::{
+        HostStep, backup::has_backup, guard::config_drift::snapshot_settings, interlock_of,
+        stage_dir, systemctl_of, upgrade::dry_run_native, upgrade::old_tree,
+        upgrade::script::dry_run_script,
+    },
+    steps::{
         HostSteps, Precheck, VerifiedStage, backup_error, control, file_error,
         interlock::Interlock, package_error, upgrade::OLD_PREFIX, watched,
     },
@@ -46,9 +51,12 @@ const WITHOUT_SHOULD: &str = "backup-should";
 /// The override of what stands against a start.
 const CHECKS: &str = "host-checks";
 
-impl HostSteps {
-    pub(super) async fn check_stage(&self, ctx: &Context) -> Result<Precheck, StepError> {
-        let this = self.clone();
+/// The step `stage`. Verifies and unpacks the package, and checks disk space.
+pub(super) struct StageStep;
+
+impl HostStep for StageStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
+        let this = host.clone();
         let staged = ctx
             .blocking(move |ctx| {
                 let Some(staged) = this.staged(ctx)? else { return Ok(false) };
@@ -56,10 +64,10 @@ impl HostSteps {
                     return Ok(false);
                 };
                 // By a life that may have ended before its name was durable.
-                let place = this.stage_place(ctx);
+                let place = stage_dir(ctx);
                 settle_rename(&*this.disk, &place, &place)
                     .map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
-                this.remember_proven(ctx, compared.files);
+                cache_verification(&this, ctx, compared.files);
                 Ok(true)
             })
             .await?;
@@ -67,58 +75,30 @@ impl HostSteps {
         Ok(if staged { Precheck::AlreadyDone } else { Precheck::Ready })
     }
 
-    fn remember_proven(&self, ctx: &Context, files: u64) {
-        let (place, token, at) = (self.stage_place(ctx), ctx.token(), ctx.now());
-        let mut last = self.proven.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = Some(VerifiedStage { place, token, files, at });
-    }
-
-    /// Files that the precheck of this very sequence has just read through; once.
-    fn just_proven(&self, ctx: &Context) -> Option<u64> {
-        let mut last = self.proven.lock().unwrap_or_else(PoisonError::into_inner);
-        let proven = last.take()?;
-        let same = proven.token == ctx.token() && proven.place == self.stage_place(ctx);
-        let fresh = ctx.now().duration_since(proven.at) <= PROVEN_MAX;
-        (same && fresh).then_some(proven.files)
-    }
-
-    pub(super) async fn stage(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let package = self.have_package(ctx).await?;
-        let this = self.clone();
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let package = ensure_package(host, ctx).await?;
+        let this = host.clone();
         let (file, unpacked) = ctx
             .blocking(move |ctx| {
-                let unpacked = this.inspect(ctx, &package)?.unpacked_bytes;
+                let unpacked = inspect_package(&this, ctx, &package)?.unpacked_bytes;
                 Ok((package, unpacked))
             })
             .await?;
-        self.room(ctx, Some(unpacked)).await?;
-        let this = self.clone();
-        ctx.blocking(move |ctx| this.unpack(ctx, &file, unpacked)).await?;
+        check_disk_space(host, ctx, Some(unpacked)).await?;
+        let this = host.clone();
+        ctx.blocking(move |ctx| unpack_package(&this, ctx, &file, unpacked)).await?;
         Ok(format!("{} unpacked", bytes(unpacked)).into())
     }
 
-    /// Unpacks the package once more while the host is down.
-    pub(super) async fn unpack_again(&self, ctx: &Context) -> Result<(), StepError> {
-        let package = self.have_package(ctx).await?;
-        let this = self.clone();
-        let unpacked = ctx.blocking(move |ctx| {
-            let bytes = this.inspect(ctx, &package)?.unpacked_bytes;
-            let server = &ctx.installation().server_dir;
-            this.enough(ctx, &[this.need(server, "unpacked package", bytes)])?;
-            this.unpack(ctx, &package, bytes).map(drop)
-        });
-        unpacked.await
-    }
-
-    pub(super) async fn verify_stage(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.clone();
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let this = host.clone();
         let seen = ctx
             .blocking(move |ctx| {
                 let Some(mut staged) = this.staged(ctx)? else {
                     let text = "the package is not unpacked, or not the plan's";
                     return Err(StepError::new(Code::PackageMissing, text));
                 };
-                let files = match this.just_proven(ctx) {
+                let files = match take_cached_verification(&this, ctx) {
                     Some(files) => files,
                     None => {
                         let control = watched(ctx, ctx.plan().package.bytes);
@@ -130,8 +110,8 @@ impl HostSteps {
                 can_be_replaced(ctx.installation())?;
                 let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
                 let mut change = match ctx.mode() {
-                    UpgradeMode::Native => this.try_native(ctx, &staged)?,
-                    UpgradeMode::Script => this.try_script(ctx)?,
+                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged)?,
+                    UpgradeMode::Script => dry_run_script(ctx)?,
                 };
                 for plugin in &skipped {
                     let plugin = plugin.display();
@@ -142,198 +122,230 @@ impl HostSteps {
                 Ok(format!("{files} files verified; {change}"))
             })
             .await?;
-        let need = self.room(ctx, None).await?;
-        self.remember_settings(ctx).await?;
+        let need = check_disk_space(host, ctx, None).await?;
+        snapshot_settings(host, ctx).await?;
         Ok(format!("{seen}; {need}").into())
     }
+}
 
-    /// Finds the package, or fetches it from the coordinator.
-    async fn have_package(&self, ctx: &Context) -> Result<PathBuf, StepError> {
-        let folder = &ctx.installation().package_dir;
-        let wanted = &ctx.plan().package;
-        let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
-        if !plain
-            || wanted.file
-                != packages::file_name(&ctx.plan().target, crate::packages::own_platform())
-        {
-            let text = format!(
-                "the plan's package `{}` is not the one of {} for this machine",
-                wanted.file,
-                ctx.plan().target
-            );
-            return Err(StepError::new(Code::PackageMissing, text));
-        }
-        let path = folder.join(&wanted.file);
-        if path.is_plain_file() {
-            return Ok(path);
-        }
-        files::create_dirs_durably(&*self.disk, folder, 0o755)
-            .map_err(|e| file_error(ctx, Code::PackageMissing, &e))?;
-        let needs = [self.need(&path, "package", wanted.bytes)];
-        self.enough(ctx, &needs)?;
-        ctx.fetch_package(&path).await?;
-        Ok(path)
+fn cache_verification(host: &HostSteps, ctx: &Context, files: u64) {
+    let (place, token, at) = (stage_dir(ctx), ctx.token(), ctx.now());
+    let mut last = host.proven.lock().unwrap_or_else(PoisonError::into_inner);
+    *last = Some(VerifiedStage { place, token, files, at });
+}
+
+/// Files that the precheck of this very sequence has just read through; once.
+fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
+    let mut last = host.proven.lock().unwrap_or_else(PoisonError::into_inner);
+    let proven = last.take()?;
+    let same = proven.token == ctx.token() && proven.place == stage_dir(ctx);
+    let fresh = ctx.now().duration_since(proven.at) <= PROVEN_MAX;
+    (same && fresh).then_some(proven.files)
+}
+
+/// Unpacks the package once more while the host is down.
+pub(super) async fn unpack_again(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let package = ensure_package(host, ctx).await?;
+    let this = host.clone();
+    let unpacked = ctx.blocking(move |ctx| {
+        let bytes = inspect_package(&this, ctx, &package)?.unpacked_bytes;
+        let server = &ctx.installation().server_dir;
+        ensure_space(&this, ctx, &[space_requirement(server, "unpacked package", bytes)])?;
+        unpack_package(&this, ctx, &package, bytes).map(drop)
+    });
+    unpacked.await
+}
+
+/// Finds the package, or fetches it from the coordinator.
+async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<PathBuf, StepError> {
+    let folder = &ctx.installation().package_dir;
+    let wanted = &ctx.plan().package;
+    let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
+    if !plain
+        || wanted.file != packages::file_name(&ctx.plan().target, crate::packages::own_platform())
+    {
+        let text = format!(
+            "the plan's package `{}` is not the one of {} for this machine",
+            wanted.file,
+            ctx.plan().target
+        );
+        return Err(StepError::new(Code::PackageMissing, text));
     }
+    let path = folder.join(&wanted.file);
+    if path.is_plain_file() {
+        return Ok(path);
+    }
+    files::create_dirs_durably(&*host.disk, folder, 0o755)
+        .map_err(|e| file_error(ctx, Code::PackageMissing, &e))?;
+    let needs = [space_requirement(&path, "package", wanted.bytes)];
+    ensure_space(host, ctx, &needs)?;
+    ctx.fetch_package(&path).await?;
+    Ok(path)
+}
 
-    fn inspect(&self, ctx: &Context, path: &Path) -> Result<Inspection, StepError> {
-        let control = watched(ctx, ctx.plan().package.bytes);
-        let failed = |e: crate::packages::Error| package_error(ctx, &e);
-        let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
-        let known = self.nodes(ctx).inspected(path, target);
-        // A preflight has read it through. If it has the same SHA-256 now, that would show the same again.
-        let inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
-            Some(known) => {
-                let hashed = files::hash_file(&*self.disk, path, &control);
-                let (sha256, _) = hashed.map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
-                Inspection { sha256, ..known }
-            }
-            None => {
-                crate::packages::inspect(&*self.disk, path, target, &control).map_err(failed)?
-            }
-        };
-        if !inspection.sha256.eq_ignore_ascii_case(expected) {
-            let (path, found, expected) = (path.to_path_buf(), inspection.sha256, expected.clone());
-            return Err(failed(crate::packages::Error::Differs { path, found, expected }));
+fn inspect_package(host: &HostSteps, ctx: &Context, path: &Path) -> Result<Inspection, StepError> {
+    let control = watched(ctx, ctx.plan().package.bytes);
+    let failed = |e: crate::packages::Error| package_error(ctx, &e);
+    let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
+    let known = host.nodes(ctx).inspected(path, target);
+    // A preflight has read it through. If it has the same SHA-256 now, that would show the same again.
+    let inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
+        Some(known) => {
+            let hashed = files::hash_file(&*host.disk, path, &control);
+            let (sha256, _) = hashed.map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
+            Inspection { sha256, ..known }
         }
-        Ok(inspection)
+        None => crate::packages::inspect(&*host.disk, path, target, &control).map_err(failed)?,
+    };
+    if !inspection.sha256.eq_ignore_ascii_case(expected) {
+        let (path, found, expected) = (path.to_path_buf(), inspection.sha256, expected.clone());
+        return Err(failed(crate::packages::Error::Differs { path, found, expected }));
     }
+    Ok(inspection)
+}
 
-    fn unpack(
-        &self,
-        ctx: &Context,
-        package: &Path,
-        total: u64,
-    ) -> Result<StagedPackage, StepError> {
-        let Interlock { open, held } = self.interlock(ctx);
-        // If an earlier life ended while it changed executables, the only one may be in the old tree.
-        let kept = self.old_tree(ctx).join(&ctx.installation().executable);
-        let executable = [held, kept].into_iter().find(|path| path.is_plain_file()).unwrap_or(open);
-        let owner = Owner::of_file(&executable)
-            .map_err(|e| process_error(&e, "find the installation's owner"))?;
-        let control = watched(ctx, total).paced(UNPACK_PACE);
-        let how =
-            UnpackOptions { disk: &*self.disk, control: &control, owner: (owner.uid, owner.gid) };
-        let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
-        StagedPackage::make(&how, package, sha256, target, &self.stage_place(ctx))
-            .map_err(|e| package_error(ctx, &e))
+fn unpack_package(
+    host: &HostSteps,
+    ctx: &Context,
+    package: &Path,
+    total: u64,
+) -> Result<StagedPackage, StepError> {
+    let Interlock { open, held } = interlock_of(ctx);
+    // If an earlier life ended while it changed executables, the only one may be in the old tree.
+    let kept = old_tree(ctx).join(&ctx.installation().executable);
+    let executable = [held, kept].into_iter().find(|path| path.is_plain_file()).unwrap_or(open);
+    let owner = Owner::of_file(&executable)
+        .map_err(|e| process_error(&e, "find the installation's owner"))?;
+    let control = watched(ctx, total).paced(UNPACK_PACE);
+    let how = UnpackOptions { disk: &*host.disk, control: &control, owner: (owner.uid, owner.gid) };
+    let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
+    StagedPackage::make(&how, package, sha256, target, &stage_dir(ctx))
+        .map_err(|e| package_error(ctx, &e))
+}
+
+/// Everything that a backup of this host would have, from the running configuration.
+pub(super) async fn select_parts(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<BackupSource>, StepError> {
+    let sources = ctx.with_deadline(host.nodes(ctx).sources(ctx)).await??;
+    let installation = ctx.installation();
+    let mut unit_files = Vec::new();
+    for unit in installation.units.names.values() {
+        let shown = systemctl_of(ctx).fragment(unit).await;
+        unit_files.extend(shown.map_err(|e| process_error(&e, "ask for a unit"))?);
     }
+    let source = InstallationSource {
+        server_dir: installation.server_dir.clone(),
+        executable: installation.executable.clone(),
+        work_dir: installation.work_dir.clone(),
+        apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
+        unit_files,
+    };
+    let without_should = ctx.plan().overrides.iter().any(|o| o.gate == WITHOUT_SHOULD);
+    let least = if without_should { BackupClass::Must } else { BackupClass::Should };
+    ctx.blocking(move |_| {
+        Ok(find_parts(&source, &sources).into_iter().filter(|part| part.class <= least).collect())
+    })
+    .await
+}
 
-    /// Everything that a backup of this host would have, from the running configuration.
-    pub(super) async fn select_parts(&self, ctx: &Context) -> Result<Vec<BackupSource>, StepError> {
-        let sources = ctx.with_deadline(self.nodes(ctx).sources(ctx)).await??;
+/// Fails if a volume is too small for what is still to come. `unpacked` is none once the package
+/// is unpacked.
+async fn check_disk_space(
+    host: &HostSteps,
+    ctx: &Context,
+    unpacked: Option<u64>,
+) -> Result<String, StepError> {
+    let parts = select_parts(host, ctx).await?;
+    let this = host.clone();
+    ctx.blocking(move |ctx| {
+        volume_answers(ctx)?;
         let installation = ctx.installation();
-        let mut unit_files = Vec::new();
-        for unit in installation.units.names.values() {
-            let shown = self.systemctl(ctx).fragment(unit).await;
-            unit_files.extend(shown.map_err(|e| process_error(&e, "ask for a unit"))?);
+        // On a host that an earlier attempt has left down, there may be one that stays.
+        let backup = if has_backup(&this, ctx)? { None } else { Some(backup_bytes(&parts)?) };
+        let mut needs = vec![space_requirement(&ctx.work().state_dir, "ledger", LEDGER_BYTES)];
+        needs.extend(
+            backup.map(|bytes| space_requirement(&installation.backup_dir, "backup", bytes)),
+        );
+        if let Some(bytes) = unpacked {
+            needs.push(space_requirement(&installation.server_dir, "unpacked package", bytes));
         }
-        let source = InstallationSource {
-            server_dir: installation.server_dir.clone(),
-            executable: installation.executable.clone(),
-            work_dir: installation.work_dir.clone(),
-            apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
-            unit_files,
-        };
-        let without_should = ctx.plan().overrides.iter().any(|o| o.gate == WITHOUT_SHOULD);
-        let least = if without_should { BackupClass::Must } else { BackupClass::Should };
-        ctx.blocking(move |_| {
-            Ok(find_parts(&source, &sources)
-                .into_iter()
-                .filter(|part| part.class <= least)
-                .collect())
-        })
-        .await
-    }
-
-    /// Fails if a volume is too small for what is still to come. `unpacked` is none once the package
-    /// is unpacked.
-    async fn room(&self, ctx: &Context, unpacked: Option<u64>) -> Result<String, StepError> {
-        let parts = self.select_parts(ctx).await?;
-        let this = self.clone();
-        ctx.blocking(move |ctx| {
-            volume_answers(ctx)?;
-            let installation = ctx.installation();
-            // On a host that an earlier attempt has left down, there may be one that stays.
-            let backup = if this.has_backup(ctx)? { None } else { Some(backup_bytes(&parts)?) };
-            let mut needs = vec![this.need(&ctx.work().state_dir, "ledger", LEDGER_BYTES)];
-            needs.extend(backup.map(|bytes| this.need(&installation.backup_dir, "backup", bytes)));
-            if let Some(bytes) = unpacked {
-                needs.push(this.need(&installation.server_dir, "unpacked package", bytes));
-            }
-            if ctx.mode() == UpgradeMode::Script {
-                // The script's copy of the package, what it unpacks, and what it copies.
-                let package = ctx.plan().package.bytes;
-                let own = unpacked.unwrap_or_else(|| package.saturating_mul(3));
-                let bytes = package.saturating_add(own.saturating_mul(2));
-                needs.push(this.need(&installation.server_dir, "upgrade script", bytes));
-            }
-            this.enough(ctx, &needs)?;
-            Ok(backup.map_or_else(
-                || "the backup is there".to_owned(),
-                |backup| format!("room for a backup of {}", bytes(backup)),
-            ))
-        })
-        .await
-    }
-
-    fn need(&self, path: &Path, purpose: &str, bytes: u64) -> SpaceRequirement {
-        SpaceRequirement { path: path.to_path_buf(), purpose: purpose.to_owned(), bytes }
-    }
-
-    fn enough(&self, ctx: &Context, needs: &[SpaceRequirement]) -> Result<(), StepError> {
-        let floor = ctx.plan().policy.free_floor_bytes;
-        let short = shortages(&*self.disk, needs, floor)
-            .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
-        if short.is_empty() {
-            return Ok(());
+        if ctx.mode() == UpgradeMode::Script {
+            // The script's copy of the package, what it unpacks, and what it copies.
+            let package = ctx.plan().package.bytes;
+            let own = unpacked.unwrap_or_else(|| package.saturating_mul(3));
+            let bytes = package.saturating_add(own.saturating_mul(2));
+            needs.push(space_requirement(&installation.server_dir, "upgrade script", bytes));
         }
-        let text: Vec<String> = short.iter().map(ToString::to_string).collect();
-        Err(StepError::new(Code::DiskTooSmall, text.join("; ")))
-    }
+        ensure_space(&this, ctx, &needs)?;
+        Ok(backup.map_or_else(
+            || "the backup is there".to_owned(),
+            |backup| format!("room for a backup of {}", bytes(backup)),
+        ))
+    })
+    .await
+}
 
-    /// When a host is up: unpacked packages, old trees and old backups go.
-    pub(super) async fn tidy_up(&self, ctx: &Context) -> Result<(), StepError> {
-        let this = self.clone();
-        ctx.blocking(move |ctx| {
-            let installation = ctx.installation();
-            let disk = &*this.disk;
-            let failed = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
-            let (server, cluster) = (&installation.server_dir, installation.cluster.as_str());
-            let folders = [server.parent(), Some(server), Some(&ctx.work().state_dir)];
-            for folder in folders.into_iter().flatten() {
-                for name in names_in(folder) {
-                    if crate::packages::is_stage(server, cluster, &name)
-                        || is_older_tree(ctx, &name)
-                    {
-                        remove_tree(disk, &folder.join(&name)).map_err(failed)?;
-                    }
+fn space_requirement(path: &Path, purpose: &str, bytes: u64) -> SpaceRequirement {
+    SpaceRequirement { path: path.to_path_buf(), purpose: purpose.to_owned(), bytes }
+}
+
+fn ensure_space(
+    host: &HostSteps,
+    ctx: &Context,
+    needs: &[SpaceRequirement],
+) -> Result<(), StepError> {
+    let floor = ctx.plan().policy.free_floor_bytes;
+    let short = shortages(&*host.disk, needs, floor)
+        .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
+    if short.is_empty() {
+        return Ok(());
+    }
+    let text: Vec<String> = short.iter().map(ToString::to_string).collect();
+    Err(StepError::new(Code::DiskTooSmall, text.join("; ")))
+}
+
+/// When a host is up: unpacked packages, old trees and old backups go.
+pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let this = host.clone();
+    ctx.blocking(move |ctx| {
+        let installation = ctx.installation();
+        let disk = &*this.disk;
+        let failed = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
+        let (server, cluster) = (&installation.server_dir, installation.cluster.as_str());
+        let folders = [server.parent(), Some(server), Some(&ctx.work().state_dir)];
+        for folder in folders.into_iter().flatten() {
+            for name in names_in(folder) {
+                if crate::packages::is_stage(server, cluster, &name) || is_older_tree(ctx, &name) {
+                    remove_tree(disk, &folder.join(&name)).map_err(failed)?;
                 }
             }
-            if ctx.token().0 == 0 {
-                return Ok(());
-            }
-            volume_answers(ctx)?;
-            if installation.backup_dir.is_folder() {
-                let store = BackupStore { disk, folder: &installation.backup_dir };
-                store
-                    .thin_out(
-                        (&ctx.work().host, &installation.cluster),
-                        (&ctx.work().rollout, ctx.token()),
-                        ctx.plan().policy.backups_kept,
-                        &control(ctx),
-                    )
-                    .map_err(|e| backup_error(ctx, &e))?;
-            }
-            Ok(())
-        })
-        .await
-    }
+        }
+        if ctx.token().0 == 0 {
+            return Ok(());
+        }
+        volume_answers(ctx)?;
+        if installation.backup_dir.is_folder() {
+            let store = BackupStore { disk, folder: &installation.backup_dir };
+            store
+                .thin_out(
+                    (&ctx.work().host, &installation.cluster),
+                    (&ctx.work().rollout, ctx.token()),
+                    ctx.plan().policy.backups_kept,
+                    &control(ctx),
+                )
+                .map_err(|e| backup_error(ctx, &e))?;
+        }
+        Ok(())
+    })
+    .await
+}
 
-    /// Makes the folder of backups.
-    pub(super) fn backup_folder(&self, ctx: &Context) -> Result<(), StepError> {
-        let folder = &ctx.installation().backup_dir;
-        make_folder(&*self.disk, folder).map_err(|e| backup_error(ctx, &e))
-    }
+/// Makes the folder of backups.
+pub(super) fn create_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let folder = &ctx.installation().backup_dir;
+    make_folder(&*host.disk, folder).map_err(|e| backup_error(ctx, &e))
 }
 
 /// S14: after the first start of the new version it would be too late to find out.

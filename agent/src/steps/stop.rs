@@ -5,8 +5,9 @@ use std::time::Duration;
 use grayfin_types::{
     Code, NodeAlias,
     host::ProcessIdentity,
-    host_sequence::{Step, node_state},
+    host_sequence::node_state,
     ids::NodeRole,
+    step::Step,
     text::{duration, millis},
 };
 
@@ -15,7 +16,13 @@ use crate::{
     config::StopMethod,
     probe::node_control::LocalNode,
     process,
-    step_context::{Context, StepError, StepSummary, StopPermit, process_error},
+    step_context::{Context, Key, StepError, StepSummary, StopPermit, process_error},
+    steps::{
+        HostStep, account::script_account, ensure_nothing_runs, guard::acquire_permit,
+        guard::ensure_restartable, interlock_of, node_identity::wait_for_volumes,
+        quiesce::is_untouched, quiesce::units_before, quiesce::unmask_units,
+        start::start_controlling_nodes, systemctl_of,
+    },
     steps::{
         HostSteps, Precheck, account::site_program, fail_point, interlock::InterlockState,
         works_on_data,
@@ -23,7 +30,7 @@ use crate::{
 };
 
 /// Something was stopped in this lock.
-pub(super) const DOWN: &str = "down";
+pub(super) const DOWN: Key<bool> = Key::new("down");
 
 /// Roles that are not data's or computation's.
 pub(super) fn controls(role: NodeRole) -> bool {
@@ -40,21 +47,24 @@ const TOO_OLD_MAX: u32 = 3;
 /// For the site's stop script itself: it only sends signals and does not wait.
 const SCRIPT_LIMIT: Duration = Duration::from_secs(60);
 
-impl HostSteps {
-    pub(super) async fn check_stop(&self, ctx: &Context) -> Result<Precheck, StepError> {
+/// The step `stop`. Stops the controllers.
+pub(super) struct StopStep;
+
+impl HostStep for StopStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         // Who runs must be known before anything more goes. Where nobody does, because `quiesce` ended the
         // controller too, systemd is told all the same.
-        self.nodes_here(ctx, |_| true).await?;
+        host.local_nodes(ctx, |_| true).await?;
         Ok(Precheck::Ready)
     }
 
-    pub(crate) async fn stop(&self, ctx: &Context) -> Result<StepSummary, StepError> {
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let begun = ctx.now();
         let mut count = 0;
         for _ in 0..ROUNDS_MAX {
-            let running = self.running_here(ctx, |_| true).await?;
+            let running = host.running_nodes(ctx, |_| true).await?;
             if running.is_empty() {
-                self.settle_units(ctx, |_| true).await?;
+                settle_units(ctx, |_| true).await?;
                 if count == 0 {
                     return Ok("no process of the installation runs".into());
                 }
@@ -64,165 +74,168 @@ impl HostSteps {
             }
             count += running.len();
             match &ctx.installation().stop {
-                StopMethod::Signal => self.stop_by_signal(ctx, &running).await?,
-                StopMethod::Script(script) => self.stop_by_script(ctx, script, &running).await?,
+                StopMethod::Signal => stop_by_signal(host, ctx, &running).await?,
+                StopMethod::Script(script) => stop_by_script(host, ctx, script, &running).await?,
             }
             // Whoever was quicker is seen in the next round.
-            self.hold_executable(ctx).await?;
+            hold_executable(host, ctx).await?;
         }
         let text = "processes of the installation keep coming back while they are stopped: find out \
             what starts them";
         Err(StepError::new(Code::ProcessAppeared, text))
     }
 
-    pub(super) async fn verify_stop(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.nothing_runs(ctx)?;
+    async fn verify(_: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        ensure_nothing_runs(ctx)?;
         Ok("no process of the installation runs".into())
     }
 
-    /// Turns the interlock on before the backup does: some sites have a supervisor that starts a node again at once.
-    /// Nodes that run have to be looked for again: they are told apart by the path of their executable, too.
-    pub(super) async fn hold_executable(&self, ctx: &Context) -> Result<(), StepError> {
-        let this = self.clone();
-        ctx.blocking(move |ctx| this.interlock(ctx).turn_on(&*this.disk)).await
-    }
-
-    /// Turns the interlock off, so that nodes can start.
-    pub(super) async fn put_executable_back(&self, ctx: &Context) -> Result<(), StepError> {
-        self.software_is_there(ctx).await?;
-        let this = self.clone();
-        ctx.blocking(move |ctx| this.interlock(ctx).turn_off(&*this.disk)).await
-    }
-
-    /// After a reboot the volume of the software may be mounted late.
-    pub(super) async fn software_is_there(&self, ctx: &Context) -> Result<(), StepError> {
-        if self.interlock(ctx).look() == InterlockState::Neither {
-            self.data_are_there(ctx).await?;
-        }
-        Ok(())
-    }
-
     /// Controllers up again, and the DolphinDB agent.
-    pub(super) async fn undo_stop(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.release_units(ctx).await?;
-        if self.untouched(ctx).await? {
+    async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        unmask_units(ctx).await?;
+        if is_untouched(host, ctx).await? {
             return Ok("nothing was stopped".into());
         }
-        self.put_executable_back(ctx).await?;
-        self.start_controlling_nodes(ctx).await?;
-        if self.told_are_gone(ctx, controls, UndoWait::Unwatched).await? {
-            self.start_controlling_nodes(ctx).await?;
+        put_executable_back(host, ctx).await?;
+        start_controlling_nodes(host, ctx).await?;
+        if wait_for_signalled(host, ctx, controls, UndoWait::Unwatched).await? {
+            start_controlling_nodes(host, ctx).await?;
         }
         fail_point("step.stop.started_again");
         Ok("controllers and DolphinDB agent run again".into())
     }
+}
 
-    /// Each controller goes on its own; a DolphinDB agent that runs again, or still (an older host agent
-    /// stopped it here), with the first one. Data nodes that came back go first, with a permit and a guard of their
-    /// own: the host agent may have been away since, and chunks may need them by now.
-    async fn stop_by_signal(&self, ctx: &Context, running: &[LocalNode]) -> Result<(), StepError> {
-        let role = |wanted: fn(NodeRole) -> bool| -> Vec<LocalNode> {
-            running.iter().filter(|node| wanted(node.spec.role)).cloned().collect()
-        };
-        self.take_down(ctx, &role(|role| !controls(role))).await?;
-        let mut first = role(|role| role == NodeRole::DdbAgent);
-        let mut controllers = role(|role| role == NodeRole::Controller).into_iter();
-        first.extend(controllers.next());
-        self.take_down(ctx, &first).await?;
-        for controller in controllers {
-            self.take_down(ctx, &[controller]).await?;
-        }
-        Ok(())
-    }
+/// Turns the interlock on before the backup does: some sites have a supervisor that starts a node again at once.
+/// Nodes that run have to be looked for again: they are told apart by the path of their executable, too.
+pub(super) async fn hold_executable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let this = host.clone();
+    ctx.blocking(move |ctx| interlock_of(ctx).turn_on(&*this.disk)).await
+}
 
-    /// One down action: permit, guard, intent, and at once the act. Nothing to do for no nodes.
-    pub(super) async fn take_down(
-        &self,
-        ctx: &Context,
-        nodes: &[LocalNode],
-    ) -> Result<String, StepError> {
-        if nodes.is_empty() {
-            return Ok(String::new());
-        }
-        // The guard may have looked long ago: a host agent that died since goes on here.
-        if ctx.captured::<bool>(DOWN)?.is_none() {
-            self.could_start_again(ctx).await?;
-        }
-        self.let_go(ctx, nodes).await?;
-        signal_to_stop(ctx, nodes)?;
-        self.see_end(ctx, nodes).await
-    }
+/// Turns the interlock off, so that nodes can start.
+pub(super) async fn put_executable_back(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    wait_for_software(ctx).await?;
+    let this = host.clone();
+    ctx.blocking(move |ctx| interlock_of(ctx).turn_off(&*this.disk)).await
+}
 
-    /// Permit, guard and intent; again if the disk was so slow that the permit is too old by then. Act at once.
-    pub(super) async fn let_go(&self, ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
-        let mut tries = 1;
-        loop {
-            let (permit, _seen) = self.may_stop(ctx, &aliases(nodes)).await?;
-            match going_down(ctx, permit, nodes)? {
-                Err(_) if tries < TOO_OLD_MAX => tries += 1,
-                fresh => return fresh,
-            }
+/// After a reboot the volume of the software may be mounted late.
+pub(super) async fn wait_for_software(ctx: &Context) -> Result<(), StepError> {
+    if interlock_of(ctx).look() == InterlockState::Neither {
+        wait_for_volumes(ctx).await?;
+    }
+    Ok(())
+}
+
+/// Each controller goes on its own; a DolphinDB agent that runs again, or still (an older host agent
+/// stopped it here), with the first one. Data nodes that came back go first, with a permit and a guard of their
+/// own: the host agent may have been away since, and chunks may need them by now.
+async fn stop_by_signal(
+    host: &HostSteps,
+    ctx: &Context,
+    running: &[LocalNode],
+) -> Result<(), StepError> {
+    let role = |wanted: fn(NodeRole) -> bool| -> Vec<LocalNode> {
+        running.iter().filter(|node| wanted(node.spec.role)).cloned().collect()
+    };
+    take_down(host, ctx, &role(|role| !controls(role))).await?;
+    let mut first = role(|role| role == NodeRole::DdbAgent);
+    let mut controllers = role(|role| role == NodeRole::Controller).into_iter();
+    first.extend(controllers.next());
+    take_down(host, ctx, &first).await?;
+    for controller in controllers {
+        take_down(host, ctx, &[controller]).await?;
+    }
+    Ok(())
+}
+
+/// One down action: permit, guard, intent, and at once the act. Nothing to do for no nodes.
+pub(super) async fn take_down(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<String, StepError> {
+    if nodes.is_empty() {
+        return Ok(String::new());
+    }
+    // The guard may have looked long ago: a host agent that died since goes on here.
+    if ctx.captured(&DOWN)?.is_none() {
+        ensure_restartable(host, ctx).await?;
+    }
+    record_stop_intent(host, ctx, nodes).await?;
+    signal_to_stop(ctx, nodes)?;
+    wait_for_exit(ctx, nodes).await
+}
+
+/// Permit, guard and intent; again if the disk was so slow that the permit is too old by then. Act at once.
+pub(super) async fn record_stop_intent(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<(), StepError> {
+    let mut tries = 1;
+    loop {
+        let (permit, _seen) = acquire_permit(host, ctx, &aliases(nodes)).await?;
+        match going_down(ctx, permit, nodes)? {
+            Err(_) if tries < TOO_OLD_MAX => tries += 1,
+            fresh => return fresh,
         }
     }
+}
 
-    /// Waits until nodes that were told to end are gone. SIGKILL only where the policy allows it.
-    pub(super) async fn see_end(
-        &self,
-        ctx: &Context,
-        nodes: &[LocalNode],
-    ) -> Result<String, StepError> {
-        let ended = end(ctx, &endings(nodes)).await;
-        if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
-            outlived(ctx, nodes)?;
-        }
-        let ended = ended?;
-        fail_point(if ctx.step() == Step::Quiesce {
-            "step.quiesce.stopped"
-        } else {
-            "step.stop.stopped"
-        });
-        nodes.iter().for_each(|node| ctx.node(&node.spec.alias, node_state::STOPPED));
-        Ok(ended)
+/// Waits until nodes that were told to end are gone. SIGKILL only where the policy allows it.
+pub(super) async fn wait_for_exit(ctx: &Context, nodes: &[LocalNode]) -> Result<String, StepError> {
+    let ended = end(ctx, &endings(nodes)).await;
+    if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
+        outlived(ctx, nodes)?;
     }
+    let ended = ended?;
+    fail_point(if ctx.step() == Step::Quiesce {
+        "step.quiesce.stopped"
+    } else {
+        "step.stop.stopped"
+    });
+    nodes.iter().for_each(|node| ctx.node(&node.spec.alias, node_state::STOPPED));
+    Ok(ended)
+}
 
-    async fn stop_by_script(
-        &self,
-        ctx: &Context,
-        script: &[String],
-        running: &[LocalNode],
-    ) -> Result<(), StepError> {
-        let installation = ctx.installation();
-        let owner = self.account(ctx, script)?;
-        let controllers = running.iter().filter(|node| node.spec.role == NodeRole::Controller);
-        let controllers: Vec<u32> =
-            controllers.filter_map(|node| Some(node.process.as_ref()?.pid)).collect();
-        ends_only_ours(installation, script, owner.uid, &controllers)?;
-        let program = site_program(installation, owner, script, &installation.work_dir);
-        self.let_go(ctx, running).await?;
-        fail_point("step.stop.going_down");
-        let helper = self.helper(ctx);
-        let ran = ctx.with_deadline(helper.run(&program, "", SCRIPT_LIMIT)).await?;
-        ran.map_err(|e| process_error(&e, "run the stop script"))?;
-        // Its exit code says nothing (123 when there was nothing to do), so what it was to end is
-        // waited for, and asked once more by identity.
-        let what = endings(running);
-        signal_all(&what)?;
-        end(ctx, &what).await.map(drop)
-    }
+async fn stop_by_script(
+    host: &HostSteps,
+    ctx: &Context,
+    script: &[String],
+    running: &[LocalNode],
+) -> Result<(), StepError> {
+    let installation = ctx.installation();
+    let owner = script_account(ctx, script)?;
+    let controllers = running.iter().filter(|node| node.spec.role == NodeRole::Controller);
+    let controllers: Vec<u32> =
+        controllers.filter_map(|node| Some(node.process.as_ref()?.pid)).collect();
+    ends_only_ours(installation, script, owner.uid, &controllers)?;
+    let program = site_program(installation, owner, script, &installation.work_dir);
+    record_stop_intent(host, ctx, running).await?;
+    fail_point("step.stop.going_down");
+    let helper = host.helper(ctx);
+    let ran = ctx.with_deadline(helper.run(&program, "", SCRIPT_LIMIT)).await?;
+    ran.map_err(|e| process_error(&e, "run the stop script"))?;
+    // Its exit code says nothing (123 when there was nothing to do), so what it was to end is
+    // waited for, and asked once more by identity.
+    let what = endings(running);
+    signal_all(&what)?;
+    end(ctx, &what).await.map(drop)
+}
 
-    /// With their processes gone, units are told to be down; otherwise systemd would still think of
-    /// restarting them.
-    pub(super) async fn settle_units(
-        &self,
-        ctx: &Context,
-        wanted: impl Fn(&str) -> bool,
-    ) -> Result<(), StepError> {
-        for unit in self.units_before(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
-            let stopped = ctx.with_deadline(self.systemctl(ctx).stop(&unit.name)).await?;
-            stopped.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
-        }
-        Ok(())
+/// With their processes gone, units are told to be down; otherwise systemd would still think of
+/// restarting them.
+pub(super) async fn settle_units(
+    ctx: &Context,
+    wanted: impl Fn(&str) -> bool,
+) -> Result<(), StepError> {
+    for unit in units_before(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
+        let stopped = ctx.with_deadline(systemctl_of(ctx).stop(&unit.name)).await?;
+        stopped.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
     }
+    Ok(())
 }
 
 /// The act that follows [`going_down`].
@@ -362,11 +375,11 @@ fn names(processes: &[StopTarget]) -> String {
 // loaded host. Who undoes a step meanwhile would find it up, say so, and see it go a moment later. So
 // it is durable who was told, by process and not by name, and undoing waits for them.
 
-const TOLD: &str = "told-to-end";
+const SIGNALLED: Key<bool> = Key::new("told-to-end");
 /// Was not told after all.
-const SPARED: &str = "spared";
+const NOT_SIGNALLED: Key<bool> = Key::new("spared");
 /// Told to end, and did not for as long as the policy waits.
-const OUTLIVED: &str = "outlived-its-end";
+const TIMED_OUT: Key<bool> = Key::new("outlived-its-end");
 
 /// The nodes that a rollback waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -380,17 +393,16 @@ pub(super) enum UndoWait {
 
 /// Captured values belong to one lock; a process of a later boot is told apart well enough by the time
 /// of its start, and is waited for in vain at worst.
-fn key(what: &str, process: &ProcessIdentity) -> String {
-    format!("{what}/{}/{}", process.pid, process.start_ticks)
+fn key(what: &Key<bool>, process: &ProcessIdentity) -> Key<bool> {
+    what.with_suffix(&format!("/{}/{}", process.pid, process.start_ticks))
 }
 
 /// Returns the keys that say whether a process is told to end, and that it was not after all. The first value that is
 /// captured counts, so each time that it was spared there are new ones.
-fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(String, String), StepError> {
-    let (mut told, mut spared) = (key(TOLD, process), key(SPARED, process));
-    while ctx.captured::<bool>(&spared)?.is_some() {
-        told.push('+');
-        spared.push('+');
+fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(Key<bool>, Key<bool>), StepError> {
+    let (mut told, mut spared) = (key(&SIGNALLED, process), key(&NOT_SIGNALLED, process));
+    while ctx.captured(&spared)?.is_some() {
+        (told, spared) = (told.with_suffix("+"), spared.with_suffix("+"));
     }
     Ok((told, spared))
 }
@@ -405,11 +417,12 @@ pub(super) fn going_down(
     let mut untold = Vec::new();
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
         let (told, spared) = keys(ctx, process)?;
-        if ctx.captured::<bool>(&told)?.is_none() {
+        if ctx.captured(&told)?.is_none() {
             untold.push((told, spared));
         }
     }
-    let marks = untold.iter().map(|(told, _)| told.clone()).chain([DOWN.to_owned()]);
+    let marks =
+        untold.iter().map(|(told, _)| told.name().to_owned()).chain([DOWN.name().to_owned()]);
     match ctx.going_down(permit, marks.collect()) {
         Err(too_old) if too_old.code == Code::NoGo => {
             for (_, spared) in &untold {
@@ -424,37 +437,35 @@ pub(super) fn going_down(
 /// Makes durable that some of these nodes did not end for as long as the policy waits.
 fn outlived(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
-        ctx.capture(&key(OUTLIVED, process), &true)?;
+        ctx.capture(&key(&TIMED_OUT, process), &true)?;
     }
     Ok(())
 }
 
-impl HostSteps {
-    /// Waits until what was told to end has ended, as long as a stop may take. Returns whether any did:
-    /// it is to be started again. One that still runs then hears no signal, and counts as up.
-    pub(super) async fn told_are_gone(
-        &self,
-        ctx: &Context,
-        wanted: impl Fn(NodeRole) -> bool,
-        whom: UndoWait,
-    ) -> Result<bool, StepError> {
-        let mut told = Vec::new();
-        for node in self.nodes_here(ctx, wanted).await? {
-            let Some(identity) = node.process else { continue };
-            let is = |key: &str| ctx.captured::<bool>(key).map(|found| found.is_some());
-            let is_told = is(&keys(ctx, &identity)?.0)?;
-            if is_told && (whom == UndoWait::All || !is(&key(OUTLIVED, &identity))?) {
-                ctx.node(&node.spec.alias, "watched: it was told to end");
-                told.push(StopTarget { node: node.spec.alias.clone(), identity });
-            }
+/// Waits until what was told to end has ended, as long as a stop may take. Returns whether any did:
+/// it is to be started again. One that still runs then hears no signal, and counts as up.
+pub(super) async fn wait_for_signalled(
+    host: &HostSteps,
+    ctx: &Context,
+    wanted: impl Fn(NodeRole) -> bool,
+    whom: UndoWait,
+) -> Result<bool, StepError> {
+    let mut told = Vec::new();
+    for node in host.local_nodes(ctx, wanted).await? {
+        let Some(identity) = node.process else { continue };
+        let is = |key: &Key<bool>| ctx.captured(key).map(|found| found.is_some());
+        let is_told = is(&keys(ctx, &identity)?.0)?;
+        if is_told && (whom == UndoWait::All || !is(&key(&TIMED_OUT, &identity))?) {
+            ctx.node(&node.spec.alias, "watched: it was told to end");
+            told.push(StopTarget { node: node.spec.alias.clone(), identity });
         }
-        if told.is_empty() {
-            return Ok(false);
-        }
-        let limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
-        let left = wait_gone(ctx, &told, limit.min(ctx.remaining() / 2)).await?;
-        Ok(left.len() < told.len())
     }
+    if told.is_empty() {
+        return Ok(false);
+    }
+    let limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
+    let left = wait_gone(ctx, &told, limit.min(ctx.remaining() / 2)).await?;
+    Ok(left.len() < told.len())
 }
 
 #[cfg(test)]

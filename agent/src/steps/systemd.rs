@@ -10,89 +10,88 @@ use grayfin_types::ids::NodeRole;
 
 use crate::{
     process::scopes::Scopes,
-    step_context::{Context, StepError, process_error},
+    step_context::{Context, Key, StepError, process_error},
     steps::{HostSteps, quiesce::units_of},
+    steps::{quiesce::launch_specs, systemctl_of},
 };
 
 /// The units that ran, and that systemd stops together with a node.
-const TIED: &str = "tied-units";
+const DEPENDENT_UNITS: Key<Vec<String>> = Key::new("tied-units");
+
+const FAILED_UNITS: Key<Vec<String>> = Key::new(UNITS_DOWN);
 
 /// A unit that cannot work has failed after so long, though its start went well.
 const FAILS_WITHIN: Duration = Duration::from_secs(2);
 
-impl HostSteps {
-    /// Before anything is stopped.
-    pub(super) async fn capture_tied(&self, ctx: &Context) -> Result<(), StepError> {
-        let own = units_of(&self.how_run(ctx)?);
-        if own.is_empty() || ctx.captured::<Vec<String>>(TIED)?.is_some() {
-            return Ok(());
-        }
-        let tied = ctx.with_deadline(self.systemctl(ctx).stopped_with(&own)).await?;
-        let tied = tied.map_err(|e| process_error(&e, "ask which units stop with the nodes"))?;
-        if !tied.is_empty() {
-            ctx.capture(TIED, &tied)?;
-        }
-        Ok(())
+/// Before anything is stopped.
+pub(super) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepError> {
+    let own = units_of(&launch_specs(ctx)?);
+    if own.is_empty() || ctx.captured(&DEPENDENT_UNITS)?.is_some() {
+        return Ok(());
     }
+    let tied = ctx.with_deadline(systemctl_of(ctx).stopped_with(&own)).await?;
+    let tied = tied.map_err(|e| process_error(&e, "ask which units stop with the nodes"))?;
+    if !tied.is_empty() {
+        ctx.capture(&DEPENDENT_UNITS, &tied)?;
+    }
+    Ok(())
+}
 
-    /// Starts them again, once the nodes are ready.
-    pub(super) async fn start_tied(&self, ctx: &Context) -> Result<String, StepError> {
-        let Some(tied) = ctx.captured::<Vec<String>>(TIED)? else { return Ok(String::new()) };
-        let systemctl = self.systemctl(ctx);
-        let starting = async {
-            for unit in &tied {
-                if let Err(error) = systemctl.start_again(unit).await {
-                    tracing::warn!(unit, error = error_chain(&error), "it does not start again");
-                }
+/// Starts them again, once the nodes are ready.
+pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepError> {
+    let Some(tied) = ctx.captured(&DEPENDENT_UNITS)? else { return Ok(String::new()) };
+    let systemctl = systemctl_of(ctx);
+    let starting = async {
+        for unit in &tied {
+            if let Err(error) = systemctl.start_again(unit).await {
+                tracing::warn!(unit, error = error_chain(&error), "it does not start again");
             }
-            tokio::time::sleep(FAILS_WITHIN).await;
-        };
-        ctx.with_deadline(tokio::time::timeout(ctx.remaining() / 2, starting)).await?.ok();
-        let (mut up, mut down) = (Vec::new(), Vec::new());
-        for unit in tied {
-            let runs = ctx
-                .with_deadline(systemctl.show(&unit))
-                .await?
-                .is_ok_and(|it| it.active == "active");
-            if runs { &mut up } else { &mut down }.push(unit);
         }
-        // Nothing depends on it.
-        ctx.journal(UNITS_DOWN, &down).ok();
-        let said = [("started again", up), ("did not start again", down)].into_iter();
-        let said = said.filter(|(_, units)| !units.is_empty());
-        Ok(said
-            .map(|(what, units)| format!("{what}: {}", units.join(", ")))
-            .collect::<Vec<_>>()
-            .join("; "))
+        tokio::time::sleep(FAILS_WITHIN).await;
+    };
+    ctx.with_deadline(tokio::time::timeout(ctx.remaining() / 2, starting)).await?.ok();
+    let (mut up, mut down) = (Vec::new(), Vec::new());
+    for unit in tied {
+        let runs =
+            ctx.with_deadline(systemctl.show(&unit)).await?.is_ok_and(|it| it.active == "active");
+        if runs { &mut up } else { &mut down }.push(unit);
     }
+    // Nothing depends on it.
+    ctx.journal(&FAILED_UNITS, &down).ok();
+    let said = [("started again", up), ("did not start again", down)].into_iter();
+    let said = said.filter(|(_, units)| !units.is_empty());
+    Ok(said
+        .map(|(what, units)| format!("{what}: {}", units.join(", ")))
+        .collect::<Vec<_>>()
+        .join("; "))
+}
 
-    /// Gives each node that lives in the host agent's own service a scope. A reboot then stops them as step `quiesce` and
-    /// step `stop` do: the DolphinDB agent, its nodes, the controller.
-    pub(super) async fn give_scopes(&self, ctx: &Context) -> String {
-        let stop_limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
-        let Some(mut scopes) = Scopes::new(self.systemctl(ctx), stop_limit) else {
-            return String::new();
-        };
-        let given = async {
-            let mut nodes = self.running_here(ctx, |_| true).await?;
-            for roles in [
-                &[NodeRole::Controller][..],
-                &[NodeRole::DataNode, NodeRole::ComputeNode],
-                &[NodeRole::DdbAgent],
-            ] {
-                let wave = nodes.extract_if(.., |node| roles.contains(&node.spec.role));
-                let wave: Vec<_> = wave.filter_map(|it| Some((it.spec, it.process?))).collect();
-                let given = ctx.with_deadline(scopes.give(&wave)).await?;
-                given.map_err(|e| process_error(&e, "ask systemd for a scope"))?;
-            }
-            Ok::<(), StepError>(())
-        };
-        given.await.err().map_or_else(String::new, |error| {
-            tracing::warn!(%error, "nodes stay in the host agent's service");
-            format!(
-                "stop DolphinDB by hand before a reboot, which would not wait for it: {}",
-                error.message
-            )
-        })
-    }
+/// Gives each node that lives in the host agent's own service a scope. A reboot then stops them as step `quiesce` and
+/// step `stop` do: the DolphinDB agent, its nodes, the controller.
+pub(super) async fn move_into_scopes(host: &HostSteps, ctx: &Context) -> String {
+    let stop_limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
+    let Some(mut scopes) = Scopes::new(systemctl_of(ctx), stop_limit) else {
+        return String::new();
+    };
+    let given = async {
+        let mut nodes = host.running_nodes(ctx, |_| true).await?;
+        for roles in [
+            &[NodeRole::Controller][..],
+            &[NodeRole::DataNode, NodeRole::ComputeNode],
+            &[NodeRole::DdbAgent],
+        ] {
+            let wave = nodes.extract_if(.., |node| roles.contains(&node.spec.role));
+            let wave: Vec<_> = wave.filter_map(|it| Some((it.spec, it.process?))).collect();
+            let given = ctx.with_deadline(scopes.give(&wave)).await?;
+            given.map_err(|e| process_error(&e, "ask systemd for a scope"))?;
+        }
+        Ok::<(), StepError>(())
+    };
+    given.await.err().map_or_else(String::new, |error| {
+        tracing::warn!(%error, "nodes stay in the host agent's service");
+        format!(
+            "stop DolphinDB by hand before a reboot, which would not wait for it: {}",
+            error.message
+        )
+    })
 }

@@ -1,75 +1,76 @@
 //! The steps of a turn that another tool takes. They only look: the host agent runs nothing of that tool, and starts no
 //! node after it.
 
-use grayfin_types::{Code, NodeAlias, host_sequence::Step, reason::Observed};
+use grayfin_types::{Code, NodeAlias, reason::Observed, step::Step};
 use serde_json::Value;
 
 use crate::{
     step_context::{Backoff, Context, StepError, StepSummary},
+    steps::guard::acquire_permit,
     steps::{HostSteps, guard::all_nodes},
 };
 
-impl HostSteps {
-    pub(super) async fn step_of_turn(
-        &self,
-        step: Step,
-        ctx: &Context,
-    ) -> Result<StepSummary, StepError> {
-        if step == Step::Guard {
-            for other in ctx.beside() {
-                let judged = ctx.with_deadline(self.nodes(&other).guard(&other, &[])).await?;
-                judged.map_err(|error| in_cluster(&other, &error))?;
-            }
-            return self.may_stop(ctx, &all_nodes(ctx)).await.map(|(_permit, seen)| seen);
-        }
-        let mut pauses = Backoff::default();
-        loop {
-            // After a reboot volumes and names may come late.
-            let why = match self.all_are_up(ctx).await {
-                Ok(seen) => return Ok(seen),
-                Err(error) => error.message,
-            };
-            if pauses.pause(ctx).await.is_err() {
-                let text = format!(
-                    "{why}: start the nodes of this host, Grayfin starts none after a turn"
-                );
-                return Err(StepError::new(Code::JoinFailed, text));
-            }
-        }
-    }
-
-    async fn all_are_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.are_up(ctx, all_nodes(ctx)).await?;
+pub(super) async fn execute_step(
+    host: &HostSteps,
+    step: Step,
+    ctx: &Context,
+) -> Result<StepSummary, StepError> {
+    if step == Step::Guard {
         for other in ctx.beside() {
-            let up = async {
-                let here = self.nodes_here(&other, |_| true).await?;
-                self.are_up(&other, here.into_iter().map(|node| node.spec.alias).collect()).await
-            };
-            up.await.map_err(|error| in_cluster(&other, &error))?;
+            let judged = ctx.with_deadline(host.nodes(&other).guard(&other, &[])).await?;
+            judged.map_err(|error| in_cluster(&other, &error))?;
         }
-        Ok("the nodes of this host are ready".into())
+        return acquire_permit(host, ctx, &all_nodes(ctx)).await.map(|(_permit, seen)| seen);
     }
+    let mut pauses = Backoff::default();
+    loop {
+        // After a reboot volumes and names may come late.
+        let why = match ensure_all_up(host, ctx).await {
+            Ok(seen) => return Ok(seen),
+            Err(error) => error.message,
+        };
+        if pauses.pause(ctx).await.is_err() {
+            let text =
+                format!("{why}: start the nodes of this host, Grayfin starts none after a turn");
+            return Err(StepError::new(Code::JoinFailed, text));
+        }
+    }
+}
 
-    async fn are_up(&self, ctx: &Context, nodes: Vec<NodeAlias>) -> Result<(), StepError> {
-        let here = self.nodes_here(ctx, |_| true).await?;
-        let accepted = ctx.plan().down.as_deref().unwrap_or_default();
-        for alias in nodes.iter().filter(|alias| !accepted.contains(alias)) {
-            let node = here.iter().find(|node| node.spec.alias == *alias && node.process.is_some());
-            let why = match node {
-                None => "does not run",
-                Some(node) => {
-                    let look =
-                        ctx.with_deadline(self.nodes(ctx).look(ctx, node, &Value::Null)).await?;
-                    if look.ready == Observed::Known(true) {
-                        continue;
-                    }
-                    "is not ready"
-                }
-            };
-            return Err(StepError::new(Code::NodeDown, format!("`{alias}` {why}")));
-        }
-        Ok(())
+async fn ensure_all_up(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+    ensure_up(host, ctx, all_nodes(ctx)).await?;
+    for other in ctx.beside() {
+        let up = async {
+            let here = host.local_nodes(&other, |_| true).await?;
+            ensure_up(host, &other, here.into_iter().map(|node| node.spec.alias).collect()).await
+        };
+        up.await.map_err(|error| in_cluster(&other, &error))?;
     }
+    Ok("the nodes of this host are ready".into())
+}
+
+async fn ensure_up(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: Vec<NodeAlias>,
+) -> Result<(), StepError> {
+    let here = host.local_nodes(ctx, |_| true).await?;
+    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
+    for alias in nodes.iter().filter(|alias| !accepted.contains(alias)) {
+        let node = here.iter().find(|node| node.spec.alias == *alias && node.process.is_some());
+        let why = match node {
+            None => "does not run",
+            Some(node) => {
+                let look = ctx.with_deadline(host.nodes(ctx).look(ctx, node, &Value::Null)).await?;
+                if look.ready == Observed::Known(true) {
+                    continue;
+                }
+                "is not ready"
+            }
+        };
+        return Err(StepError::new(Code::NodeDown, format!("`{alias}` {why}")));
+    }
+    Ok(())
 }
 
 fn in_cluster(ctx: &Context, error: &StepError) -> StepError {

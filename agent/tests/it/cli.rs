@@ -21,7 +21,7 @@ use grayfin_proto::{
     certificates::{self, Identity},
     failpoint,
 };
-use grayfin_types::{Code, Incarnation, OrderNumber, Term, Token, host_sequence::Step};
+use grayfin_types::{Code, Incarnation, OrderNumber, Term, Token, step::Step};
 
 fn program() -> Command {
     Command::new(env!("CARGO_BIN_EXE_grayfin-agent"))

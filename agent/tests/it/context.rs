@@ -10,10 +10,7 @@ use grayfin_agent::{
     testing::{FakeEnvironment, work},
 };
 use grayfin_agent_core::entries::Event;
-use grayfin_types::{
-    Code, NodeAlias,
-    host_sequence::{ReportKind, Step},
-};
+use grayfin_types::{Code, NodeAlias, host_sequence::ReportKind, step::Step};
 
 fn start() -> (Arc<FakeEnvironment>, Context) {
     let double = Arc::new(FakeEnvironment::default());
@@ -83,19 +80,41 @@ async fn waiting_ends_with_the_limit_or_the_stop() {
 #[tokio::test]
 async fn the_first_captured_value_counts_and_a_full_disk_is_told() {
     let (double, ctx) = start();
-    assert_eq!(ctx.captured::<u32>("unit"), Ok(None));
-    assert_eq!(ctx.capture("unit", &1u32), Ok(1));
-    assert_eq!(ctx.capture("unit", &2u32), Ok(1), "never read again (S10)");
-    assert_eq!(ctx.captured::<String>("unit").unwrap_err().code, Code::LedgerCorrupt);
-    ctx.journal("pid", &7u32).unwrap();
-    ctx.journal("pid", &8u32).unwrap();
-    assert_eq!(ctx.journalled::<u32>(Step::Stop, "pid"), Ok(vec![7, 8]));
-    assert_eq!(ctx.journalled::<u32>(Step::Quiesce, "pid"), Ok(vec![]));
+    assert_eq!(ctx.captured::<u32>(&grayfin_agent::step_context::Key::new("unit")), Ok(None));
+    assert_eq!(ctx.capture(&grayfin_agent::step_context::Key::new("unit"), &1u32), Ok(1));
+    assert_eq!(
+        ctx.capture(&grayfin_agent::step_context::Key::new("unit"), &2u32),
+        Ok(1),
+        "never read again (S10)"
+    );
+    assert_eq!(
+        ctx.captured::<String>(&grayfin_agent::step_context::Key::new("unit")).unwrap_err().code,
+        Code::LedgerCorrupt
+    );
+    ctx.journal(&grayfin_agent::step_context::Key::new("pid"), &7u32).unwrap();
+    ctx.journal(&grayfin_agent::step_context::Key::new("pid"), &8u32).unwrap();
+    assert_eq!(
+        ctx.journalled::<u32>(Step::Stop, &grayfin_agent::step_context::Key::new("pid")),
+        Ok(vec![7, 8])
+    );
+    assert_eq!(
+        ctx.journalled::<u32>(Step::Quiesce, &grayfin_agent::step_context::Key::new("pid")),
+        Ok(vec![])
+    );
     double.undone(Step::Stop);
-    assert_eq!(ctx.journalled::<u32>(Step::Stop, "pid"), Ok(vec![]));
+    assert_eq!(
+        ctx.journalled::<u32>(Step::Stop, &grayfin_agent::step_context::Key::new("pid")),
+        Ok(vec![])
+    );
     double.break_ledger(Some(StepError::new(Code::DiskTooSmall, "full")));
-    assert_eq!(ctx.journal("pid", &9u32).unwrap_err().code, Code::DiskTooSmall);
-    assert_eq!(ctx.capture("other", &9u32).unwrap_err().code, Code::DiskTooSmall);
+    assert_eq!(
+        ctx.journal(&grayfin_agent::step_context::Key::new("pid"), &9u32).unwrap_err().code,
+        Code::DiskTooSmall
+    );
+    assert_eq!(
+        ctx.capture(&grayfin_agent::step_context::Key::new("other"), &9u32).unwrap_err().code,
+        Code::DiskTooSmall
+    );
 }
 
 #[tokio::test]

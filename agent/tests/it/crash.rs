@@ -21,10 +21,7 @@ use crate::double::{
 };
 use grayfin_agent::{config::AgentConfig, ledger};
 use grayfin_proto::{failpoint, v1::OrderKind};
-use grayfin_types::{
-    host_sequence::{SequenceState, Step},
-    plan::Plan,
-};
+use grayfin_types::{host_sequence::SequenceState, plan::Plan, step::Step};
 use tokio::{
     process::{Child, Command},
     task::JoinSet,
@@ -112,49 +109,48 @@ const fn scenario(
     Scenario { name, faults, then, version }
 }
 
-const SCENARIOS: [Scenario; 16] = [
-    scenario("all goes well", &[], &[], NEW),
-    scenario("staging fails", &[("check.stage", 1)], &[], NEW),
-    scenario("stage fails", &[("held.stage", 1)], &[OrderKind::Retry], NEW),
-    scenario("guard refuses", &[("check.guard", 1)], &[OrderKind::Undo, OrderKind::Abort], OLD),
-    scenario("quiesce fails", &[("execute.quiesce", 1)], &[OrderKind::Retry], NEW),
-    scenario("stop fails", &[("execute.stop", 1)], &[], OLD),
-    scenario("backup fails", &[("execute.backup", 1)], &[], OLD),
-    scenario("upgrade fails", &[("execute.upgrade", 1)], &[OrderKind::Retry], NEW),
-    scenario("start fails once", &[("execute.start", 1)], &[], NEW),
-    scenario("join fails often", &[("execute.join", 2)], &[OrderKind::Retry], NEW),
-    scenario("nothing starts", &[("begin.start", 2)], &[OrderKind::Undo], OLD),
-    scenario(
-        "nothing starts, and that cannot be proven",
-        &[("begin.start", 2), ("undo.start", 1)],
-        &[OrderKind::Retry],
-        NEW,
-    ),
-    scenario(
-        "upgrade and its undo fail",
-        &[("execute.upgrade", 1), ("undo.upgrade", 1)],
-        &[OrderKind::Undo],
-        OLD,
-    ),
-    scenario(
-        "backup and its undo fail",
-        &[("execute.upgrade", 1), ("undo.backup", 1)],
-        &[OrderKind::Undo],
-        OLD,
-    ),
-    scenario(
-        "the undo of stop fails",
-        &[("execute.backup", 1), ("undo.stop", 1)],
-        &[OrderKind::Retry],
-        NEW,
-    ),
-    scenario(
-        "the undo of quiesce fails",
-        &[("execute.backup", 1), ("undo.quiesce", 1)],
-        &[OrderKind::Abort],
-        OLD,
-    ),
-];
+const ALL_GOES_WELL: Scenario = scenario("all goes well", &[], &[], NEW);
+
+/// Each step fails once, and so does each rollback. The rest is what the step table does not say.
+fn scenarios() -> Vec<Scenario> {
+    let mut all = vec![
+        ALL_GOES_WELL,
+        scenario("staging fails", &[("check.stage", 1)], &[], NEW),
+        scenario("stage fails", &[("held.stage", 1)], &[OrderKind::Retry], NEW),
+        scenario("guard refuses", &[("check.guard", 1)], &[OrderKind::Undo, OrderKind::Abort], OLD),
+        scenario("join fails often", &[("execute.join", 2)], &[OrderKind::Retry], NEW),
+        scenario("nothing starts", &[("begin.start", 2)], &[OrderKind::Undo], OLD),
+        scenario(
+            "nothing starts, and that cannot be proven",
+            &[("begin.start", 2), ("undo.start", 1)],
+            &[OrderKind::Retry],
+            NEW,
+        ),
+    ];
+    let once = |act: &str, step: Step| (&*format!("{act}.{step}").leak(), 1);
+    let failing = Step::ALL.into_iter().filter(|step| *step > Step::Guard && *step < Step::Join);
+    for (step, is_retried) in failing.zip([true, false, false].into_iter().cycle()) {
+        let (then, version): (&[OrderKind], _) = match is_retried {
+            _ if step.is_past_first_start() => (&[], NEW),
+            true => (&[OrderKind::Retry], NEW),
+            false => (&[], OLD),
+        };
+        let faults = vec![once("execute", step)].leak();
+        all.push(scenario(format!("{step} fails").leak(), faults, then, version));
+    }
+    let endings: [(&[OrderKind], _); 4] = [
+        (&[OrderKind::Undo], OLD),
+        (&[OrderKind::Undo], OLD),
+        (&[OrderKind::Retry], NEW),
+        (&[OrderKind::Abort], OLD),
+    ];
+    let last = Step::rollback_order().next().unwrap();
+    for (step, (then, version)) in Step::rollback_order().zip(endings.into_iter().cycle()) {
+        let faults = vec![once("execute", last), once("undo", step)].leak();
+        all.push(scenario(format!("the undo of {step} fails").leak(), faults, then, version));
+    }
+    all
+}
 
 /// What a host agent has to go through in a scenario.
 #[derive(Debug, Clone, Default)]
@@ -399,7 +395,7 @@ fn by_turns(cells: Vec<Cell>) -> Vec<Cell> {
 async fn dying_twice_at_any_places_changes_nothing() {
     let mut seen = BTreeSet::new();
     let mut cells: Vec<Cell> = Vec::new();
-    for scenario in SCENARIOS {
+    for scenario in scenarios() {
         let places = Arc::new(run(scenario, Blows::default()).await.places);
         // Places that an earlier scenario has passed already are not tried again.
         for (at, place) in places.iter().enumerate() {
@@ -452,7 +448,7 @@ async fn cut_at(places: &[String]) -> Vec<String> {
         }
         // Far from each other, so that there is a new session in between.
         let cuts = places.iter().skip(first).step_by(runs).cloned().collect();
-        running.spawn(run(SCENARIOS[0], Blows { deaths: Vec::new(), cuts }));
+        running.spawn(run(ALL_GOES_WELL, Blows { deaths: Vec::new(), cuts }));
     }
     while let Some(ended) = running.join_next().await {
         cut.extend(ended.unwrap().cuts);
@@ -462,7 +458,7 @@ async fn cut_at(places: &[String]) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_that_is_cut_at_any_place_changes_nothing() {
-    let places = run(SCENARIOS[0], Blows::default()).await.places;
+    let places = run(ALL_GOES_WELL, Blows::default()).await.places;
     // In the middle of a write nobody can stand still.
     let places: Vec<_> = places.into_iter().filter(|place| !place.ends_with(".torn")).collect();
     let mut left = places.clone();

@@ -7,7 +7,7 @@ use grayfin_agent::{
     backup::BackupStore,
     files::{IoControl, RealDisk},
 };
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 #[tokio::test]
 async fn a_controller_that_follows_ends_beside_its_data_node() {

@@ -10,7 +10,7 @@ use grayfin_agent::{
     steps::{Executor, Precheck, RestoreContext, restore_in_place},
     testing::Fault,
 };
-use grayfin_types::{Code, host_sequence::Step};
+use grayfin_types::{Code, step::Step};
 
 use crate::common::{Host, launcher, specs, within_some_limit};
 

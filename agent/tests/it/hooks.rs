@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use crate::common::{Host, within_some_limit};
 use grayfin_agent::{config::Hooks, steps::Executor};
-use grayfin_types::{Code, host_sequence::Step};
+use grayfin_types::{Code, step::Step};
 
 /// A host whose hooks write down that they ran, and fail with words while a file is there.
 async fn host() -> Host {

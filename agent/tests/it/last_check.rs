@@ -20,8 +20,8 @@ use grayfin_agent_core::{
 };
 use grayfin_types::{
     Code, Generation, Incarnation, OrderNumber, Term, Token,
-    host_sequence::Step,
     plan::{HostPlan, Plan},
+    step::Step,
 };
 
 use crate::common::{Host, specs};

@@ -16,8 +16,9 @@ use grayfin_types::{
     Code, Token,
     cluster::ClusterFacts,
     host::HostFacts,
-    host_sequence::{ReportKind, SequenceState, Step},
+    host_sequence::{ReportKind, SequenceState},
     plan::{Plan, RecoveryPolicy},
+    step::Step,
     temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings},
 };
 

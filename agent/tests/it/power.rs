@@ -25,7 +25,7 @@ use grayfin_agent::{
     steps::{Executor, Precheck, RestoreContext, restore_in_place},
     testing::{Fault, FaultyDisk},
 };
-use grayfin_types::{Code, Token, host_sequence::Step, plan::UpgradeMode};
+use grayfin_types::{Code, Token, plan::UpgradeMode, step::Step};
 
 /// How a life of the host agent ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,7 +137,8 @@ impl Site {
     /// What a lock copies while its nodes still run.
     fn copy_early(&self) -> Result<(), StepError> {
         let (installation, ctx) = (&self.host.installation, self.host.context(Step::Quiesce));
-        let parts: Vec<BackupSource> = ctx.captured("backup-parts")?.unwrap();
+        let parts: Vec<BackupSource> =
+            ctx.captured(&grayfin_agent::step_context::Key::new("backup-parts"))?.unwrap();
         let failed =
             |e: &dyn std::error::Error| StepError::new(Code::BackupIncomplete, e.to_string());
         make_folder(&*self.disk, &installation.backup_dir).map_err(|e| failed(&e))?;

@@ -6,7 +6,7 @@
 use std::{fs, path::Path, process::Command};
 
 use grayfin_agent::{process::units::Systemctl, steps::Executor};
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 use crate::common::{Host, specs};
 

@@ -11,7 +11,7 @@ use crate::{
     programs::write_program,
 };
 use grayfin_agent::{step_context::Canceller, steps::Executor};
-use grayfin_types::{Code, host_sequence::Step, plan::UpgradeMode};
+use grayfin_types::{Code, plan::UpgradeMode, step::Step};
 
 /// Reads the three answers as the vendor's script does and checks them.
 const ANSWERS: &str = r#"#!/bin/bash

@@ -8,7 +8,7 @@ use grayfin_agent::{
     steps::Executor,
     testing::{Fault, FaultyDisk},
 };
-use grayfin_types::{Code, host_sequence::Step, text::bytes};
+use grayfin_types::{Code, step::Step, text::bytes};
 
 use crate::common::{Host, NEW};
 

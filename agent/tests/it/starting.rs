@@ -17,11 +17,7 @@ use grayfin_agent::{
     steps::Executor,
     testing::FakeEnvironment,
 };
-use grayfin_types::{
-    Code, NodeAlias,
-    host_sequence::{ReportKind, Step},
-    plan::Package,
-};
+use grayfin_types::{Code, NodeAlias, host_sequence::ReportKind, plan::Package, step::Step};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::common::{Host, NODE_MS, specs, wait_for};

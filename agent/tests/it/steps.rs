@@ -20,7 +20,7 @@ use grayfin_types::{
     Code, NodeAlias, Token,
     cluster::RaftGroup,
     host::{MemoryObject, Problem},
-    host_sequence::Step,
+    step::Step,
     text::millis,
 };
 
@@ -82,7 +82,7 @@ async fn every_step_can_be_repeated_and_knows_when_it_is_done() {
         host.run(step).await.unwrap();
         let ctx = host.context(step);
         let again = host.steps.precheck(step, &ctx).await;
-        let repeats = matches!(step, Step::Guard | Step::Stop | Step::Join);
+        let repeats = step == Step::Stop || step.effect() == grayfin_types::step::Effect::ReadOnly;
         assert_eq!(matches!(again, Precheck::AlreadyDone), !repeats, "{step}: {again:?}");
         if !matches!(step, Step::Backup) {
             host.steps.execute(step, &ctx).await.unwrap_or_else(|e| panic!("{step} again: {e}"));

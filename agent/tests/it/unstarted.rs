@@ -2,10 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink, time::Instant};
 
-use grayfin_types::{
-    Code,
-    host_sequence::{ReportKind, Step},
-};
+use grayfin_types::{Code, host_sequence::ReportKind, step::Step};
 
 use crate::common::{Host, OLD, version_of};
 

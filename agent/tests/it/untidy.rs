@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 use crate::common::{Host, wait_for};
 

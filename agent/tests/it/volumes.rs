@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::common::{Host, within_some_limit};
 use grayfin_agent::{step_context::Canceller, steps::Executor};
-use grayfin_types::{Code, host_sequence::Step};
+use grayfin_types::{Code, step::Step};
 
 #[tokio::test]
 async fn nothing_is_started_while_data_of_a_node_are_not_there() {

@@ -1,9 +1,7 @@
 //! Steps honour what an operator vouches for, and nothing more.
 
 use grayfin_agent::steps::Executor;
-use grayfin_types::{
-    Code, host::MemoryObject, host_sequence::Step, plan::Override, vouch::VouchedFact,
-};
+use grayfin_types::{Code, host::MemoryObject, plan::Override, step::Step, vouch::VouchedFact};
 
 use crate::common::{Host, OLD};
 

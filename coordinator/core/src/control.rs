@@ -3,8 +3,9 @@
 use grayfin_types::{
     Code, HostId, RolloutId, Token,
     events::EventBody,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     rollout::{HostPhase, RolloutState},
+    step::Step,
     vouch::Vouch,
 };
 

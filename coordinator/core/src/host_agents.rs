@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, OrderNumber, RolloutId, Term, Token,
     events::EventBody,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     lost_state::Readmit,
     reason::Reason,
     rollout::HostPhase,
     rule::{check_rule, mutant_active},
+    step::Step,
 };
 
 use crate::{

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     ids::NodeRole,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{
@@ -281,9 +282,8 @@ pub fn started_new(run: &HostRun) -> bool {
             SequenceState::Failed { first_start: true, .. }
                 | SequenceState::Failed { code: Code::UndoImpossible, .. }
                 | SequenceState::Up
-                | SequenceState::Running { step: Step::Start | Step::Join }
         )
-    )
+    ) || matches!(run.sequence(), Some(SequenceState::Running { step }) if step.is_past_first_start())
 }
 
 /// Says what remains possible after the first start, node by node (S12).

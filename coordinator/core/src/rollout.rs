@@ -6,11 +6,12 @@ use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
     cluster::{BaselineRef, UnsettledChunk},
     events::EventBody,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
     plan::{CanarySpec, HostPlan},
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     rule::mutant_active,
+    step::Step,
 };
 
 use crate::{

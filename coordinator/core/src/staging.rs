@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
     host::{HostFacts, ProcessState},
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
     rollout::RolloutState,
     rule::mutant_active,
+    step::Step,
     text::time,
 };
 

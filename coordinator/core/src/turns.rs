@@ -15,11 +15,12 @@
 use grayfin_types::{
     Code, RolloutId, Token,
     events::EventBody,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::MaintenanceTurn,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     rule::{check_rule, mutant_active},
+    step::Step,
     text::duration,
 };
 

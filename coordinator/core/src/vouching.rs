@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, RolloutId,
     events::EventBody,
-    host_sequence::Step,
     reason::Reason,
     rollout::HostPhase,
     rule::mutant_active,
+    step::Step,
     text::cut,
     vouch::{Vouch, VouchedFact},
 };

@@ -19,10 +19,11 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Code, HostId, RolloutId,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::{MaintenanceTurn, PlanRequest, PlanResponse},
     reason::Reason,
     rollout::{HostLine, HostPhase, RolloutState, RolloutStatus},
+    step::Step,
 };
 use serde_json::json;
 use tokio::time::sleep;

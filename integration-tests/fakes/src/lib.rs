@@ -3,6 +3,9 @@
 //! Tests, the simulator and benchmarks write only the facts that they are about, and take the rest from here with
 //! `..fakes::host(…)`. So a new fact needs a value in this file, and in no other that does not care.
 
+mod agent_core;
+
+pub use agent_core::{AgentCore, StepCall};
 use grayfin_types::{
     ClusterId, Generation, HostId, LedgerId, Token,
     cluster::ClusterFacts,

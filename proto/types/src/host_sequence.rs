@@ -1,66 +1,8 @@
-//! The host sequence: its steps and what a host agent reports about them.
+//! The host sequence: its states, and what a host agent reports about its steps.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, Code, HostId, NodeAlias, Token};
-
-/// The steps of a host's sequence, in order. This is the one list of them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Step {
-    /// Package present, verified, unpacked beside the installation; room checked. No lock needed.
-    Stage,
-    /// S4 evaluated from this host, now.
-    Guard,
-    /// What must be kept from restarting is kept; caches flushed; data nodes stopped.
-    Quiesce,
-    /// The remaining processes of the installation are stopped and gone.
-    Stop,
-    /// Interlock on; metadata and software copied and verified.
-    Backup,
-    /// The software is replaced.
-    Upgrade,
-    /// First-start intent; interlock off; nodes started in order.
-    Start,
-    /// Processes, ports, versions, roles and readiness of every node of the host.
-    Join,
-}
-
-impl Step {
-    /// All steps in order.
-    pub const ALL: [Self; 8] = [
-        Self::Stage,
-        Self::Guard,
-        Self::Quiesce,
-        Self::Stop,
-        Self::Backup,
-        Self::Upgrade,
-        Self::Start,
-        Self::Join,
-    ];
-
-    /// Returns the step's name as people and files see it.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Stage => "stage",
-            Self::Guard => "guard",
-            Self::Quiesce => "quiesce",
-            Self::Stop => "stop",
-            Self::Backup => "backup",
-            Self::Upgrade => "upgrade",
-            Self::Start => "start",
-            Self::Join => "join",
-        }
-    }
-}
-
-const _: () = assert!(Step::ALL.len() == Step::Join as usize + 1, "`Step::ALL` lacks a step");
-
-impl std::fmt::Display for Step {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name())
-    }
-}
+use crate::{ClusterId, Code, HostId, NodeAlias, Token, step::Step};
 
 /// Where a host agent's sequence stands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,6 +22,7 @@ pub mod reason;
 pub mod rollout;
 pub mod rule;
 pub mod status_view;
+pub mod step;
 pub mod temporary_settings;
 pub mod text;
 pub mod version;

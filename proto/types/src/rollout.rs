@@ -4,10 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, DdbVersion, HostId, RolloutId, Seq, Token,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::MaintenanceTurn,
     reason::{Finding, HasReasons, Reason},
     status_view::StatusView,
+    step::Step,
     vouch::Vouch,
 };
 

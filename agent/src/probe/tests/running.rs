@@ -1,6 +1,6 @@
 //! What a host asks its nodes while they run, and whom it asks instead.
 
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 use super::*;
 use crate::{

@@ -36,110 +36,104 @@ struct ConfigSnapshot {
     told: Option<(Token, SettingDigests)>,
 }
 
-impl HostSteps {
-    /// Remembers what is set now, once for each rollout: when it is prepared.
-    pub async fn remember_settings(&self, ctx: &Context) -> Result<(), StepError> {
-        if ctx.blocking(|ctx| Ok(remembered(ctx))).await?.is_some() {
-            return Ok(());
-        }
-        if ctx.token() != Token(0) {
-            // Today's settings must not pass for those of then: the guard says that they are missing.
-            return Ok(());
-        }
-        let settings = self.known_settings(ctx).await?;
-        let rollout = ctx.work().rollout.clone();
-        Self::remember(ctx, ConfigSnapshot { rollout, settings, told: None }).await
+/// Remembers what is set now, once for each rollout: when it is prepared.
+pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if ctx.blocking(|ctx| Ok(remembered(ctx))).await?.is_some() {
+        return Ok(());
     }
+    if ctx.token() != Token(0) {
+        // Today's settings must not pass for those of then: the guard says that they are missing.
+        return Ok(());
+    }
+    let settings = wait_for_settings(host, ctx).await?;
+    let rollout = ctx.work().rollout.clone();
+    save_snapshot(ctx, ConfigSnapshot { rollout, settings, told: None }).await
+}
 
-    /// Waits for the live settings: the controllers may be choosing a leader.
-    async fn known_settings(&self, ctx: &Context) -> Result<SettingDigests, StepError> {
-        let (mut pauses, until) = (Backoff::default(), ctx.now() + PATIENCE);
-        loop {
-            match self.look_at_settings(ctx).await? {
-                (settings, None) => return Ok(settings),
-                (_, Some(why)) if ctx.now() >= until => {
-                    let text = format!("what {LIVE} says is unknown: {why}");
-                    return Err(StepError::new(Code::FactUnknown, text));
-                }
-                (_, Some(_)) => {
-                    pauses.pause(ctx).await?;
-                }
+/// Waits for the live settings: the controllers may be choosing a leader.
+async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDigests, StepError> {
+    let (mut pauses, until) = (Backoff::default(), ctx.now() + PATIENCE);
+    loop {
+        match read_digests(host, ctx).await? {
+            (settings, None) => return Ok(settings),
+            (_, Some(why)) if ctx.now() >= until => {
+                let text = format!("what {LIVE} says is unknown: {why}");
+                return Err(StepError::new(Code::FactUnknown, text));
+            }
+            (_, Some(_)) => {
+                pauses.pause(ctx).await?;
             }
         }
     }
+}
 
-    /// Fails if something was set since, and names it; or if nobody knows any more what was set then.
-    pub(super) async fn settings_are_the_same(&self, ctx: &Context) -> Result<(), StepError> {
-        let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
-        let now = self.known_settings(ctx).await?;
-        let rollout = ctx.work().rollout.clone();
-        let before = before.unwrap_or(ConfigSnapshot {
-            rollout,
-            settings: SettingDigests::new(),
-            told: None,
-        });
-        let is_lost = !before.settings.contains_key(LIVE);
-        let changed = changes(&before.settings, &now);
-        // A retry goes on under the same lock, or under a newer one.
-        let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
-        let was_told = |(token, told): &&(Token, SettingDigests)| is_later(*token) && *told == now;
-        if changed.is_empty() && !is_lost {
-            return Ok(());
+/// Fails if something was set since, and names it; or if nobody knows any more what was set then.
+pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
+    let now = wait_for_settings(host, ctx).await?;
+    let rollout = ctx.work().rollout.clone();
+    let before =
+        before.unwrap_or(ConfigSnapshot { rollout, settings: SettingDigests::new(), told: None });
+    let is_lost = !before.settings.contains_key(LIVE);
+    let changed = changes(&before.settings, &now);
+    // A retry goes on under the same lock, or under a newer one.
+    let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
+    let was_told = |(token, told): &&(Token, SettingDigests)| is_later(*token) && *told == now;
+    if changed.is_empty() && !is_lost {
+        return Ok(());
+    }
+    if let Some((token, _)) = before.told.as_ref().filter(was_told) {
+        if *token == ctx.token() {
+            // It stays so if this life of the host agent ends under the same lock.
+            save_snapshot(ctx, ConfigSnapshot { told: Some((Token(0), now)), ..before }).await?;
         }
-        if let Some((token, _)) = before.told.as_ref().filter(was_told) {
-            if *token == ctx.token() {
-                // It stays so if this life of the host agent ends under the same lock.
-                Self::remember(ctx, ConfigSnapshot { told: Some((Token(0), now)), ..before })
-                    .await?;
-            }
-            return Ok(());
-        }
-        Self::remember(ctx, ConfigSnapshot { told: Some((ctx.token(), now)), ..before }).await?;
-        if is_lost {
-            let text = format!(
-                "whether settings were changed since the rollout was prepared is unknown: `{}` does not have them. See \
-                 that none was saved that only the new version knows, then retry",
-                place(ctx).display()
-            );
-            return Err(StepError::new(Code::FactUnknown, text));
-        }
+        return Ok(());
+    }
+    save_snapshot(ctx, ConfigSnapshot { told: Some((ctx.token(), now)), ..before }).await?;
+    if is_lost {
         let text = format!(
-            "since the rollout was prepared somebody has changed {}. Hosts of the old version may have to start \
-             with that too: undo it if only the new one knows it, then retry",
-            changed.join(", and ")
+            "whether settings were changed since the rollout was prepared is unknown: `{}` does not have them. See \
+                 that none was saved that only the new version knows, then retry",
+            place(ctx).display()
         );
-        Err(StepError::new(Code::SettingsSaved, text))
+        return Err(StepError::new(Code::FactUnknown, text));
     }
+    let text = format!(
+        "since the rollout was prepared somebody has changed {}. Hosts of the old version may have to start \
+             with that too: undo it if only the new one knows it, then retry",
+        changed.join(", and ")
+    );
+    Err(StepError::new(Code::SettingsSaved, text))
+}
 
-    /// Returns also why the live settings are unknown, if they are.
-    async fn look_at_settings(
-        &self,
-        ctx: &Context,
-    ) -> Result<(SettingDigests, Option<String>), StepError> {
-        let mut all = SettingDigests::new();
-        for node in self.nodes_here(ctx, |_| true).await? {
-            let Some(process) = &node.process else { continue };
-            let file = file_of(ctx.installation(), node.spec.role, process.pid);
-            if let Some((file, pairs)) =
-                file.and_then(|file| Some((file.clone(), read_settings(&file)?)))
-            {
-                all.insert(format!("`{}`", file.display()), digests(&pairs));
-            }
+/// Returns also why the live settings are unknown, if they are.
+async fn read_digests(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(SettingDigests, Option<String>), StepError> {
+    let mut all = SettingDigests::new();
+    for node in host.local_nodes(ctx, |_| true).await? {
+        let Some(process) = &node.process else { continue };
+        let file = file_of(ctx.installation(), node.spec.role, process.pid);
+        if let Some((file, pairs)) =
+            file.and_then(|file| Some((file.clone(), read_settings(&file)?)))
+        {
+            all.insert(format!("`{}`", file.display()), digests(&pairs));
         }
-        let live = ctx.with_deadline(self.nodes(ctx).live_settings(ctx)).await?;
-        let unknown = live.map(|live| all.insert(LIVE.to_owned(), digests(&live.pairs))).err();
-        Ok((all, unknown))
     }
+    let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
+    let unknown = live.map(|live| all.insert(LIVE.to_owned(), digests(&live.pairs))).err();
+    Ok((all, unknown))
+}
 
-    async fn remember(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepError> {
-        ctx.blocking(move |ctx| {
-            let bytes = serde_json::to_vec(&what).expect("plain data types always serialise");
-            // Written once for a rollout, by whichever step comes first: no part of what a step has to repeat.
-            write_durably(&RealDisk, &place(ctx), &bytes, 0o600)
-                .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
-        })
-        .await
-    }
+async fn save_snapshot(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepError> {
+    ctx.blocking(move |ctx| {
+        let bytes = serde_json::to_vec(&what).expect("plain data types always serialise");
+        // Written once for a rollout, by whichever step comes first: no part of what a step has to repeat.
+        write_durably(&RealDisk, &place(ctx), &bytes, 0o600)
+            .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
+    })
+    .await
 }
 
 /// Bytes of what is remembered, at most: digests of some ten thousand settings.

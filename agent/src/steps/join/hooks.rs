@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use grayfin_types::{
     Code,
-    host_sequence::Step,
+    step::Step,
     text::{duration, millis},
 };
 use serde::{Deserialize, Serialize};
@@ -18,12 +18,13 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checks::cannot_run,
     process::launch::Program,
-    step_context::{Context, StepError, StepSummary, process_error},
+    step_context::{Context, Key, StepError, StepSummary, process_error},
+    steps::account::script_account,
     steps::{HostSteps, account::site_program},
 };
 
 /// The journal's key, in `quiesce`.
-const HOOK: &str = "hook";
+const HOOK: Key<HookRecord> = Key::new("hook");
 
 /// What is left of the step's limit for what follows a hook.
 const MARGIN: Duration = Duration::from_secs(20);
@@ -35,108 +36,107 @@ struct HookRecord {
     ended: bool,
 }
 
-impl HostSteps {
-    /// Tells whether nothing of `before_stop` is left to do.
-    pub(crate) fn is_out_of_service(&self, ctx: &Context) -> Result<bool, StepError> {
-        let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, HOOK)?;
-        let hooks = &ctx.installation().hooks;
-        let none = hooks.before_stop.is_empty() && hooks.after_join.is_empty();
-        Ok(none || ran.last().is_some_and(|ran| ran.ended))
-    }
+/// Tells whether nothing of `before_stop` is left to do.
+pub(in crate::steps) fn is_out_of_service(ctx: &Context) -> Result<bool, StepError> {
+    let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, &HOOK)?;
+    let hooks = &ctx.installation().hooks;
+    let none = hooks.before_stop.is_empty() && hooks.after_join.is_empty();
+    Ok(none || ran.last().is_some_and(|ran| ran.ended))
+}
 
-    /// Takes the host out of service. A failure stops nothing.
-    pub(crate) async fn out_of_service(&self, ctx: &Context) -> Result<String, StepError> {
-        if self.is_out_of_service(ctx)? {
-            return Ok(String::new());
-        }
-        let hooks = &ctx.installation().hooks;
-        // What may not run, or is not there, must not be found out when the host is down.
-        for (name, command) in
-            [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)]
-        {
-            if !command.is_empty() {
-                self.hook(ctx, name, command, "")?;
-            }
-        }
-        ctx.journal(HOOK, &HookRecord { ended: false })?;
-        let said = self.run_hook(ctx, "before_stop", &hooks.before_stop, "").await?;
-        ctx.journal(HOOK, &HookRecord { ended: true })?;
-        Ok(said)
+/// Takes the host out of service. A failure stops nothing.
+pub(in crate::steps) async fn take_out_of_service(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<String, StepError> {
+    if is_out_of_service(ctx)? {
+        return Ok(String::new());
     }
+    let hooks = &ctx.installation().hooks;
+    // What may not run, or is not there, must not be found out when the host is down.
+    for (name, command) in [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)]
+    {
+        if !command.is_empty() {
+            hook_program(ctx, name, command, "")?;
+        }
+    }
+    ctx.journal(&HOOK, &HookRecord { ended: false })?;
+    let said = run_hook(host, ctx, "before_stop", &hooks.before_stop, "").await?;
+    ctx.journal(&HOOK, &HookRecord { ended: true })?;
+    Ok(said)
+}
 
-    /// Puts the host back into service on the new version.
-    pub(super) async fn put_into_service(&self, ctx: &Context) -> Result<String, StepError> {
-        self.run_hook(ctx, "after_join", &ctx.installation().hooks.after_join, "upgraded").await
-    }
+/// Puts the host back into service on the new version.
+pub(super) async fn put_into_service(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
+    run_hook(host, ctx, "after_join", &ctx.installation().hooks.after_join, "upgraded").await
+}
 
-    /// Puts the host back into service after an undo, if it was taken out, or was about to be.
-    pub(crate) async fn back_into_service(
-        &self,
-        ctx: &Context,
-        seen: StepSummary,
-    ) -> Result<StepSummary, StepError> {
-        let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, HOOK)?;
-        let Some(last) = ran.last() else { return Ok(seen) };
-        let after_join = &ctx.installation().hooks.after_join;
-        if last.ended && !after_join.is_empty() {
-            // It may fail, or this life may end. Whoever retries takes the host out of service again.
-            ctx.journal(HOOK, &HookRecord { ended: false })?;
-        }
-        let said = self.run_hook(ctx, "after_join", after_join, "undone").await?;
-        Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
+/// Puts the host back into service after an undo, if it was taken out, or was about to be.
+pub(in crate::steps) async fn back_into_service(
+    host: &HostSteps,
+    ctx: &Context,
+    seen: StepSummary,
+) -> Result<StepSummary, StepError> {
+    let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, &HOOK)?;
+    let Some(last) = ran.last() else { return Ok(seen) };
+    let after_join = &ctx.installation().hooks.after_join;
+    if last.ended && !after_join.is_empty() {
+        // It may fail, or this life may end. Whoever retries takes the host out of service again.
+        ctx.journal(&HOOK, &HookRecord { ended: false })?;
     }
+    let said = run_hook(host, ctx, "after_join", after_join, "undone").await?;
+    Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
+}
 
-    /// Runs one to its end; does nothing for an empty command.
-    async fn run_hook(
-        &self,
-        ctx: &Context,
-        name: &str,
-        command: &[String],
-        outcome: &str,
-    ) -> Result<String, StepError> {
-        if command.is_empty() {
-            return Ok(String::new());
-        }
-        let program = self.hook(ctx, name, command, outcome)?;
-        let limit = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
-        let (began, helper) = (ctx.now(), self.helper(ctx));
-        let ended =
-            ctx.with_deadline(helper.run(&program, "", limit.max(Duration::from_secs(1)))).await?;
-        let ended = ended.map_err(|e| {
-            let error = process_error(&e, &format!("run the hook `{name}`"));
-            StepError { code: Code::HookFailed, ..error }
-        })?;
-        let took = duration(millis(ctx.now().duration_since(began)));
-        let said = ended.last_words();
-        if !ended.succeeded() {
-            let text = format!(
-                "the hook `{name}` (`{}`) ended with {} after {took}; it said: {said}",
-                program.display(),
-                ended.status
-            );
-            return Err(StepError::new(Code::HookFailed, text));
-        }
-        Ok(format!("`{name}` ended well after {took}; it said: {said}"))
+/// Runs one to its end; does nothing for an empty command.
+async fn run_hook(
+    host: &HostSteps,
+    ctx: &Context,
+    name: &str,
+    command: &[String],
+    outcome: &str,
+) -> Result<String, StepError> {
+    if command.is_empty() {
+        return Ok(String::new());
     }
+    let program = hook_program(ctx, name, command, outcome)?;
+    let limit = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
+    let (began, helper) = (ctx.now(), host.helper(ctx));
+    let ended =
+        ctx.with_deadline(helper.run(&program, "", limit.max(Duration::from_secs(1)))).await?;
+    let ended = ended.map_err(|e| {
+        let error = process_error(&e, &format!("run the hook `{name}`"));
+        StepError { code: Code::HookFailed, ..error }
+    })?;
+    let took = duration(millis(ctx.now().duration_since(began)));
+    let said = ended.last_words();
+    if !ended.succeeded() {
+        let text = format!(
+            "the hook `{name}` (`{}`) ended with {} after {took}; it said: {said}",
+            program.display(),
+            ended.status
+        );
+        return Err(StepError::new(Code::HookFailed, text));
+    }
+    Ok(format!("`{name}` ended well after {took}; it said: {said}"))
+}
 
-    fn hook(
-        &self,
-        ctx: &Context,
-        name: &str,
-        command: &[String],
-        outcome: &str,
-    ) -> Result<Program, StepError> {
-        let installation = ctx.installation();
-        if let Some(why) = cannot_run(command, &installation.work_dir, &installation.path) {
-            return Err(StepError::new(Code::HookFailed, format!("the hook `{name}` {why}")));
-        }
-        let owner = self.account(ctx, command)?;
-        Ok(site_program(installation, owner, command, &installation.work_dir)
-            .with("GRAYFIN_HOOK", name)
-            .with("GRAYFIN_HOST", ctx.work().host.as_str())
-            .with("GRAYFIN_CLUSTER", installation.cluster.as_str())
-            .with("GRAYFIN_ROLLOUT", ctx.work().rollout.as_str())
-            .with("GRAYFIN_TARGET", &ctx.plan().target.to_string())
-            .with("GRAYFIN_OUTCOME", outcome))
+fn hook_program(
+    ctx: &Context,
+    name: &str,
+    command: &[String],
+    outcome: &str,
+) -> Result<Program, StepError> {
+    let installation = ctx.installation();
+    if let Some(why) = cannot_run(command, &installation.work_dir, &installation.path) {
+        return Err(StepError::new(Code::HookFailed, format!("the hook `{name}` {why}")));
     }
+    let owner = script_account(ctx, command)?;
+    Ok(site_program(installation, owner, command, &installation.work_dir)
+        .with("GRAYFIN_HOOK", name)
+        .with("GRAYFIN_HOST", ctx.work().host.as_str())
+        .with("GRAYFIN_CLUSTER", installation.cluster.as_str())
+        .with("GRAYFIN_ROLLOUT", ctx.work().rollout.as_str())
+        .with("GRAYFIN_TARGET", &ctx.plan().target.to_string())
+        .with("GRAYFIN_OUTCOME", outcome))
 }

@@ -31,6 +31,10 @@ use crate::{
         HostSteps,
         start::{StartProgress, has_failed, last_command},
     },
+    steps::{
+        start::local_node, start::log_excerpt, start::pending_start, start::process_of,
+        start::start_has_failed, start::start_one,
+    },
 };
 
 /// How long a node's process may take to be there once nothing is left of its start command, if that did not fail. The
@@ -85,166 +89,161 @@ impl RetrySchedule {
     }
 }
 
-impl HostSteps {
-    /// Starts one node until it answers. If it dies, it is started again, `start_attempts` times at least, and for a
-    /// quarter of the time that a start may take. Never a second time while the first command, or a child of it, lives.
-    pub(super) async fn start_until_it_answers(
-        &self,
-        ctx: &Context,
-        how: &LaunchSpec,
-        marks: &Value,
-    ) -> Result<(), StepError> {
-        let alias = &how.spec.alias;
-        let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
-        let (attempts, mut pace) =
-            (ctx.plan().policy.start_attempts, RetrySchedule::new(ctx, limit));
-        let mut command = last_command(ctx, alias);
-        let mut attempt = 1_u32;
-        loop {
-            // Before the process: a command that has just ended has brought it up by then.
-            let goes_on = self.start_goes_on(ctx, how, command.as_ref()).await?;
-            let mut refused = None;
-            if self.process_of(ctx, &how.spec).await?.is_none() && goes_on.is_none() {
-                if attempt == 1 {
-                    ctx.node(alias, node_state::STARTING);
+/// Starts one node until it answers. If it dies, it is started again, `start_attempts` times at least, and for a
+/// quarter of the time that a start may take. Never a second time while the first command, or a child of it, lives.
+pub(super) async fn start_until_it_answers(
+    host: &HostSteps,
+    ctx: &Context,
+    how: &LaunchSpec,
+    marks: &Value,
+) -> Result<(), StepError> {
+    let alias = &how.spec.alias;
+    let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
+    let (attempts, mut pace) = (ctx.plan().policy.start_attempts, RetrySchedule::new(ctx, limit));
+    let mut command = last_command(ctx, alias);
+    let mut attempt = 1_u32;
+    loop {
+        // Before the process: a command that has just ended has brought it up by then.
+        let goes_on = pending_start(ctx, how, command.as_ref()).await?;
+        let mut refused = None;
+        if process_of(host, ctx, &how.spec).await?.is_none() && goes_on.is_none() {
+            if attempt == 1 {
+                ctx.node(alias, node_state::STARTING);
+            }
+            match start_one(host, ctx, how).await {
+                Ok(begun) => command = begun,
+                Err(error) => {
+                    ctx.check()?;
+                    refused = Some(error.message);
                 }
-                match self.start_one(ctx, how).await {
-                    Ok(begun) => command = begun,
-                    Err(error) => {
-                        ctx.check()?;
-                        refused = Some(error.message);
+            }
+        }
+        let why = match refused {
+            Some(why) => why,
+            None => {
+                let limit = limit.min(ctx.remaining());
+                match wait_for_answer(host, ctx, how, command.as_ref(), marks, limit).await? {
+                    WaitOutcome::Answers => {
+                        ctx.node(alias, node_state::STARTED);
+                        return Ok(());
+                    }
+                    WaitOutcome::Died(why) => {
+                        format!("{why}{}", log_excerpt(host, ctx, &how.spec).await)
+                    }
+                    WaitOutcome::Silent(why) => {
+                        let said = log_excerpt(host, ctx, &how.spec).await;
+                        let text = format!(
+                            "`{alias}` is not there after {}, the limit `start_timeout_ms`: {why}{said}",
+                            duration(millis(limit))
+                        );
+                        return Err(StepError::new(Code::StartFailed, text));
                     }
                 }
             }
-            let why = match refused {
-                Some(why) => why,
-                None => {
-                    let limit = limit.min(ctx.remaining());
-                    match self.wait_for_answer(ctx, how, command.as_ref(), marks, limit).await? {
-                        WaitOutcome::Answers => {
-                            ctx.node(alias, node_state::STARTED);
-                            return Ok(());
-                        }
-                        WaitOutcome::Died(why) => {
-                            format!("{why}{}", self.last_words(ctx, &how.spec).await)
-                        }
-                        WaitOutcome::Silent(why) => {
-                            let said = self.last_words(ctx, &how.spec).await;
-                            let text = format!(
-                                "`{alias}` is not there after {}, the limit `start_timeout_ms`: {why}{said}",
-                                duration(millis(limit))
-                            );
-                            return Err(StepError::new(Code::StartFailed, text));
-                        }
-                    }
-                }
-            };
-            let taken = who_has(ctx, &how.spec).await?;
-            let left = pace.left(ctx, taken.is_some());
-            let why = taken.iter().fold(why, |why, whose| format!("{why}; {whose}"));
-            if left.is_zero() && attempt >= attempts {
-                let text =
-                    format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
-                return Err(StepError::new(Code::StartFailed, text));
-            }
-            ctx.trouble(alias, &why, left);
-            self.pause_for(ctx, how, pace.next(), taken.is_some()).await?;
-            attempt = attempt.saturating_add(1);
+        };
+        let taken = who_has(ctx, &how.spec).await?;
+        let left = pace.left(ctx, taken.is_some());
+        let why = taken.iter().fold(why, |why, whose| format!("{why}; {whose}"));
+        if left.is_zero() && attempt >= attempts {
+            let text = format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
+            return Err(StepError::new(Code::StartFailed, text));
+        }
+        ctx.trouble(alias, &why, left);
+        pause_for(ctx, how, pace.next(), taken.is_some()).await?;
+        attempt = attempt.saturating_add(1);
+    }
+}
+
+/// Waits before the next attempt; a port that becomes free ends this.
+async fn pause_for(
+    ctx: &Context,
+    how: &LaunchSpec,
+    pause: Duration,
+    taken: bool,
+) -> Result<(), StepError> {
+    let until = ctx.now() + pause;
+    while ctx.now() < until {
+        let left = until.duration_since(ctx.now());
+        ctx.with_deadline(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
+        if taken && who_has(ctx, &how.spec).await?.is_none() {
+            break;
         }
     }
+    Ok(())
+}
 
-    /// Waits before the next attempt; a port that becomes free ends this.
-    async fn pause_for(
-        &self,
-        ctx: &Context,
-        how: &LaunchSpec,
-        pause: Duration,
-        taken: bool,
-    ) -> Result<(), StepError> {
-        let until = ctx.now() + pause;
-        while ctx.now() < until {
-            let left = until.duration_since(ctx.now());
-            ctx.with_deadline(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
-            if taken && who_has(ctx, &how.spec).await?.is_none() {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    async fn wait_for_answer(
-        &self,
-        ctx: &Context,
-        how: &LaunchSpec,
-        command: Option<&ProcessSession>,
-        marks: &Value,
-        limit: Duration,
-    ) -> Result<WaitOutcome, StepError> {
-        let deadline = ctx.now() + limit;
-        let (mut pauses, mut still) =
-            (self.pauses_until_logs_grow(ctx).await?, StartProgress::new(ctx, limit));
-        let mut seen: Option<ProcessIdentity> = None;
-        let mut why = "it does not answer".to_owned();
-        // When something of the start command was last seen, and whether its last words were passed on.
-        let (mut went_on, mut told) = (ctx.now(), false);
-        loop {
-            let goes_on = match seen {
-                Some(_) => None,
-                None => self.start_goes_on(ctx, how, command).await?,
-            };
-            let node = self.node(ctx, &how.spec).await?;
-            match (&node.process, &seen) {
-                (Some(now), _) => {
-                    seen = Some(now.clone());
-                    let look = ctx.with_deadline(self.nodes(ctx).look(ctx, &node, marks)).await?;
-                    // The step `join` judges the answers, and waits for data nodes.
-                    let is_up = how.spec.role != NodeRole::Controller || has_started(&look);
-                    match &look.version {
-                        _ if look.answered && is_up => return Ok(WaitOutcome::Answers),
-                        Observed::Unknown(text) if !look.answered => why.clone_from(text),
-                        Observed::Known(_) | Observed::Unknown(_) => {
-                            "it is not ready yet".clone_into(&mut why);
-                        }
+async fn wait_for_answer(
+    host: &HostSteps,
+    ctx: &Context,
+    how: &LaunchSpec,
+    command: Option<&ProcessSession>,
+    marks: &Value,
+    limit: Duration,
+) -> Result<WaitOutcome, StepError> {
+    let deadline = ctx.now() + limit;
+    let (mut pauses, mut still) =
+        (host.backoff_on_logs(ctx).await?, StartProgress::new(ctx, limit));
+    let mut seen: Option<ProcessIdentity> = None;
+    let mut why = "it does not answer".to_owned();
+    // When something of the start command was last seen, and whether its last words were passed on.
+    let (mut went_on, mut told) = (ctx.now(), false);
+    loop {
+        let goes_on = match seen {
+            Some(_) => None,
+            None => pending_start(ctx, how, command).await?,
+        };
+        let node = local_node(host, ctx, &how.spec).await?;
+        match (&node.process, &seen) {
+            (Some(now), _) => {
+                seen = Some(now.clone());
+                let look = ctx.with_deadline(host.nodes(ctx).look(ctx, &node, marks)).await?;
+                // The step `join` judges the answers, and waits for data nodes.
+                let is_up = how.spec.role != NodeRole::Controller || has_started(&look);
+                match &look.version {
+                    _ if look.answered && is_up => return Ok(WaitOutcome::Answers),
+                    Observed::Unknown(text) if !look.answered => why.clone_from(text),
+                    Observed::Known(_) | Observed::Unknown(_) => {
+                        "it is not ready yet".clone_into(&mut why);
                     }
                 }
-                (None, Some(before)) => {
-                    let text = format!("process {} ended by itself", before.pid);
-                    return Ok(WaitOutcome::Died(text));
+            }
+            (None, Some(before)) => {
+                let text = format!("process {} ended by itself", before.pid);
+                return Ok(WaitOutcome::Died(text));
+            }
+            (None, None) => match &goes_on {
+                Some(what) => {
+                    (went_on, told) = (ctx.now(), false);
+                    why = format!("it has no process yet: {what}");
                 }
-                (None, None) => match &goes_on {
-                    Some(what) => {
-                        (went_on, told) = (ctx.now(), false);
-                        why = format!("it has no process yet: {what}");
+                None if start_has_failed(ctx, how).await? => {
+                    return Ok(WaitOutcome::Died(
+                        "its start command ended with an error".to_owned(),
+                    ));
+                }
+                None if went_on.elapsed() > APPEAR || has_failed(ctx, &node) => {
+                    return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
+                }
+                None if !std::mem::replace(&mut told, true) => {
+                    // Somebody else may still start it. But it may have said already why that will not be.
+                    let said = log_excerpt(host, ctx, &how.spec).await;
+                    why = format!("it has no process, and its start command has ended{said}");
+                    if !said.is_empty() {
+                        ctx.node(&how.spec.alias, &format!("is not there yet{said}"));
                     }
-                    None if self.start_has_failed(ctx, how).await? => {
-                        return Ok(WaitOutcome::Died(
-                            "its start command ended with an error".to_owned(),
-                        ));
-                    }
-                    None if went_on.elapsed() > APPEAR || has_failed(ctx, &node) => {
-                        return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
-                    }
-                    None if !std::mem::replace(&mut told, true) => {
-                        // Somebody else may still start it. But it may have said already why that will not be.
-                        let said = self.last_words(ctx, &how.spec).await;
-                        why = format!("it has no process, and its start command has ended{said}");
-                        if !said.is_empty() {
-                            ctx.node(&how.spec.alias, &format!("is not there yet{said}"));
-                        }
-                    }
-                    None => {}
-                },
-            }
-            if ctx.now() >= deadline {
-                return Ok(if seen.is_some() || goes_on.is_some() {
-                    WaitOutcome::Silent(why)
-                } else {
-                    WaitOutcome::Died("no process of it appeared".to_owned())
-                });
-            }
-            still.tell(ctx, [(&node, why.as_str())]);
-            pauses.pause(ctx).await?;
+                }
+                None => {}
+            },
         }
+        if ctx.now() >= deadline {
+            return Ok(if seen.is_some() || goes_on.is_some() {
+                WaitOutcome::Silent(why)
+            } else {
+                WaitOutcome::Died("no process of it appeared".to_owned())
+            });
+        }
+        still.tell(ctx, [(&node, why.as_str())]);
+        pauses.pause(ctx).await?;
     }
 }
 

@@ -33,7 +33,14 @@ use crate::{
         LaunchSpec, ProcessSession, installation, is_alive,
         launch::{Program, ended_badly},
     },
-    step_context::{Backoff, Context, StepError, StepSummary, process_error},
+    step_context::{Backoff, Context, Key, StepError, StepSummary, process_error},
+    steps::{
+        HostStep, backup::engage_interlock, backup::open_manifest, installation_processes,
+        interlock_of, node_identity::records_start_intent, node_identity::wait_for_volumes,
+        quiesce::launch_specs, quiesce::unmask_units, start::attempts::start_until_it_answers,
+        stop::put_executable_back, systemctl_of, systemd::move_into_scopes,
+        upgrade::compare_with_backup,
+    },
     steps::{HostSteps, Precheck, fail_point, interlock::InterlockState, names, works_on_data},
     threads::may_block_in,
 };
@@ -70,70 +77,48 @@ const SETTLED: Duration = Duration::from_secs(5);
 const SET_AGAIN_MAX: Duration = Duration::from_secs(30);
 
 /// What the logs' ends were before anything was started.
-const MARKS: &str = "log-marks";
+const LOG_MARKS: Key<Value> = Key::new("log-marks");
 
-impl HostSteps {
-    pub(super) async fn check_start(&self, ctx: &Context) -> Result<Precheck, StepError> {
-        let here = self.nodes_here(ctx, |_| true).await?;
-        let all_run = here.iter().all(|node| self.runs_new(ctx, node));
-        if all_run && self.interlock(ctx).look() == InterlockState::Off {
+/// The step `start`. Starts the nodes on the new version.
+pub(super) struct StartStep;
+
+impl HostStep for StartStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
+        let here = host.local_nodes(ctx, |_| true).await?;
+        let all_run = here.iter().all(|node| runs_installed_executable(ctx, node));
+        if all_run && interlock_of(ctx).look() == InterlockState::Off {
             return Ok(Precheck::AlreadyDone);
         }
         Ok(Precheck::Ready)
     }
 
-    pub(super) async fn start(&self, ctx: &Context) -> Result<StepSummary, StepError> {
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         if let Some(before) = gave_up(ctx) {
             return Err(before);
         }
-        let done = self.start_all(ctx).await;
+        let done = start_all(host, ctx).await;
         if let Err(error) = &done {
             note_given_up(ctx, error);
             // Those that run may do so for days, until somebody has seen to the others.
-            self.give_scopes(ctx).await;
+            move_into_scopes(host, ctx).await;
         }
         done
     }
 
-    async fn start_all(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.mark_logs(ctx).await?;
-        self.put_executable_back(ctx).await?;
-        let this = self.clone();
-        ctx.blocking(move |ctx| this.is_executable(ctx)).await?;
-        fail_point("step.start.unlocked");
-        self.release_units(ctx).await?;
-        self.start_controlling_nodes(ctx).await?;
-        fail_point("step.start.controlling_up");
-        self.start_working_nodes(ctx).await?;
-        fail_point("step.start.working_up");
-        Ok("every node of this host was started".into())
-    }
-
-    /// Without its executable bit nothing would start, and nobody would say why: the scripts that
-    /// start nodes do so in the background.
-    fn is_executable(&self, ctx: &Context) -> Result<(), StepError> {
-        let path = self.interlock(ctx).open;
-        let mode = path.look_behind().map_or(0, |found| found.mode());
-        if mode & 0o111 != 0 {
-            return Ok(());
-        }
-        let text = format!("{} is not executable: `chmod a+x` it and retry", shown(&path));
-        Err(StepError::new(Code::StartFailed, text))
-    }
-
-    pub(super) async fn verify_start(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let here = self.nodes_here(ctx, |_| true).await?;
-        let down: Vec<&LocalNode> = here.iter().filter(|node| !self.runs_new(ctx, node)).collect();
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let here = host.local_nodes(ctx, |_| true).await?;
+        let down: Vec<&LocalNode> =
+            here.iter().filter(|node| !runs_installed_executable(ctx, node)).collect();
         if !down.is_empty() {
             let names = names(down.iter().map(|node| &node.spec.alias));
-            let open = shown(&self.interlock(ctx).open);
+            let open = shown(&interlock_of(ctx).open);
             let mut text = format!("did not start from {open}: {names}");
             for node in down {
                 if let Some(process) = &node.process {
                     let (pid, other) = (process.pid, &process.executable);
                     text.push_str(&format!("; process {pid} runs `{other}`: end it, and retry"));
                 } else {
-                    text.push_str(&self.last_words(ctx, &node.spec).await);
+                    text.push_str(&log_excerpt(host, ctx, &node.spec).await);
                 }
             }
             return Err(StepError::new(Code::StartFailed, text));
@@ -141,233 +126,292 @@ impl HostSteps {
         Ok(format!("{} nodes run", here.len()).into())
     }
 
-    /// Tells whether a node runs the executable that is in its place now.
-    pub(super) fn runs_new(&self, ctx: &Context, node: &LocalNode) -> bool {
-        let open = self.interlock(ctx).open;
-        let real = open.real().unwrap_or(open);
-        node.process.as_ref().is_some_and(|process| {
-            !process.executable_deleted && std::path::Path::new(&process.executable) == real
-        })
-    }
-
-    /// Controllers first, each until it answers; then the DolphinDB agent.
-    pub(super) async fn start_controlling_nodes(&self, ctx: &Context) -> Result<(), StepError> {
-        self.data_are_there(ctx).await?;
-        let how = self.how_run(ctx)?;
-        let marks = self.marks(ctx)?;
-        let wave = |role| how.iter().filter(move |one| one.spec.role == role);
-        for one in wave(NodeRole::Controller) {
-            self.start_until_it_answers(ctx, one, &marks).await?;
+    /// Proves that nothing came of a start, and keeps everything held. If that cannot be proven, the executable is back
+    /// in its place: the only way is forward, and people may want to start a node by hand.
+    async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let may_have_worked = !records_start_intent(ctx)? || ctx.captured(&START_INTENT)?.is_some();
+        if !check_rule("no-data-node-told", !may_have_worked) {
+            let text = "data or compute nodes were told to start in the new version";
+            return Err(StepError::new(Code::UndoImpossible, text));
         }
-        let agents = async {
-            for one in wave(NodeRole::DdbAgent) {
-                self.start_until_it_answers(ctx, one, &marks).await?;
-            }
-            Ok(())
-        };
-        let Some(one) = wave(NodeRole::Controller).next() else { return agents.await };
-        self.set_again(ctx, &one.spec.alias).await?;
-        // With a controller that answers the metadata are no longer as they were. So the data nodes, which come next,
-        // need not wait for this write.
-        let (noted, started) = tokio::join!(self.note_told_to_start(ctx), agents);
-        noted.and(started)
-    }
-
-    /// The controller has forgotten with its process that recovery is suspended while this host is down, and
-    /// that it starts nothing. It is told again before anything else of the host runs. One that does not take it
-    /// keeps the data nodes down for a while, and no longer: they are needed more.
-    async fn set_again(&self, ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
-        let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
-        let mut pauses = Backoff::default();
-        loop {
-            let why = match ctx.with_deadline(timeout_at(until, ctx.set_again())).await? {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(why)) => why,
-                Err(_) => "it does not answer".to_owned(),
+        ensure_no_data_node_ran(host, ctx).await?;
+        let this = host.clone();
+        ctx.blocking(move |ctx| {
+            let proven =
+                engage_interlock(&this, ctx).and_then(|()| ensure_metadata_unchanged(&this, ctx));
+            let Err(mut error) = proven else {
+                return Ok("the executable is held, and the metadata equal the backup".into());
             };
-            if ctx.now() >= until {
-                ctx.node(alias, &format!("runs without its temporary settings: {why}"));
+            let lock = interlock_of(ctx);
+            if lock.look() == InterlockState::On
+                && let Err(stays) = lock.turn_off(&*this.disk)
+            {
+                error.message.push_str(&format!("; {}", stays.message));
+            }
+            Err(error)
+        })
+        .await
+    }
+}
+
+async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+    mark_logs(host, ctx).await?;
+    put_executable_back(host, ctx).await?;
+
+    ctx.blocking(move |ctx| ensure_executable(ctx)).await?;
+    fail_point("step.start.unlocked");
+    unmask_units(ctx).await?;
+    start_controlling_nodes(host, ctx).await?;
+    fail_point("step.start.controlling_up");
+    start_working_nodes(host, ctx).await?;
+    fail_point("step.start.working_up");
+    Ok("every node of this host was started".into())
+}
+
+/// Without its executable bit nothing would start, and nobody would say why: the scripts that
+/// start nodes do so in the background.
+fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
+    let path = interlock_of(ctx).open;
+    let mode = path.look_behind().map_or(0, |found| found.mode());
+    if mode & 0o111 != 0 {
+        return Ok(());
+    }
+    let text = format!("{} is not executable: `chmod a+x` it and retry", shown(&path));
+    Err(StepError::new(Code::StartFailed, text))
+}
+
+/// Tells whether a node runs the executable that is in its place now.
+pub(super) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool {
+    let open = interlock_of(ctx).open;
+    let real = open.real().unwrap_or(open);
+    node.process.as_ref().is_some_and(|process| {
+        !process.executable_deleted && std::path::Path::new(&process.executable) == real
+    })
+}
+
+/// Controllers first, each until it answers; then the DolphinDB agent.
+pub(super) async fn start_controlling_nodes(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    wait_for_volumes(ctx).await?;
+    let how = launch_specs(ctx)?;
+    let marks = log_marks(ctx)?;
+    let wave = |role| how.iter().filter(move |one| one.spec.role == role);
+    for one in wave(NodeRole::Controller) {
+        start_until_it_answers(host, ctx, one, &marks).await?;
+    }
+    let agents = async {
+        for one in wave(NodeRole::DdbAgent) {
+            start_until_it_answers(host, ctx, one, &marks).await?;
+        }
+        Ok(())
+    };
+    let Some(one) = wave(NodeRole::Controller).next() else { return agents.await };
+    reapply_settings(ctx, &one.spec.alias).await?;
+    // With a controller that answers the metadata are no longer as they were. So the data nodes, which come next,
+    // need not wait for this write.
+    let (noted, started) = tokio::join!(record_start_intent(ctx), agents);
+    noted.and(started)
+}
+
+/// The controller has forgotten with its process that recovery is suspended while this host is down, and
+/// that it starts nothing. It is told again before anything else of the host runs. One that does not take it
+/// keeps the data nodes down for a while, and no longer: they are needed more.
+async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
+    let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
+    let mut pauses = Backoff::default();
+    loop {
+        let why = match ctx.with_deadline(timeout_at(until, ctx.set_again())).await? {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(why)) => why,
+            Err(_) => "it does not answer".to_owned(),
+        };
+        if ctx.now() >= until {
+            ctx.node(alias, &format!("runs without its temporary settings: {why}"));
+            return Ok(());
+        }
+        pauses.pause(ctx).await?;
+    }
+}
+
+/// Starts a controller or DolphinDB agent the way it ran: unit, or configured command as the
+/// owner, with the environment, limits, umask and cgroup that it had. Returns what the command began.
+async fn start_one(
+    host: &HostSteps,
+    ctx: &Context,
+    how: &LaunchSpec,
+) -> Result<Option<ProcessSession>, StepError> {
+    let alias = &how.spec.alias;
+    interlock_of(ctx).nothing_half_restored()?;
+    let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
+    if !how.unit.is_empty() {
+        note_start(ctx, alias, None);
+        let started = ctx.with_deadline(systemctl_of(ctx).start(&how.unit)).await?;
+        let Err(error) = started else { return Ok(None) };
+        if matches!(error, crate::process::Error::Timeout { .. }) {
+            // Systemd goes on with it: some start commands return when the node is ready, minutes later.
+            return Ok(None);
+        }
+        let (unit, why) = (&how.unit, grayfin_proto::client::error_chain(&error));
+        let said = log_excerpt(host, ctx, &how.spec).await;
+        let text = format!(
+            "`{unit}` of `{alias}` does not start: {why}{said}; see `journalctl -u {unit}`"
+        );
+        return Err(StepError::new(Code::StartFailed, text));
+    }
+    let installation = ctx.installation();
+    let command = start_command(installation, how.spec.role);
+    let environment = environment_of(ctx, how);
+    let program = how.program(command, &installation.work_dir, environment, &installation.path);
+    let _changing = ctx.change(&installation.work_dir)?;
+    let started = ctx.with_deadline(run_command(host, ctx, alias, &program)).await?;
+    started.map(Some).map_err(failed)
+}
+
+/// Data and compute nodes: those with a unit by it, the others through the leader, asked again
+/// while they do not appear.
+pub(super) async fn start_working_nodes(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    record_start_intent(ctx).await?;
+    let how = launch_specs(ctx)?;
+    let working = how.iter().filter(|one| works_on_data(one.spec.role));
+    let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
+        working.partition(|one| !one.unit.is_empty());
+    // Side by side: each may load for minutes.
+    let mut starting = JoinSet::new();
+    for one in by_unit {
+        let (this, ctx, one, marks) = (host.clone(), ctx.clone(), one.clone(), log_marks(ctx)?);
+        let start = async move { start_until_it_answers(&this, &ctx, &one, &marks).await };
+        starting.spawn(may_block_in(start));
+    }
+    let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
+    start_through_leader(host, ctx, &specs).await?;
+    while let Some(started) = starting.join_next().await {
+        started
+            .map_err(|e| StepError::new(Code::Internal, format!("a start broke off: {e}")))??;
+    }
+    Ok(())
+}
+
+async fn start_through_leader(
+    host: &HostSteps,
+    ctx: &Context,
+    specs: &[NodeSpec],
+) -> Result<(), StepError> {
+    let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
+    let (deadline, mut still) = (ctx.now() + limit, StartProgress::new(ctx, limit));
+    let mut asked_at: Option<Instant> = None;
+    let (mut again, mut after_line, mut apart) = (ASK_AGAIN, ASK_AGAIN, ASK_AGAIN);
+    let (attempts, mut taken) = (ctx.plan().policy.start_attempts.max(1), 0);
+    let mut pace = RetrySchedule::new(ctx, limit);
+    let mut why = String::new();
+    let (mut pauses, mut up_since) = (host.backoff_on_logs(ctx).await?, None);
+    loop {
+        let (mut missing, mut up) = (Vec::new(), Vec::new());
+        for spec in specs {
+            let node = local_node(host, ctx, spec).await?;
+            if alive(&node)?.is_none() { &mut missing } else { &mut up }.push(node);
+        }
+        if missing.is_empty() {
+            let since = *up_since.get_or_insert_with(|| ctx.now());
+            if all_answer(host, ctx, &up).await? || since.elapsed() >= SETTLED {
+                specs.iter().for_each(|spec| ctx.node(&spec.alias, node_state::STARTED));
                 return Ok(());
             }
             pauses.pause(ctx).await?;
+            continue;
         }
-    }
-
-    /// Starts a controller or DolphinDB agent the way it ran: unit, or configured command as the
-    /// owner, with the environment, limits, umask and cgroup that it had. Returns what the command began.
-    async fn start_one(
-        &self,
-        ctx: &Context,
-        how: &LaunchSpec,
-    ) -> Result<Option<ProcessSession>, StepError> {
-        let alias = &how.spec.alias;
-        self.interlock(ctx).nothing_half_restored()?;
-        let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
-        if !how.unit.is_empty() {
-            note_start(ctx, alias, None);
-            let started = ctx.with_deadline(self.systemctl(ctx).start(&how.unit)).await?;
-            let Err(error) = started else { return Ok(None) };
-            if matches!(error, crate::process::Error::Timeout { .. }) {
-                // Systemd goes on with it: some start commands return when the node is ready, minutes later.
-                return Ok(None);
+        up_since = None;
+        let due = asked_at.is_none_or(|at| at.elapsed() >= again);
+        let gone = due && asked_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
+        if gone || ctx.now() >= deadline {
+            let (said, has_port) = describe_missing(host, ctx, &missing).await?;
+            let left = pace.left(ctx, has_port);
+            let in_vain = ctx.first_start() && taken >= attempts && left.is_zero();
+            if in_vain || ctx.now() >= deadline {
+                let names = names(missing.iter().map(|node| &node.spec.alias));
+                let text =
+                    format!("{names} did not start through the leading controller{why}{said}");
+                return Err(StepError::new(Code::StartFailed, text));
             }
-            let (unit, why) = (&how.unit, grayfin_proto::client::error_chain(&error));
-            let said = self.last_words(ctx, &how.spec).await;
-            let text = format!(
-                "`{unit}` of `{alias}` does not start: {why}{said}; see `journalctl -u {unit}`"
-            );
-            return Err(StepError::new(Code::StartFailed, text));
-        }
-        let installation = ctx.installation();
-        let command = start_command(installation, how.spec.role);
-        let environment = environment_of(ctx, how);
-        let program = how.program(command, &installation.work_dir, environment, &installation.path);
-        let _changing = ctx.change(&installation.work_dir)?;
-        let started = ctx.with_deadline(self.run_command(ctx, alias, &program)).await?;
-        started.map(Some).map_err(failed)
-    }
-
-    /// Data and compute nodes: those with a unit by it, the others through the leader, asked again
-    /// while they do not appear.
-    pub(super) async fn start_working_nodes(&self, ctx: &Context) -> Result<(), StepError> {
-        self.note_told_to_start(ctx).await?;
-        let how = self.how_run(ctx)?;
-        let working = how.iter().filter(|one| works_on_data(one.spec.role));
-        let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
-            working.partition(|one| !one.unit.is_empty());
-        // Side by side: each may load for minutes.
-        let mut starting = JoinSet::new();
-        for one in by_unit {
-            let (this, ctx, one, marks) =
-                (self.clone(), ctx.clone(), one.clone(), self.marks(ctx)?);
-            let start = async move { this.start_until_it_answers(&ctx, &one, &marks).await };
-            starting.spawn(may_block_in(start));
-        }
-        let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
-        self.start_through_leader(ctx, &specs).await?;
-        while let Some(started) = starting.join_next().await {
-            started
-                .map_err(|e| StepError::new(Code::Internal, format!("a start broke off: {e}")))??;
-        }
-        Ok(())
-    }
-
-    async fn start_through_leader(
-        &self,
-        ctx: &Context,
-        specs: &[NodeSpec],
-    ) -> Result<(), StepError> {
-        let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
-        let (deadline, mut still) = (ctx.now() + limit, StartProgress::new(ctx, limit));
-        let mut asked_at: Option<Instant> = None;
-        let (mut again, mut after_line, mut apart) = (ASK_AGAIN, ASK_AGAIN, ASK_AGAIN);
-        let (attempts, mut taken) = (ctx.plan().policy.start_attempts.max(1), 0);
-        let mut pace = RetrySchedule::new(ctx, limit);
-        let mut why = String::new();
-        let (mut pauses, mut up_since) = (self.pauses_until_logs_grow(ctx).await?, None);
-        loop {
-            let (mut missing, mut up) = (Vec::new(), Vec::new());
-            for spec in specs {
-                let node = self.node(ctx, spec).await?;
-                if alive(&node)?.is_none() { &mut missing } else { &mut up }.push(node);
+            for node in &missing {
+                ctx.trouble(&node.spec.alias, said.trim_start_matches("; "), left);
             }
-            if missing.is_empty() {
-                let since = *up_since.get_or_insert_with(|| ctx.now());
-                if self.all_answer(ctx, &up).await? || since.elapsed() >= SETTLED {
-                    specs.iter().for_each(|spec| ctx.node(&spec.alias, node_state::STARTED));
-                    return Ok(());
-                }
-                pauses.pause(ctx).await?;
-                continue;
-            }
-            up_since = None;
-            let due = asked_at.is_none_or(|at| at.elapsed() >= again);
-            let gone =
-                due && asked_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
-            if gone || ctx.now() >= deadline {
-                let (said, has_port) = self.words_of_missing(ctx, &missing).await?;
-                let left = pace.left(ctx, has_port);
-                let in_vain = ctx.first_start() && taken >= attempts && left.is_zero();
-                if in_vain || ctx.now() >= deadline {
-                    let names = names(missing.iter().map(|node| &node.spec.alias));
-                    let text =
-                        format!("{names} did not start through the leading controller{why}{said}");
-                    return Err(StepError::new(Code::StartFailed, text));
-                }
+            apart = pace.next().max(ASK_AGAIN);
+        }
+        if due {
+            if asked_at.is_none() {
                 for node in &missing {
-                    ctx.trouble(&node.spec.alias, said.trim_start_matches("; "), left);
+                    note_start(ctx, &node.spec.alias, None);
+                    ctx.node(&node.spec.alias, node_state::STARTING);
                 }
-                apart = pace.next().max(ASK_AGAIN);
             }
-            if due {
-                if asked_at.is_none() {
-                    for node in &missing {
-                        note_start(ctx, &node.spec.alias, None);
-                        ctx.node(&node.spec.alias, node_state::STARTING);
+            let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
+            (why, again, after_line) =
+                match ctx.with_deadline(host.nodes(ctx).ask_start(ctx, &wanted)).await? {
+                    StartRequestOutcome::Taken => {
+                        taken += 1;
+                        ("; it took the order".to_owned(), apart, apart)
                     }
-                }
-                let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
-                (why, again, after_line) =
-                    match ctx.with_deadline(self.nodes(ctx).ask_start(ctx, &wanted)).await? {
-                        StartRequestOutcome::Taken => {
-                            taken += 1;
-                            ("; it took the order".to_owned(), apart, apart)
-                        }
-                        StartRequestOutcome::NotTaken(text) => {
-                            let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
-                            let [again, after_line] =
-                                [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
-                            (format!("; it did not take the order: {text}"), again, after_line)
-                        }
-                        StartRequestOutcome::Unknown(text) => {
-                            (format!("; it is unknown what it did: {text}"), ASK_AGAIN, ASK_AGAIN)
-                        }
-                    };
-                asked_at = Some(ctx.now());
-                pauses.begin_anew();
-            }
-            still.tell(ctx, missing.iter().map(|node| (node, "it has no process yet")));
-            if pauses.pause(ctx).await? {
-                again = after_line;
-            }
+                    StartRequestOutcome::NotTaken(text) => {
+                        let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
+                        let [again, after_line] =
+                            [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
+                        (format!("; it did not take the order: {text}"), again, after_line)
+                    }
+                    StartRequestOutcome::Unknown(text) => {
+                        (format!("; it is unknown what it did: {text}"), ASK_AGAIN, ASK_AGAIN)
+                    }
+                };
+            asked_at = Some(ctx.now());
+            pauses.begin_anew();
+        }
+        still.tell(ctx, missing.iter().map(|node| (node, "it has no process yet")));
+        if pauses.pause(ctx).await? {
+            again = after_line;
         }
     }
+}
 
-    async fn all_answer(&self, ctx: &Context, nodes: &[LocalNode]) -> Result<bool, StepError> {
-        let marks = self.marks(ctx)?;
-        for node in nodes {
-            let look = ctx.with_deadline(self.nodes(ctx).look(ctx, node, &marks)).await?;
-            if !look.answered {
-                return Ok(false);
-            }
+async fn all_answer(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<bool, StepError> {
+    let marks = log_marks(ctx)?;
+    for node in nodes {
+        let look = ctx.with_deadline(host.nodes(ctx).look(ctx, node, &marks)).await?;
+        if !look.answered {
+            return Ok(false);
         }
-        Ok(true)
     }
+    Ok(true)
+}
 
-    /// What nodes that are not there said last, and whether somebody else has the port of one.
-    async fn words_of_missing(
-        &self,
-        ctx: &Context,
-        missing: &[LocalNode],
-    ) -> Result<(String, bool), StepError> {
-        let (mut said, mut has_port) = (String::new(), false);
-        for node in missing {
-            said.push_str(&self.last_words(ctx, &node.spec).await);
-            if let Some(whose) = who_has(ctx, &node.spec).await? {
-                said.push_str(&format!("; {whose}"));
-                has_port = true;
-            }
+/// What nodes that are not there said last, and whether somebody else has the port of one.
+async fn describe_missing(
+    host: &HostSteps,
+    ctx: &Context,
+    missing: &[LocalNode],
+) -> Result<(String, bool), StepError> {
+    let (mut said, mut has_port) = (String::new(), false);
+    for node in missing {
+        said.push_str(&log_excerpt(host, ctx, &node.spec).await);
+        if let Some(whose) = who_has(ctx, &node.spec).await? {
+            said.push_str(&format!("; {whose}"));
+            has_port = true;
         }
-        Ok((said, has_port))
     }
+    Ok((said, has_port))
+}
 
-    pub(super) async fn node(
-        &self,
-        ctx: &Context,
-        spec: &NodeSpec,
-    ) -> Result<LocalNode, StepError> {
-        let here = self.nodes_here(ctx, |_| true).await?;
-        here.into_iter().find(|node| node.spec.alias == spec.alias).ok_or_else(|| {
+async fn local_node(
+    host: &HostSteps,
+    ctx: &Context,
+    spec: &NodeSpec,
+) -> Result<LocalNode, StepError> {
+    let here = host.local_nodes(ctx, |_| true).await?;
+    here.into_iter().find(|node| node.spec.alias == spec.alias).ok_or_else(|| {
             let text = format!(
                 "`{}` is not configured for this host any more: put it back into the configuration of the cluster, and \
                  retry",
@@ -375,86 +419,80 @@ impl HostSteps {
             );
             StepError::new(Code::NodesDiffer, text)
         })
-    }
+}
 
-    async fn process_of(
-        &self,
-        ctx: &Context,
-        spec: &NodeSpec,
-    ) -> Result<Option<ProcessIdentity>, StepError> {
-        alive(&self.node(ctx, spec).await?)
-    }
+async fn process_of(
+    host: &HostSteps,
+    ctx: &Context,
+    spec: &NodeSpec,
+) -> Result<Option<ProcessIdentity>, StepError> {
+    alive(&local_node(host, ctx, spec).await?)
+}
 
-    async fn mark_logs(&self, ctx: &Context) -> Result<(), StepError> {
-        if ctx.captured::<Value>(MARKS)?.is_none() {
-            let here = self.nodes_here(ctx, |_| true).await?;
-            let marks = ctx.with_deadline(self.nodes(ctx).mark_logs(ctx, &here)).await?;
-            // A log that cannot be looked at keeps no node down: that it answers has to do.
-            let marks = marks.unwrap_or_else(|error| {
-                tracing::warn!(%error, "the start marker is not looked for");
-                Value::Null
-            });
-            ctx.capture(MARKS, &marks)?;
+async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if ctx.captured(&LOG_MARKS)?.is_none() {
+        let here = host.local_nodes(ctx, |_| true).await?;
+        let marks = ctx.with_deadline(host.nodes(ctx).mark_logs(ctx, &here)).await?;
+        // A log that cannot be looked at keeps no node down: that it answers has to do.
+        let marks = marks.unwrap_or_else(|error| {
+            tracing::warn!(%error, "the start marker is not looked for");
+            Value::Null
+        });
+        ctx.capture(&LOG_MARKS, &marks)?;
+    }
+    Ok(())
+}
+
+/// Where the logs ended before the first start; null if nothing was started yet.
+pub(super) fn log_marks(ctx: &Context) -> Result<Value, StepError> {
+    Ok(ctx.captured(&LOG_MARKS)?.unwrap_or(Value::Null))
+}
+
+/// After an undo: every node of the host answers with the version that it had, and is ready.
+pub(super) async fn wait_for_old_version(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<StepSummary, StepError> {
+    let mut pauses = host.backoff_on_logs(ctx).await?;
+    let mut still = StartProgress::new(ctx, ctx.remaining());
+    loop {
+        let mut waiting = Vec::new();
+        let here = host.local_nodes(ctx, |_| true).await?;
+        if here.iter().any(|node| node.process.is_none() && works_on_data(node.spec.role)) {
+            // One that was still on its way down when it was counted as up.
+            start_working_nodes(host, ctx).await?;
         }
-        Ok(())
-    }
-
-    /// Where the logs ended before the first start; null if nothing was started yet.
-    pub(super) fn marks(&self, ctx: &Context) -> Result<Value, StepError> {
-        Ok(ctx.captured(MARKS)?.unwrap_or(Value::Null))
-    }
-
-    /// After an undo: every node of the host answers with the version that it had, and is ready.
-    pub(super) async fn old_version_answers(
-        &self,
-        ctx: &Context,
-    ) -> Result<StepSummary, StepError> {
-        let mut pauses = self.pauses_until_logs_grow(ctx).await?;
-        let mut still = StartProgress::new(ctx, ctx.remaining());
-        loop {
-            let mut waiting = Vec::new();
-            let here = self.nodes_here(ctx, |_| true).await?;
-            if here.iter().any(|node| node.process.is_none() && works_on_data(node.spec.role)) {
-                // One that was still on its way down when it was counted as up.
-                self.start_working_nodes(ctx).await?;
-            }
-            for node in here {
-                let look =
-                    ctx.with_deadline(self.nodes(ctx).look(ctx, &node, &Value::Null)).await?;
-                let alias = &node.spec.alias;
-                match (&look.version, &look.ready) {
-                    (Observed::Known(version), _)
-                        if ctx
-                            .host_plan()
-                            .from
-                            .as_ref()
-                            .is_some_and(|from| !may_be(version, from)) =>
-                    {
-                        let text = format!("`{alias}` answers with {version} after the undo");
-                        return Err(StepError::new(Code::UndoFailed, text));
-                    }
-                    (Observed::Known(_), Observed::Known(true)) => {}
-                    (Observed::Known(_), Observed::Known(false)) => {
-                        waiting.push((node, "it is not ready".to_owned()));
-                    }
-                    (Observed::Unknown(why), _) | (_, Observed::Unknown(why)) => {
-                        waiting.push((node, why.clone()));
-                    }
+        for node in here {
+            let look = ctx.with_deadline(host.nodes(ctx).look(ctx, &node, &Value::Null)).await?;
+            let alias = &node.spec.alias;
+            match (&look.version, &look.ready) {
+                (Observed::Known(version), _)
+                    if ctx.host_plan().from.as_ref().is_some_and(|from| !may_be(version, from)) =>
+                {
+                    let text = format!("`{alias}` answers with {version} after the undo");
+                    return Err(StepError::new(Code::UndoFailed, text));
+                }
+                (Observed::Known(_), Observed::Known(true)) => {}
+                (Observed::Known(_), Observed::Known(false)) => {
+                    waiting.push((node, "it is not ready".to_owned()));
+                }
+                (Observed::Unknown(why), _) | (_, Observed::Unknown(why)) => {
+                    waiting.push((node, why.clone()));
                 }
             }
-            if waiting.is_empty() {
-                return Ok("every node of this host answers with its old version".into());
-            }
-            still.tell(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
-            if ctx.check().is_err() {
-                let text = format!("not up again: {}", self.what_is_missing(ctx, &waiting).await);
-                return Err(StepError::new(Code::UndoFailed, text));
-            }
-            if let Err(stop) = pauses.pause(ctx).await {
-                let missing = self.what_is_missing(ctx, &waiting).await;
-                let text = format!("{}; not up again: {missing}", stop.message);
-                return Err(StepError::new(stop.code, text));
-            }
+        }
+        if waiting.is_empty() {
+            return Ok("every node of this host answers with its old version".into());
+        }
+        still.tell(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
+        if ctx.check().is_err() {
+            let text = format!("not up again: {}", describe_waiting(host, ctx, &waiting).await);
+            return Err(StepError::new(Code::UndoFailed, text));
+        }
+        if let Err(stop) = pauses.pause(ctx).await {
+            let missing = describe_waiting(host, ctx, &waiting).await;
+            let text = format!("{}; not up again: {missing}", stop.message);
+            return Err(StepError::new(stop.code, text));
         }
     }
 }
@@ -572,101 +610,97 @@ pub(super) fn with_accepted(ctx: &Context, mut error: StepError) -> StepError {
     error
 }
 
-impl HostSteps {
-    /// Runs a start command. What will come of it is noted before it runs.
-    async fn run_command(
-        &self,
-        ctx: &Context,
-        alias: &NodeAlias,
-        program: &Program,
-    ) -> Result<ProcessSession, crate::process::Error> {
-        let ready = self.launcher.make_ready()?;
-        let family = ready.family()?;
-        note_start(ctx, alias, Some(&family));
-        ready.start(program, &self.output_file(ctx, alias)).await?;
-        Ok(family)
-    }
+/// Runs a start command. What will come of it is noted before it runs.
+async fn run_command(
+    host: &HostSteps,
+    ctx: &Context,
+    alias: &NodeAlias,
+    program: &Program,
+) -> Result<ProcessSession, crate::process::Error> {
+    let ready = host.launcher.make_ready()?;
+    let family = ready.family()?;
+    note_start(ctx, alias, Some(&family));
+    ready.start(program, &output_file(ctx, alias)).await?;
+    Ok(family)
+}
 
-    /// Says what still goes on of a node's start, none if its process cannot come of it any more.
-    async fn start_goes_on(
-        &self,
-        ctx: &Context,
-        how: &LaunchSpec,
-        command: Option<&ProcessSession>,
-    ) -> Result<Option<String>, StepError> {
-        if !how.unit.is_empty() {
-            // Started twice, a unit is started once: not to know is no danger here.
-            let state = ctx.with_deadline(self.systemctl(ctx).show(&how.unit)).await?;
-            let goes_on = state.is_ok_and(|state| state.active == "activating");
-            return Ok(goes_on.then(|| format!("`{}` is activating", how.unit)));
-        }
-        let Some(command) = command else { return Ok(None) };
-        let nodes: Vec<u32> = self.members(ctx)?.iter().map(|it| it.identity.pid).collect();
-        let living = command.living(&nodes);
-        let living = living.map_err(|e| process_error(&e, "look at a start command"))?;
-        Ok(living.map(|pid| format!("its start command goes on, {}", installation::describe(pid))))
+/// Says what still goes on of a node's start, none if its process cannot come of it any more.
+async fn pending_start(
+    ctx: &Context,
+    how: &LaunchSpec,
+    command: Option<&ProcessSession>,
+) -> Result<Option<String>, StepError> {
+    if !how.unit.is_empty() {
+        // Started twice, a unit is started once: not to know is no danger here.
+        let state = ctx.with_deadline(systemctl_of(ctx).show(&how.unit)).await?;
+        let goes_on = state.is_ok_and(|state| state.active == "activating");
+        return Ok(goes_on.then(|| format!("`{}` is activating", how.unit)));
     }
+    let Some(command) = command else { return Ok(None) };
+    let nodes: Vec<u32> = installation_processes(ctx)?.iter().map(|it| it.identity.pid).collect();
+    let living = command.living(&nodes);
+    let living = living.map_err(|e| process_error(&e, "look at a start command"))?;
+    Ok(living.map(|pid| format!("its start command goes on, {}", installation::describe(pid))))
+}
 
-    /// Tells whether a start that does not go on any more has ended with an error.
-    async fn start_has_failed(&self, ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
-        if how.unit.is_empty() {
-            return Ok(ended_badly(&self.output_file(ctx, &how.spec.alias)));
-        }
-        let state = ctx.with_deadline(self.systemctl(ctx).show(&how.unit)).await?;
-        Ok(state.is_ok_and(|state| state.active == "failed"))
+/// Tells whether a start that does not go on any more has ended with an error.
+async fn start_has_failed(ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
+    if how.unit.is_empty() {
+        return Ok(ended_badly(&output_file(ctx, &how.spec.alias)));
     }
+    let state = ctx.with_deadline(systemctl_of(ctx).show(&how.unit)).await?;
+    Ok(state.is_ok_and(|state| state.active == "failed"))
+}
 
-    fn output_file(&self, ctx: &Context, alias: &NodeAlias) -> PathBuf {
-        ctx.work_dir().join(format!("start-{alias}.log"))
-    }
+fn output_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
+    ctx.work_dir().join(format!("start-{alias}.log"))
+}
 
-    /// The end of every message about a node that ended or does not start: the last error of its log since it
-    /// was started here, or what its start command said. Empty if neither said anything.
-    pub(super) async fn last_words(&self, ctx: &Context, spec: &NodeSpec) -> String {
-        let alias = &spec.alias;
-        let started = logs::written_ms(&note_file(ctx, alias));
-        let here = self.nodes(ctx).here(ctx).await.unwrap_or_default();
-        let log = here.into_iter().find(|node| node.spec.alias == *alias).and_then(|it| it.log);
-        let error = log.and_then(|log| logs::last_error(&log, started));
-        if let Some(said) = error.or_else(|| self.output_of_script(ctx, spec, started?)) {
-            return format!("; {said}");
-        }
-        let text = std::fs::read(self.output_file(ctx, alias)).unwrap_or_default();
-        let text = files::decode_lines(&text);
-        let mut last: Vec<String> =
-            text.lines().rev().take(COMMAND_LINES).map(logs::masked).collect();
-        last.reverse();
-        if last.is_empty() {
-            return String::new();
-        }
-        format!("; its start command said: {}", last.join(" | "))
+/// The end of every message about a node that ended or does not start: the last error of its log since it
+/// was started here, or what its start command said. Empty if neither said anything.
+pub(super) async fn log_excerpt(host: &HostSteps, ctx: &Context, spec: &NodeSpec) -> String {
+    let alias = &spec.alias;
+    let started = logs::written_ms(&note_file(ctx, alias));
+    let here = host.nodes(ctx).here(ctx).await.unwrap_or_default();
+    let log = here.into_iter().find(|node| node.spec.alias == *alias).and_then(|it| it.log);
+    let error = log.and_then(|log| logs::last_error(&log, started));
+    if let Some(said) = error.or_else(|| output_of_script(ctx, spec, started?)) {
+        return format!("; {said}");
     }
+    let text = std::fs::read(output_file(ctx, alias)).unwrap_or_default();
+    let text = files::decode_lines(&text);
+    let mut last: Vec<String> = text.lines().rev().take(COMMAND_LINES).map(logs::masked).collect();
+    last.reverse();
+    if last.is_empty() {
+        return String::new();
+    }
+    format!("; its start command said: {}", last.join(" | "))
+}
 
-    /// Names nodes that are waited for, each with what is missing and its own last words.
-    pub(super) async fn what_is_missing(
-        &self,
-        ctx: &Context,
-        waiting: &[(LocalNode, String)],
-    ) -> String {
-        let mut all = Vec::new();
-        for (node, missing) in waiting {
-            let said = self.last_words(ctx, &node.spec).await;
-            all.push(format!("`{}`: {missing}{said}", node.spec.alias));
-        }
-        all.join("; ")
+/// Names nodes that are waited for, each with what is missing and its own last words.
+pub(super) async fn describe_waiting(
+    host: &HostSteps,
+    ctx: &Context,
+    waiting: &[(LocalNode, String)],
+) -> String {
+    let mut all = Vec::new();
+    for (node, missing) in waiting {
+        let said = log_excerpt(host, ctx, &node.spec).await;
+        all.push(format!("`{}`: {missing}{said}", node.spec.alias));
     }
+    all.join("; ")
+}
 
-    /// The vendor's start scripts put what a node says before it has a log into a file beside them.
-    fn output_of_script(&self, ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
-        let name = match spec.role {
-            NodeRole::Controller => "controller.nohup",
-            NodeRole::DdbAgent => "agent.nohup",
-            NodeRole::DataNode | NodeRole::ComputeNode => return None,
-        };
-        let file = ctx.installation().work_dir.join(name);
-        let is_new = logs::written_ms(&file).is_some_and(|at| at >= started_ms);
-        is_new.then(|| logs::last_line(&file, None)).flatten()
-    }
+/// The vendor's start scripts put what a node says before it has a log into a file beside them.
+fn output_of_script(ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
+    let name = match spec.role {
+        NodeRole::Controller => "controller.nohup",
+        NodeRole::DdbAgent => "agent.nohup",
+        NodeRole::DataNode | NodeRole::ComputeNode => return None,
+    };
+    let file = ctx.installation().work_dir.join(name);
+    let is_new = logs::written_ms(&file).is_some_and(|at| at >= started_ms);
+    is_new.then(|| logs::last_line(&file, None)).flatten()
 }
 
 /// Periodically reports on nodes that are still starting.
@@ -714,67 +748,40 @@ impl StartProgress {
 // so it must also be sure that no data or compute node was told to start.
 
 /// Written down before data and compute nodes are told to start in the new version.
-const TOLD: &str = "told-to-start";
+const START_INTENT: Key<bool> = Key::new("told-to-start");
 
-impl HostSteps {
-    /// Makes durable that data and compute nodes may start in the new version from here on.
-    async fn note_told_to_start(&self, ctx: &Context) -> Result<(), StepError> {
-        if !ctx.first_start() || ctx.captured::<bool>(TOLD)?.is_some() {
-            return Ok(());
-        }
-        ctx.blocking(|ctx| ctx.capture(TOLD, &true)).await.map(drop)
+/// Makes durable that data and compute nodes may start in the new version from here on.
+async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
+    if !ctx.first_start() || ctx.captured(&START_INTENT)?.is_some() {
+        return Ok(());
     }
+    ctx.blocking(|ctx| ctx.capture(&START_INTENT, &true)).await.map(drop)
+}
 
-    /// Proves that nothing came of a start, and keeps everything held. If that cannot be proven, the executable is back
-    /// in its place: the only way is forward, and people may want to start a node by hand.
-    pub(super) async fn take_start_back(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let may_have_worked = !self.notes_start(ctx)? || ctx.captured::<bool>(TOLD)?.is_some();
-        if !check_rule("no-data-node-told", !may_have_worked) {
-            let text = "data or compute nodes were told to start in the new version";
-            return Err(StepError::new(Code::UndoImpossible, text));
+/// Somebody else may have started one: a unit of the site, or a colleague.
+async fn ensure_no_data_node_ran(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let marks = log_marks(ctx)?;
+    let mut wrote = Vec::new();
+    for node in host.local_nodes(ctx, works_on_data).await? {
+        if ctx.with_deadline(host.nodes(ctx).has_written(&node, &marks)).await? {
+            wrote.push(node.spec.alias);
         }
-        self.no_data_node_wrote(ctx).await?;
-        let this = self.clone();
-        ctx.blocking(move |ctx| {
-            let proven = this.lock_up(ctx).and_then(|()| this.is_as_in_backup(ctx));
-            let Err(mut error) = proven else {
-                return Ok("the executable is held, and the metadata equal the backup".into());
-            };
-            let lock = this.interlock(ctx);
-            if lock.look() == InterlockState::On
-                && let Err(stays) = lock.turn_off(&*this.disk)
-            {
-                error.message.push_str(&format!("; {}", stays.message));
-            }
-            Err(error)
-        })
-        .await
     }
+    if wrote.is_empty() {
+        return Ok(());
+    }
+    let text = format!("{} wrote to the log: somebody has started it", names(&wrote));
+    Err(StepError::new(Code::UndoImpossible, text))
+}
 
-    /// Somebody else may have started one: a unit of the site, or a colleague.
-    async fn no_data_node_wrote(&self, ctx: &Context) -> Result<(), StepError> {
-        let marks = self.marks(ctx)?;
-        let mut wrote = Vec::new();
-        for node in self.nodes_here(ctx, works_on_data).await? {
-            if ctx.with_deadline(self.nodes(ctx).has_written(&node, &marks)).await? {
-                wrote.push(node.spec.alias);
-            }
-        }
-        if wrote.is_empty() {
-            return Ok(());
-        }
-        let text = format!("{} wrote to the log: somebody has started it", names(&wrote));
-        Err(StepError::new(Code::UndoImpossible, text))
-    }
-
-    fn is_as_in_backup(&self, ctx: &Context) -> Result<(), StepError> {
-        let Some(backup) = self.own_manifest(ctx)? else {
-            let text = "there is no good backup of this sequence to compare with";
-            return Err(StepError::new(Code::UndoImpossible, text));
-        };
-        let same = self.same_as(ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible);
-        if check_rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
-    }
+fn ensure_metadata_unchanged(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let Some(backup) = open_manifest(host, ctx)? else {
+        let text = "there is no good backup of this sequence to compare with";
+        return Err(StepError::new(Code::UndoImpossible, text));
+    };
+    let same =
+        compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible);
+    if check_rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
 }
 
 #[cfg(test)]
@@ -786,7 +793,7 @@ mod tests {
         time::SystemTime,
     };
 
-    use grayfin_types::host_sequence::Step;
+    use grayfin_types::step::Step;
 
     use super::*;
     use crate::{
@@ -842,7 +849,7 @@ mod tests {
         let unit = "ddbcontroller.service".to_owned();
         let how = LaunchSpec { unit, ..LaunchSpec::assumed(&spec, owner, "boot") };
         let steps = HostSteps::new(BTreeMap::new());
-        assert_eq!(steps.start_one(&ctx, &how).await, Ok(None));
+        assert_eq!(start_one(&steps, &ctx, &how).await, Ok(None));
     }
 
     #[tokio::test]

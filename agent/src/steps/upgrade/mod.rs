@@ -2,7 +2,7 @@
 
 mod operations;
 mod plan;
-mod script;
+pub(super) mod script;
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +11,7 @@ use std::{
 };
 
 use grayfin_proto::client::error_chain;
-use grayfin_types::{Code, host_sequence::Step, plan::UpgradeMode, rule::mutant_active};
+use grayfin_types::{Code, plan::UpgradeMode, rule::mutant_active, step::Step};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::plan::Hashed;
@@ -29,7 +29,14 @@ use crate::{
     host::state_folders::BackupSource,
     packages::{self, Error, StagedPackage, own_folder},
     process::installation::InstallationProcess,
-    step_context::{Context, StepError, StepSummary},
+    step_context::{Context, Key, StepError, StepSummary},
+    steps::{
+        HostStep, backup::back_up_again, backup::changed_metadata, backup::open_manifest,
+        ensure_nothing_runs, installation_processes, interlock_of, stage::unpack_again, stage_dir,
+        stop::wait_for_software, upgrade::script::check_script, upgrade::script::run_script,
+        upgrade::script::script_began, upgrade::script::sync_software,
+        upgrade::script::undo_script,
+    },
     steps::{
         HostSteps, Precheck, backup_error, control, fail_point, file_error,
         interlock::InterlockState, package_error,
@@ -48,65 +55,68 @@ enum Installed {
     Wrong(String),
 }
 
-impl HostSteps {
-    pub(super) async fn check_upgrade(&self, ctx: &Context) -> Result<Precheck, StepError> {
-        self.software_is_there(ctx).await?;
-        let this = self.clone();
+/// The step `upgrade`. Replaces the software.
+pub(super) struct UpgradeStep;
+
+impl HostStep for UpgradeStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
+        wait_for_software(ctx).await?;
+        let this = host.clone();
         ctx.blocking(move |ctx| {
-            this.nothing_runs(ctx)?;
+            ensure_nothing_runs(ctx)?;
             // It is unpacked again.
             if ctx.backup_may_be_old() && this.staged(ctx)?.is_none() {
                 return Ok(Precheck::Ready);
             }
-            let staged = this.staged_for_upgrade(ctx)?;
+            let staged = staged_for_upgrade(&this, ctx)?;
             let is_done = match ctx.mode() {
-                UpgradeMode::Native => this.check_native(ctx, &staged)?,
-                UpgradeMode::Script => this.check_script(ctx, &staged)?,
+                UpgradeMode::Native => check_native(&this, ctx, &staged)?,
+                UpgradeMode::Script => check_script(&this, ctx, &staged)?,
             };
-            let is_done = is_done && this.changed_metadata(ctx)?.is_empty();
+            let is_done = is_done && changed_metadata(&this, ctx)?.is_empty();
             Ok(if is_done { Precheck::AlreadyDone } else { Precheck::Ready })
         })
         .await
     }
 
-    pub(super) async fn upgrade(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.nothing_runs(ctx)?;
-        let backed_up = self.back_up_again(ctx).await?;
-        if !self.is_locked(ctx)? {
-            if self.interlock(ctx).look() == InterlockState::Both {
-                return Err(self.interlock(ctx).both());
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        ensure_nothing_runs(ctx)?;
+        let backed_up = back_up_again(host, ctx).await?;
+        if !is_locked(host, ctx)? {
+            if interlock_of(ctx).look() == InterlockState::Both {
+                return Err(interlock_of(ctx).both());
             }
             let text = "the interlock is not on: the backup has to be taken again";
             return Err(StepError::new(Code::UpgradeFailed, text));
         }
-        self.have_package_again(ctx).await?;
+        ensure_staged_for_retry(host, ctx).await?;
         let done = match ctx.mode() {
             UpgradeMode::Native => {
-                let this = self.clone();
+                let this = host.clone();
                 ctx.blocking(move |ctx| {
-                    let staged = this.staged_for_upgrade(ctx)?;
-                    this.run_native(ctx, &staged)
+                    let staged = staged_for_upgrade(&this, ctx)?;
+                    run_native(&this, ctx, &staged)
                 })
                 .await?
             }
-            UpgradeMode::Script => self.run_script(ctx).await?,
+            UpgradeMode::Script => run_script(host, ctx).await?,
         };
         Ok(if backed_up.is_empty() { done } else { format!("{backed_up}; {}", done.0).into() })
     }
 
-    pub(super) async fn verify_upgrade(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.clone();
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let this = host.clone();
         ctx.blocking(move |ctx| {
-            this.nothing_runs(ctx)?;
-            let staged = this.staged_for_upgrade(ctx)?;
+            ensure_nothing_runs(ctx)?;
+            let staged = staged_for_upgrade(&this, ctx)?;
             let kept = match ctx.mode() {
-                UpgradeMode::Native => this.native_notes(ctx)?.kept,
+                UpgradeMode::Native => native_notes(&this, ctx)?.kept,
                 UpgradeMode::Script => {
-                    this.settle_software(ctx, &staged, Code::UpgradeFailed)?;
+                    sync_software(&this, ctx, &staged, Code::UpgradeFailed)?;
                     Vec::new()
                 }
             };
-            match this.check_installed(ctx, &staged, &kept)? {
+            match check_installed(&this, ctx, &staged, &kept)? {
                 Installed::Whole(seen) => Ok(seen.into()),
                 Installed::Wrong(why) => {
                     let text = format!("{why}{}", script::last_words(ctx));
@@ -117,177 +127,177 @@ impl HostSteps {
         .await
     }
 
-    pub(super) async fn undo_upgrade(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        self.software_is_there(ctx).await?;
-        self.have_package_for_undo(ctx).await?;
-        let this = self.clone();
+    async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        wait_for_software(ctx).await?;
+        ensure_staged_for_undo(host, ctx).await?;
+        let this = host.clone();
         ctx.blocking(move |ctx| {
-            if this.old_version_runs(ctx)? {
-                this.drop_empty_old_tree(ctx)?;
+            if old_version_runs(&this, ctx)? {
+                drop_empty_old_tree(&this, ctx)?;
                 return Ok("the old version runs again, and equals the backup".into());
             }
-            this.nothing_runs(ctx)?;
+            ensure_nothing_runs(ctx)?;
             let done = match ctx.mode() {
                 UpgradeMode::Native => {
-                    let count = this.undo_native(ctx)?;
-                    this.drop_empty_old_tree(ctx)?;
+                    let count = undo_native(&this, ctx)?;
+                    drop_empty_old_tree(&this, ctx)?;
                     format!("{count} operations taken back")
                 }
-                UpgradeMode::Script => this.undo_script(ctx)?,
+                UpgradeMode::Script => undo_script(&this, ctx)?,
             };
-            this.prove_undone(ctx).map_err(|error| this.or_start_it(ctx, error))?;
+            verify_rollback(&this, ctx).map_err(|error| with_start_hint(ctx, error))?;
             Ok(format!("{done}; software and metadata equal the backup").into())
         })
         .await
     }
+}
 
-    /// Tells whether nothing of the old software can be started: the executable is held, or it is in
-    /// neither place because a replacement was interrupted between taking the old one away and
-    /// bringing the new one.
-    fn is_locked(&self, ctx: &Context) -> Result<bool, StepError> {
-        Ok(match self.interlock(ctx).look() {
-            InterlockState::On => true,
-            InterlockState::Neither if ctx.mode() == UpgradeMode::Native => self.is_listed(ctx)?,
-            // The one that is not held is what an interrupted script had copied by then.
-            InterlockState::Neither | InterlockState::Both if ctx.mode() == UpgradeMode::Script => {
-                self.script_began(ctx)?
-            }
-            InterlockState::Off | InterlockState::Neither | InterlockState::Both => false,
-        })
+/// Tells whether nothing of the old software can be started: the executable is held, or it is in
+/// neither place because a replacement was interrupted between taking the old one away and
+/// bringing the new one.
+fn is_locked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    Ok(match interlock_of(ctx).look() {
+        InterlockState::On => true,
+        InterlockState::Neither if ctx.mode() == UpgradeMode::Native => has_operations(host, ctx)?,
+        // The one that is not held is what an interrupted script had copied by then.
+        InterlockState::Neither | InterlockState::Both if ctx.mode() == UpgradeMode::Script => {
+            script_began(ctx)?
+        }
+        InterlockState::Off | InterlockState::Neither | InterlockState::Both => false,
+    })
+}
+
+/// What is to be installed of the unpacked package.
+fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
+    let mut staged = require_staged(host, ctx)?;
+    staged.skip_outdated_plugins(&ctx.installation().server_dir);
+    Ok(staged)
+}
+
+fn require_staged(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
+    host.staged(ctx)?.ok_or_else(|| {
+        let place = stage_dir(ctx);
+        let text = format!("the unpacked package {} is not there any more", shown(&place));
+        StepError::new(Code::PackageMissing, text)
+    })
+}
+
+/// Compares what is installed with the package, by hash.
+fn check_installed(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+    kept: &[String],
+) -> Result<Installed, StepError> {
+    let installation = ctx.installation();
+    let lock = interlock_of(ctx);
+    let executable = if lock.look() == InterlockState::On { lock.held } else { lock.open };
+    let expected = plan::expected(&staged.entries, &installation.executable, kept);
+    let (mut binary, mut others) = (Vec::new(), Vec::new());
+    for (path, entry) in expected {
+        if path.as_os_str() == installation.executable.as_str() {
+            binary.push(TreeEntry { path: String::new(), ..entry });
+        } else {
+            others.push(TreeEntry { path: encode_path(&path), ..entry });
+        }
     }
-
-    /// What is to be installed of the unpacked package.
-    fn staged_for_upgrade(&self, ctx: &Context) -> Result<StagedPackage, StepError> {
-        let mut staged = self.whole_stage(ctx)?;
-        staged.skip_outdated_plugins(&ctx.installation().server_dir);
-        Ok(staged)
+    let control = control(ctx);
+    let comparison = CompareOptions {
+        workers: workers_while_down(),
+        ..staged.comparison(&*host.disk, &control)
+    };
+    let failed = |e| file_error(ctx, Code::UpgradeFailed, &e);
+    let compared = comparison.run(&installation.server_dir, &others).map_err(failed)?;
+    let one = comparison.run(&executable, &binary).map_err(failed)?;
+    let mut wrong: Vec<String> =
+        compared.differences.iter().chain(&one.differences).map(ToString::to_string).collect();
+    let mode = executable.look_behind().map_or(0, |m| m.mode());
+    if mode & 0o100 == 0 {
+        wrong.push(format!("{} is not executable", shown(&executable)));
     }
-
-    fn whole_stage(&self, ctx: &Context) -> Result<StagedPackage, StepError> {
-        self.staged(ctx)?.ok_or_else(|| {
-            let place = self.stage_place(ctx);
-            let text = format!("the unpacked package {} is not there any more", shown(&place));
-            StepError::new(Code::PackageMissing, text)
-        })
+    if wrong.is_empty() {
+        let files = compared.files + one.files;
+        return Ok(Installed::Whole(format!("{files} files equal the package")));
     }
+    let more = wrong.len().saturating_sub(SHOWN_MAX);
+    wrong.truncate(SHOWN_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    Ok(Installed::Wrong(format!("not as in the package: {}{more}", wrong.join("; "))))
+}
 
-    /// Compares what is installed with the package, by hash.
-    fn check_installed(
-        &self,
-        ctx: &Context,
-        staged: &StagedPackage,
-        kept: &[String],
-    ) -> Result<Installed, StepError> {
-        let installation = ctx.installation();
-        let lock = self.interlock(ctx);
-        let executable = if lock.look() == InterlockState::On { lock.held } else { lock.open };
-        let expected = plan::expected(&staged.entries, &installation.executable, kept);
-        let (mut binary, mut others) = (Vec::new(), Vec::new());
-        for (path, entry) in expected {
-            if path.as_os_str() == installation.executable.as_str() {
-                binary.push(TreeEntry { path: String::new(), ..entry });
-            } else {
-                others.push(TreeEntry { path: encode_path(&path), ..entry });
-            }
-        }
-        let control = control(ctx);
-        let comparison = CompareOptions {
-            workers: workers_while_down(),
-            ..staged.comparison(&*self.disk, &control)
-        };
-        let failed = |e| file_error(ctx, Code::UpgradeFailed, &e);
-        let compared = comparison.run(&installation.server_dir, &others).map_err(failed)?;
-        let one = comparison.run(&executable, &binary).map_err(failed)?;
-        let mut wrong: Vec<String> =
-            compared.differences.iter().chain(&one.differences).map(ToString::to_string).collect();
-        let mode = executable.look_behind().map_or(0, |m| m.mode());
-        if mode & 0o100 == 0 {
-            wrong.push(format!("{} is not executable", shown(&executable)));
-        }
-        if wrong.is_empty() {
-            let files = compared.files + one.files;
-            return Ok(Installed::Whole(format!("{files} files equal the package")));
-        }
-        let more = wrong.len().saturating_sub(SHOWN_MAX);
-        wrong.truncate(SHOWN_MAX);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        Ok(Installed::Wrong(format!("not as in the package: {}{more}", wrong.join("; "))))
+/// Tells whether somebody has started the old version, with all of its software in its place. That it runs says
+/// more than its metadata could, which it has changed since; undoing `quiesce` then asks every node.
+fn old_version_runs(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    let (running, lock) = (installation_processes(ctx)?, interlock_of(ctx));
+    if running.is_empty() || lock.look() != InterlockState::Off {
+        return Ok(false);
     }
-
-    /// Tells whether somebody has started the old version, with all of its software in its place. That it runs says
-    /// more than its metadata could, which it has changed since; undoing `quiesce` then asks every node.
-    fn old_version_runs(&self, ctx: &Context) -> Result<bool, StepError> {
-        let (running, lock) = (self.members(ctx)?, self.interlock(ctx));
-        if running.is_empty() || lock.look() != InterlockState::Off {
-            return Ok(false);
-        }
-        if self.is_listed(ctx)? || self.old_tree_holds_files(ctx)? {
-            return Ok(false);
-        }
-        let open = lock.open.real().unwrap_or(lock.open);
-        let is_old = |it: &InstallationProcess| {
-            !it.identity.executable_deleted && Path::new(&it.identity.executable) == open
-        };
-        if !running.iter().all(is_old) {
-            return Ok(false);
-        }
-        let Some(backup) = self.own_manifest(ctx)? else { return Ok(false) };
-        Ok(self.same_as(ctx, &backup, &is_replaced, Code::UndoFailed).is_ok())
+    if has_operations(host, ctx)? || old_tree_holds_files(ctx)? {
+        return Ok(false);
     }
+    let open = lock.open.real().unwrap_or(lock.open);
+    let is_old = |it: &InstallationProcess| {
+        !it.identity.executable_deleted && Path::new(&it.identity.executable) == open
+    };
+    if !running.iter().all(is_old) {
+        return Ok(false);
+    }
+    let Some(backup) = open_manifest(host, ctx)? else { return Ok(false) };
+    Ok(compare_with_backup(host, ctx, &backup, &is_replaced, Code::UndoFailed).is_ok())
+}
 
-    /// Says what leads on where somebody has put the executable back, and so may have run the old version.
-    fn or_start_it(&self, ctx: &Context, mut error: StepError) -> StepError {
-        if self.interlock(ctx).look() == InterlockState::Off {
-            error.message.push_str(
+/// Says what leads on where somebody has put the executable back, and so may have run the old version.
+fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
+    if interlock_of(ctx).look() == InterlockState::Off {
+        error.message.push_str(
                 ". Its executable is in its place again: if the old version has run since, start every node of \
                  this host with it, then retry. If one cannot start any more, end all of them and retry: then the \
                  upgrade goes on",
             );
-        }
-        error
     }
+    error
+}
 
-    /// After an undo: software as in the backup, and no metadata has changed (S12).
-    fn prove_undone(&self, ctx: &Context) -> Result<(), StepError> {
-        let Some(backup) = self.own_manifest(ctx)? else {
-            let text = "there is no good backup of this sequence to compare with";
-            return Err(StepError::new(Code::UndoFailed, text));
-        };
-        // The site's own script may have changed what the old version is configured with, and Grayfin ran it.
-        let by_script = self.script_began(ctx)?;
-        let wanted = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
-        self.same_as(ctx, &backup, &wanted, Code::UndoFailed)?;
-        if mutant_active("metadata-unchanged") {
-            return Ok(());
-        }
-        self.same_as(ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible)
+/// After an undo: software as in the backup, and no metadata has changed (S12).
+fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let Some(backup) = open_manifest(host, ctx)? else {
+        let text = "there is no good backup of this sequence to compare with";
+        return Err(StepError::new(Code::UndoFailed, text));
+    };
+    // The site's own script may have changed what the old version is configured with, and Grayfin ran it.
+    let by_script = script_began(ctx)?;
+    let wanted = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
+    compare_with_backup(host, ctx, &backup, &wanted, Code::UndoFailed)?;
+    if mutant_active("metadata-unchanged") {
+        return Ok(());
     }
+    compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible)
+}
 
-    /// Fails with `code` if parts on the host differ from the backup.
-    pub(super) fn same_as(
-        &self,
-        ctx: &Context,
-        backup: &Backup,
-        wanted: &dyn Fn(&BackupSource) -> bool,
-        code: Code,
-    ) -> Result<(), StepError> {
-        let lock = self.interlock(ctx);
-        let moved = if lock.look() == InterlockState::On {
-            vec![("executable".to_owned(), lock.held)]
-        } else {
-            Vec::new()
-        };
-        let differences = backup
-            .compare_sources(&*self.disk, &control(ctx), wanted, &moved)
-            .map_err(|e| backup_error(ctx, &e))?;
-        let Some(first) = differences.first() else { return Ok(()) };
-        let text = format!(
-            "{} things differ from the backup `{}`, the first is {first}",
-            differences.len(),
-            backup.header.name
-        );
-        Err(StepError::new(code, text))
-    }
+/// Fails with `code` if parts on the host differ from the backup.
+pub(super) fn compare_with_backup(
+    host: &HostSteps,
+    ctx: &Context,
+    backup: &Backup,
+    wanted: &dyn Fn(&BackupSource) -> bool,
+    code: Code,
+) -> Result<(), StepError> {
+    let lock = interlock_of(ctx);
+    let moved = if lock.look() == InterlockState::On {
+        vec![("executable".to_owned(), lock.held)]
+    } else {
+        Vec::new()
+    };
+    let differences = backup
+        .compare_sources(&*host.disk, &control(ctx), wanted, &moved)
+        .map_err(|e| backup_error(ctx, &e))?;
+    let Some(first) = differences.first() else { return Ok(()) };
+    let text = format!(
+        "{} things differ from the backup `{}`, the first is {first}",
+        differences.len(),
+        backup.header.name
+    );
+    Err(StepError::new(code, text))
 }
 
 /// Tells whether Grayfin replaces something in this part. Configuration and scripts are the site's: it may change them,
@@ -299,56 +309,54 @@ fn is_replaced(part: &BackupSource) -> bool {
 // ----
 // The unpacked package, which somebody may have removed, or some of it, with the host still down.
 
-impl HostSteps {
-    /// Makes sure that the package is there for an operator who retries. If it is not whole, what was installed of it
-    /// is taken back, and it is unpacked anew.
-    async fn have_package_again(&self, ctx: &Context) -> Result<(), StepError> {
-        if !ctx.backup_may_be_old() {
-            return Ok(());
-        }
-        let this = self.clone();
-        let whole = ctx.blocking(move |ctx| {
-            let whole = this.is_whole(ctx)?;
-            if !whole && ctx.mode() == UpgradeMode::Native {
-                this.undo_native(ctx)?;
-                this.drop_empty_old_tree(ctx)?;
-            }
-            Ok(whole)
-        });
-        if whole.await? { Ok(()) } else { self.unpack_again(ctx).await }
+/// Makes sure that the package is there for an operator who retries. If it is not whole, what was installed of it
+/// is taken back, and it is unpacked anew.
+async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if !ctx.backup_may_be_old() {
+        return Ok(());
     }
+    let this = host.clone();
+    let whole = ctx.blocking(move |ctx| {
+        let whole = is_stage_intact(&this, ctx)?;
+        if !whole && ctx.mode() == UpgradeMode::Native {
+            undo_native(&this, ctx)?;
+            drop_empty_old_tree(&this, ctx)?;
+        }
+        Ok(whole)
+    });
+    if whole.await? { Ok(()) } else { unpack_again(host, ctx).await }
+}
 
-    /// What the site's script has brought is known from the package alone. Without it the old version could not come
-    /// back, so it is unpacked anew.
-    async fn have_package_for_undo(&self, ctx: &Context) -> Result<(), StepError> {
-        let this = self.clone();
-        let is_missing = ctx.blocking(move |ctx| {
-            let is_needed = ctx.mode() == UpgradeMode::Script && this.script_began(ctx)?;
-            Ok(is_needed && this.members(ctx)?.is_empty() && this.staged(ctx)?.is_none())
-        });
-        if is_missing.await? { self.unpack_again(ctx).await } else { Ok(()) }
+/// What the site's script has brought is known from the package alone. Without it the old version could not come
+/// back, so it is unpacked anew.
+async fn ensure_staged_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let this = host.clone();
+    let is_missing = ctx.blocking(move |ctx| {
+        let is_needed = ctx.mode() == UpgradeMode::Script && script_began(ctx)?;
+        Ok(is_needed && installation_processes(ctx)?.is_empty() && this.staged(ctx)?.is_none())
+    });
+    if is_missing.await? { unpack_again(host, ctx).await } else { Ok(()) }
+}
+
+/// Tells whether everything of the package that was not installed yet is still unpacked, and as it was. Where the
+/// site's script installs it, the zip has to be there, too.
+fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    let Some(mut staged) = host.staged(ctx)? else { return Ok(false) };
+    match ctx.mode() {
+        UpgradeMode::Native => {
+            let placed = installed_files(host, ctx)?;
+            staged.entries.retain(|entry| !placed.contains(&entry.path));
+        }
+        UpgradeMode::Script => {
+            if !ctx.installation().package_dir.join(&ctx.plan().package.file).is_plain_file() {
+                return Ok(false);
+            }
+        }
     }
-
-    /// Tells whether everything of the package that was not installed yet is still unpacked, and as it was. Where the
-    /// site's script installs it, the zip has to be there, too.
-    fn is_whole(&self, ctx: &Context) -> Result<bool, StepError> {
-        let Some(mut staged) = self.staged(ctx)? else { return Ok(false) };
-        match ctx.mode() {
-            UpgradeMode::Native => {
-                let placed = self.placed(ctx)?;
-                staged.entries.retain(|entry| !placed.contains(&entry.path));
-            }
-            UpgradeMode::Script => {
-                if !ctx.installation().package_dir.join(&ctx.plan().package.file).is_plain_file() {
-                    return Ok(false);
-                }
-            }
-        }
-        match StagedPackage::verify(&staged, &*self.disk, &control(ctx)) {
-            Ok(_) => Ok(true),
-            Err(Error::Invalid(_)) => Ok(false),
-            Err(error) => Err(package_error(ctx, &error)),
-        }
+    match StagedPackage::verify(&staged, &*host.disk, &control(ctx)) {
+        Ok(_) => Ok(true),
+        Err(Error::Invalid(_)) => Ok(false),
+        Err(error) => Err(package_error(ctx, &error)),
     }
 }
 
@@ -362,7 +370,7 @@ pub(super) const OLD_PREFIX: &str = ".grayfin-old-";
 const OPERATIONS: &str = "OPERATIONS.jsonl";
 
 /// The journal's key.
-const JOURNAL: &str = "operations";
+const JOURNAL: Key<OperationsRecord> = Key::new("operations");
 
 /// The first line of the stored [`OperationList`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -386,209 +394,219 @@ struct OperationList {
     operations: Vec<Operation>,
 }
 
-impl HostSteps {
-    /// Plans without changing anything: what is in the way is found before anything is stopped.
-    pub(super) fn try_native(
-        &self,
-        ctx: &Context,
-        staged: &StagedPackage,
-    ) -> Result<String, StepError> {
-        // Each attempt reads all of them, whatever was wrong with the one before.
-        self.hashed.forget();
-        let change = self.compare(ctx, staged)?;
-        Ok(format!("{} operations; {}", change.operations.len(), change.notes.text()))
-    }
+/// Plans without changing anything: what is in the way is found before anything is stopped.
+pub(super) fn dry_run_native(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+) -> Result<String, StepError> {
+    // Each attempt reads all of them, whatever was wrong with the one before.
+    host.hashed.forget();
+    let change = plan_operations(host, ctx, staged)?;
+    Ok(format!("{} operations; {}", change.operations.len(), change.notes.text()))
+}
 
-    /// Tells whether the software is replaced.
-    fn check_native(&self, ctx: &Context, staged: &StagedPackage) -> Result<bool, StepError> {
-        let Some(list) = self.load(ctx)? else { return Ok(false) };
-        let ground = self.ground(ctx);
-        if !all_done(&ground, &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))? {
-            return Ok(false);
-        }
-        // Nothing is left to do but to make it durable.
-        apply(&*self.disk, &ground, &list.operations, &mut |_| true)
-            .map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))?;
-        let installed = self.check_installed(ctx, staged, &list.notes.kept)?;
-        Ok(matches!(installed, Installed::Whole(_)))
+/// Tells whether the software is replaced.
+fn check_native(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+) -> Result<bool, StepError> {
+    let Some(list) = load_operations(host, ctx)? else { return Ok(false) };
+    let ground = upgrade_paths(ctx);
+    if !all_done(&ground, &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))? {
+        return Ok(false);
     }
-
-    fn run_native(&self, ctx: &Context, staged: &StagedPackage) -> Result<StepSummary, StepError> {
-        let disk = &*self.disk;
-        let list = match self.load(ctx)? {
-            Some(list) => list,
-            None => self.make_list(ctx, staged)?,
-        };
-        fail_point("step.upgrade.listed");
-        let ground = self.ground(ctx);
-        let total = list.operations.len() as u64;
-        apply(disk, &ground, &list.operations, &mut |number| {
-            fail_point("step.upgrade.operation");
-            ctx.progress(number as u64, total, "files");
-            ctx.check().is_ok()
-        })
+    // Nothing is left to do but to make it durable.
+    apply(&*host.disk, &ground, &list.operations, &mut |_| true)
         .map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))?;
-        Ok(format!("{total} operations done; {}", list.notes.text()).into())
-    }
+    let installed = check_installed(host, ctx, staged, &list.notes.kept)?;
+    Ok(matches!(installed, Installed::Whole(_)))
+}
 
-    fn native_notes(&self, ctx: &Context) -> Result<Notes, StepError> {
-        Ok(self.load(ctx)?.map(|list| list.notes).unwrap_or_default())
-    }
+fn run_native(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+) -> Result<StepSummary, StepError> {
+    let disk = &*host.disk;
+    let list = match load_operations(host, ctx)? {
+        Some(list) => list,
+        None => record_operations(host, ctx, staged)?,
+    };
+    fail_point("step.upgrade.listed");
+    let ground = upgrade_paths(ctx);
+    let total = list.operations.len() as u64;
+    apply(disk, &ground, &list.operations, &mut |number| {
+        fail_point("step.upgrade.operation");
+        ctx.progress(number as u64, total, "files");
+        ctx.check().is_ok()
+    })
+    .map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))?;
+    Ok(format!("{total} operations done; {}", list.notes.text()).into())
+}
 
-    /// Tells whether this sequence has made its list of operations.
-    fn is_listed(&self, ctx: &Context) -> Result<bool, StepError> {
-        Ok(self.load(ctx)?.is_some())
-    }
+fn native_notes(host: &HostSteps, ctx: &Context) -> Result<Notes, StepError> {
+    Ok(load_operations(host, ctx)?.map(|list| list.notes).unwrap_or_default())
+}
 
-    /// Returns which files of the unpacked package are installed.
-    fn placed(&self, ctx: &Context) -> Result<BTreeSet<String>, StepError> {
-        let Some(list) = self.load(ctx)? else { return Ok(BTreeSet::new()) };
-        placed(&self.ground(ctx), &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))
-    }
+/// Tells whether this sequence has made its list of operations.
+fn has_operations(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    Ok(load_operations(host, ctx)?.is_some())
+}
 
-    fn undo_native(&self, ctx: &Context) -> Result<usize, StepError> {
-        let Some(list) = self.load(ctx)? else { return Ok(0) };
-        let ground = self.ground(ctx);
-        take_back(&*self.disk, &ground, &list.operations)
-            .map_err(|e| stuck(ctx, &e, Code::UndoFailed))?;
-        fail_point("step.upgrade.taken_back");
-        Ok(list.operations.len())
-    }
+/// Returns which files of the unpacked package are installed.
+fn installed_files(host: &HostSteps, ctx: &Context) -> Result<BTreeSet<String>, StepError> {
+    let Some(list) = load_operations(host, ctx)? else { return Ok(BTreeSet::new()) };
+    placed(&upgrade_paths(ctx), &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))
+}
 
-    /// Removes an old tree that holds no file any more but the list.
-    fn drop_empty_old_tree(&self, ctx: &Context) -> Result<(), StepError> {
-        let old = self.old_tree(ctx);
-        if !old.is_folder() {
-            return Ok(());
-        }
-        if self.old_tree_holds_files(ctx)? {
-            let text = format!("{} still holds files of the old software", shown(&old));
-            return Err(StepError::new(Code::UndoFailed, text));
-        }
-        remove_tree(&*self.disk, &old).map_err(|e| file_error(ctx, Code::UndoFailed, &e))
-    }
+fn undo_native(host: &HostSteps, ctx: &Context) -> Result<usize, StepError> {
+    let Some(list) = load_operations(host, ctx)? else { return Ok(0) };
+    let ground = upgrade_paths(ctx);
+    take_back(&*host.disk, &ground, &list.operations)
+        .map_err(|e| stuck(ctx, &e, Code::UndoFailed))?;
+    fail_point("step.upgrade.taken_back");
+    Ok(list.operations.len())
+}
 
-    /// Tells whether the old tree holds more than the list.
-    fn old_tree_holds_files(&self, ctx: &Context) -> Result<bool, StepError> {
-        let old = self.old_tree(ctx);
-        if !old.is_folder() {
-            return Ok(false);
-        }
-        let found = crate::files::walk(&old, &|_| false);
-        let found = found.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
-        // Whole, or as a life left it that ended while it was written.
-        let list = old.join(OPERATIONS);
-        let is_list = |path: &Path| path == list || path == fresh_name(&list);
-        Ok(found.iter().any(|f| !f.metadata.is_dir() && !is_list(&old.join(&f.relative))))
+/// Removes an old tree that holds no file any more but the list.
+fn drop_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let old = old_tree(ctx);
+    if !old.is_folder() {
+        return Ok(());
     }
-
-    pub(super) fn old_tree(&self, ctx: &Context) -> PathBuf {
-        let token = ctx.token().to_string();
-        own_folder(&ctx.installation().server_dir, OLD_PREFIX, &token)
+    if old_tree_holds_files(ctx)? {
+        let text = format!("{} still holds files of the old software", shown(&old));
+        return Err(StepError::new(Code::UndoFailed, text));
     }
+    remove_tree(&*host.disk, &old).map_err(|e| file_error(ctx, Code::UndoFailed, &e))
+}
 
-    fn ground(&self, ctx: &Context) -> UpgradePaths {
-        let installation = ctx.installation();
-        UpgradePaths {
-            server: installation.server_dir.clone(),
-            stage: self.stage_place(ctx),
-            old: self.old_tree(ctx),
-            executable: installation.executable.clone(),
-            held: self.interlock(ctx).held,
-        }
+/// Tells whether the old tree holds more than the list.
+fn old_tree_holds_files(ctx: &Context) -> Result<bool, StepError> {
+    let old = old_tree(ctx);
+    if !old.is_folder() {
+        return Ok(false);
     }
+    let found = crate::files::walk(&old, &|_| false);
+    let found = found.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
+    // Whole, or as a life left it that ended while it was written.
+    let list = old.join(OPERATIONS);
+    let is_list = |path: &Path| path == list || path == fresh_name(&list);
+    Ok(found.iter().any(|f| !f.metadata.is_dir() && !is_list(&old.join(&f.relative))))
+}
 
-    /// Reads the list that the ledger knows; none if there is none yet, or none any more.
-    fn load(&self, ctx: &Context) -> Result<Option<OperationList>, StepError> {
-        let lines: Vec<OperationsRecord> = ctx.journalled(Step::Upgrade, JOURNAL)?;
-        let Some(line) = lines.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
-        let path = self.old_tree(ctx).join(OPERATIONS);
-        // Taken back and removed, by an undoing that failed later on, or by a life that ended before it could write
-        // that down. The comparison with the backup, or with the package, tells whether that is so.
-        if !path.is_there() && !self.old_tree_holds_files(ctx)? {
-            return Ok(None);
-        }
-        let bad = |why: String| {
-            let text = format!(
-                "the list of operations {} is not usable: {why}. Without it nobody knows what is replaced already: \
+pub(super) fn old_tree(ctx: &Context) -> PathBuf {
+    let token = ctx.token().to_string();
+    own_folder(&ctx.installation().server_dir, OLD_PREFIX, &token)
+}
+
+fn upgrade_paths(ctx: &Context) -> UpgradePaths {
+    let installation = ctx.installation();
+    UpgradePaths {
+        server: installation.server_dir.clone(),
+        stage: stage_dir(ctx),
+        old: old_tree(ctx),
+        executable: installation.executable.clone(),
+        held: interlock_of(ctx).held,
+    }
+}
+
+/// Reads the list that the ledger knows; none if there is none yet, or none any more.
+fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationList>, StepError> {
+    let lines: Vec<OperationsRecord> = ctx.journalled(Step::Upgrade, &JOURNAL)?;
+    let Some(line) = lines.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
+    let path = old_tree(ctx).join(OPERATIONS);
+    // Taken back and removed, by an undoing that failed later on, or by a life that ended before it could write
+    // that down. The comparison with the backup, or with the package, tells whether that is so.
+    if !path.is_there() && !old_tree_holds_files(ctx)? {
+        return Ok(None);
+    }
+    let bad = |why: String| {
+        let text = format!(
+            "the list of operations {} is not usable: {why}. Without it nobody knows what is replaced already: \
                  `grayfin help when-it-waits.md`, at its end, says how to put the host in order by hand",
-                shown(&path)
-            );
-            StepError::new(Code::UpgradeFailed, text)
-        };
-        let (header, operations, digest) =
-            read_manifest::<OperationsHeader, Operation>(&*self.disk, &path)
-                .map_err(|e: ManifestError| bad(error_chain(&e)))?;
-        if digest != line.digest || operations.len() != line.count {
-            return Err(bad("it is not the one that the ledger knows".to_owned()));
-        }
-        Ok(Some(OperationList { notes: header.notes, operations }))
+            shown(&path)
+        );
+        StepError::new(Code::UpgradeFailed, text)
+    };
+    let (header, operations, digest) =
+        read_manifest::<OperationsHeader, Operation>(&*host.disk, &path)
+            .map_err(|e: ManifestError| bad(error_chain(&e)))?;
+    if digest != line.digest || operations.len() != line.count {
+        return Err(bad("it is not the one that the ledger knows".to_owned()));
     }
+    Ok(Some(OperationList { notes: header.notes, operations }))
+}
 
-    /// Makes the list durable, and then known to the ledger; nothing was moved before that.
-    fn make_list(&self, ctx: &Context, staged: &StagedPackage) -> Result<OperationList, StepError> {
-        let disk = &*self.disk;
-        let failed = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
-        if !ctx.journalled::<OperationsRecord>(Step::Upgrade, JOURNAL)?.is_empty() {
-            // An earlier list was taken back. A life that ends before the next line would leave one that is not its.
-            ctx.journal(JOURNAL, &OperationsRecord::default())?;
-        }
-        self.drop_empty_old_tree(ctx)?;
-        let change = self.compare(ctx, staged)?;
-        let old = self.old_tree(ctx);
-        create_dir_durably(disk, &old, 0o755).map_err(|e| failed(&e))?;
-        let header = OperationsHeader {
-            token: ctx.token().0,
-            sha256: staged.sha256.clone(),
-            notes: change.notes.clone(),
-        };
-        let digest = write_manifest(disk, &old.join(OPERATIONS), &header, &change.operations)
-            .map_err(|e| failed(&e))?;
-        let count = change.operations.len();
-        ctx.journal(JOURNAL, &OperationsRecord { digest, count })?;
-        Ok(OperationList { notes: change.notes, operations: change.operations })
+/// Makes the list durable, and then known to the ledger; nothing was moved before that.
+fn record_operations(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+) -> Result<OperationList, StepError> {
+    let disk = &*host.disk;
+    let failed = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
+    if !ctx.journalled(Step::Upgrade, &JOURNAL)?.is_empty() {
+        // An earlier list was taken back. A life that ends before the next line would leave one that is not its.
+        ctx.journal(&JOURNAL, &OperationsRecord::default())?;
     }
+    drop_empty_old_tree(host, ctx)?;
+    let change = plan_operations(host, ctx, staged)?;
+    let old = old_tree(ctx);
+    create_dir_durably(disk, &old, 0o755).map_err(|e| failed(&e))?;
+    let header = OperationsHeader {
+        token: ctx.token().0,
+        sha256: staged.sha256.clone(),
+        notes: change.notes.clone(),
+    };
+    let digest = write_manifest(disk, &old.join(OPERATIONS), &header, &change.operations)
+        .map_err(|e| failed(&e))?;
+    let count = change.operations.len();
+    ctx.journal(&JOURNAL, &OperationsRecord { digest, count })?;
+    Ok(OperationList { notes: change.notes, operations: change.operations })
+}
 
-    fn compare(
-        &self,
-        ctx: &Context,
-        staged: &StagedPackage,
-    ) -> Result<plan::UpgradeDiff, StepError> {
-        let installation = ctx.installation();
-        let ground = self.ground(ctx);
-        let lock = self.interlock(ctx);
-        let executable = if lock.look() == InterlockState::On { &lock.held } else { &lock.open };
-        let old_names = self.old_names(ctx)?;
-        let comparing = DiffInput {
-            disk: &*self.disk,
-            control: &control(ctx),
-            hashed: &self.hashed,
-            ground: &ground,
-            executable,
-            entries: &staged.entries,
-            quick: &staged.quick,
-            old_names: old_names.as_ref(),
-            work_dir: &installation.work_dir,
-            mounts: &mounts_below(&installation.server_dir),
-        };
-        comparing.change().map_err(|e| match &e {
-            Obstacle::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
-            Obstacle::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
-        })
-    }
+fn plan_operations(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+) -> Result<plan::UpgradeDiff, StepError> {
+    let installation = ctx.installation();
+    let ground = upgrade_paths(ctx);
+    let lock = interlock_of(ctx);
+    let executable = if lock.look() == InterlockState::On { &lock.held } else { &lock.open };
+    let old_names = old_names(host, ctx)?;
+    let comparing = DiffInput {
+        disk: &*host.disk,
+        control: &control(ctx),
+        hashed: &host.hashed,
+        ground: &ground,
+        executable,
+        entries: &staged.entries,
+        quick: &staged.quick,
+        old_names: old_names.as_ref(),
+        work_dir: &installation.work_dir,
+        mounts: &mounts_below(&installation.server_dir),
+    };
+    comparing.change().map_err(|e| match &e {
+        Obstacle::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
+        Obstacle::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
+    })
+}
 
-    /// The names in the package of the installed version, if it is in the package folder.
-    fn old_names(&self, ctx: &Context) -> Result<Option<BTreeSet<PathBuf>>, StepError> {
-        let Some(from) = &ctx.host_plan().from else { return Ok(None) };
-        let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {
-            return Ok(None);
-        };
-        // A damaged old package only means that less is known.
-        match packages::list_names(&*self.disk, &file.path) {
-            Ok(names) => Ok(Some(names)),
-            Err(Error::Files(e)) => Err(package_error(ctx, &Error::Files(e))),
-            Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => Ok(None),
-        }
+/// The names in the package of the installed version, if it is in the package folder.
+fn old_names(host: &HostSteps, ctx: &Context) -> Result<Option<BTreeSet<PathBuf>>, StepError> {
+    let Some(from) = &ctx.host_plan().from else { return Ok(None) };
+    let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {
+        return Ok(None);
+    };
+    // A damaged old package only means that less is known.
+    match packages::list_names(&*host.disk, &file.path) {
+        Ok(names) => Ok(Some(names)),
+        Err(Error::Files(e)) => Err(package_error(ctx, &Error::Files(e))),
+        Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => Ok(None),
     }
 }
 

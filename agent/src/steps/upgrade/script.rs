@@ -14,7 +14,7 @@ use std::{
 };
 
 use grayfin_proto::client::error_chain;
-use grayfin_types::{Code, host_sequence::Step};
+use grayfin_types::{Code, step::Step};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     },
     packages::{self, BINARY, StagedPackage},
     process::{Error as ProcessError, launch::Program},
-    step_context::{Context, StepError, StepSummary, process_error},
+    step_context::{Context, Key, StepError, StepSummary, process_error},
     steps::{
         HostSteps,
         account::site_program,
@@ -35,10 +35,15 @@ use crate::{
         interlock::{Interlock, InterlockState},
         upgrade::{Installed, plan::expected},
     },
+    steps::{
+        account::script_account, backup::open_backup, backup::open_manifest, ensure_nothing_runs,
+        interlock_of, upgrade::check_installed, upgrade::drop_empty_old_tree, upgrade::old_tree,
+        upgrade::require_staged, upgrade::staged_for_upgrade,
+    },
 };
 
 /// The journal's key.
-const JOURNAL: &str = "script";
+const JOURNAL: Key<ScriptRecord> = Key::new("script");
 
 /// What is left of the step's limit for judging and cleaning up behind the script.
 const MARGIN: Duration = Duration::from_secs(20);
@@ -60,390 +65,385 @@ struct ScriptRecord {
     package_was_there: bool,
 }
 
-impl HostSteps {
-    /// Finds what would keep the script from being run, before anything is stopped for it.
-    pub(crate) fn try_script(&self, ctx: &Context) -> Result<String, StepError> {
-        let installation = ctx.installation();
-        let refused = |text: String| Err(StepError::new(Code::ScriptFailed, text));
-        if installation.executable != BINARY {
-            return refused(format!(
-                "the executable is called `{}`, but the upgrade script replaces `{BINARY}`: use native mode",
-                installation.executable
-            ));
-        }
-        if self.script_dir(ctx).parent() != Some(&installation.server_dir) {
-            return refused(format!(
-                "{} does not lie in a folder directly below {}: it would replace something else",
-                shown(&installation.upgrade_script),
-                shown(&installation.server_dir)
-            ));
-        }
-        if !installation.upgrade_script.is_plain_file() {
-            return refused(format!("{} is not there", shown(&installation.upgrade_script)));
-        }
-        Ok("the site's script will replace the software".to_owned())
+/// Finds what would keep the script from being run, before anything is stopped for it.
+pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepError> {
+    let installation = ctx.installation();
+    let refused = |text: String| Err(StepError::new(Code::ScriptFailed, text));
+    if installation.executable != BINARY {
+        return refused(format!(
+            "the executable is called `{}`, but the upgrade script replaces `{BINARY}`: use native mode",
+            installation.executable
+        ));
     }
-
-    /// Tells whether the script has replaced the software.
-    pub(super) fn check_script(
-        &self,
-        ctx: &Context,
-        staged: &StagedPackage,
-    ) -> Result<bool, StepError> {
-        self.try_script(ctx)?;
-        Ok(self.script_began(ctx)?
-            && self.interlock(ctx).look() == InterlockState::On
-            && matches!(self.check_installed(ctx, staged, &[])?, Installed::Whole(_)))
+    if script_dir(ctx).parent() != Some(&installation.server_dir) {
+        return refused(format!(
+            "{} does not lie in a folder directly below {}: it would replace something else",
+            shown(&installation.upgrade_script),
+            shown(&installation.server_dir)
+        ));
     }
-
-    pub(super) async fn run_script(&self, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = self.clone();
-        let program = ctx.blocking(move |ctx| this.prepare_script(ctx)).await?;
-        let answers = format!("y\n2\n{}\n", ctx.plan().target);
-        // The policy's limit is the script's own; the step's is longer, for what surrounds it.
-        let own = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
-        let limit = ctx.remaining().saturating_sub(MARGIN).min(own).max(Duration::from_secs(1));
-        let mut helper = self.helper(ctx);
-        helper.patience = LEFT_MAX;
-        let outcome = ctx.with_deadline(helper.run(&program, &answers, limit)).await?;
-        let outcome = outcome.map_err(|e| script_error(&e))?;
-        fail_point("step.upgrade.script_ran");
-        self.nothing_runs(ctx)?;
-        let said = tail(&outcome.output);
-        if !outcome.succeeded() {
-            let text = format!("the upgrade script ended with {}: {said}", outcome.status);
-            return Err(StepError::new(Code::ScriptFailed, text));
-        }
-        let this = self.clone();
-        ctx.blocking(move |ctx| {
-            // For the verification. Without it only these words are missing there.
-            drop(write_durably(&RealDisk, &said_file(ctx), said.as_bytes(), 0o600));
-            this.bring_back_package(ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
-            this.take_over(ctx, &said)
-        })
-        .await?;
-        Ok("the upgrade script ended well".into())
+    if !installation.upgrade_script.is_plain_file() {
+        return refused(format!("{} is not there", shown(&installation.upgrade_script)));
     }
+    Ok("the site's script will replace the software".to_owned())
+}
 
-    /// Tells whether the script may have been run in this sequence.
-    pub(super) fn script_began(&self, ctx: &Context) -> Result<bool, StepError> {
-        Ok(!ctx.journalled::<ScriptRecord>(Step::Upgrade, JOURNAL)?.is_empty())
+/// Tells whether the script has replaced the software.
+pub(super) fn check_script(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+) -> Result<bool, StepError> {
+    dry_run_script(ctx)?;
+    Ok(script_began(ctx)?
+        && interlock_of(ctx).look() == InterlockState::On
+        && matches!(check_installed(host, ctx, staged, &[])?, Installed::Whole(_)))
+}
+
+pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+    let this = host.clone();
+    let program = ctx.blocking(move |ctx| prepare_script(&this, ctx)).await?;
+    let answers = format!("y\n2\n{}\n", ctx.plan().target);
+    // The policy's limit is the script's own; the step's is longer, for what surrounds it.
+    let own = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
+    let limit = ctx.remaining().saturating_sub(MARGIN).min(own).max(Duration::from_secs(1));
+    let mut helper = host.helper(ctx);
+    helper.patience = LEFT_MAX;
+    let outcome = ctx.with_deadline(helper.run(&program, &answers, limit)).await?;
+    let outcome = outcome.map_err(|e| script_error(&e))?;
+    fail_point("step.upgrade.script_ran");
+    ensure_nothing_runs(ctx)?;
+    let said = tail(&outcome.output);
+    if !outcome.succeeded() {
+        let text = format!("the upgrade script ended with {}: {said}", outcome.status);
+        return Err(StepError::new(Code::ScriptFailed, text));
     }
+    let this = host.clone();
+    ctx.blocking(move |ctx| {
+        // For the verification. Without it only these words are missing there.
+        drop(write_durably(&RealDisk, &said_file(ctx), said.as_bytes(), 0o600));
+        restore_package(&this, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
+        adopt_executable(&this, ctx, &said)
+    })
+    .await?;
+    Ok("the upgrade script ended well".into())
+}
 
-    /// Removes what an earlier run left and puts a copy of the package beside the script.
-    fn prepare_script(&self, ctx: &Context) -> Result<Program, StepError> {
-        let disk = &*self.disk;
-        let installation = ctx.installation();
-        let folder = self.script_dir(ctx);
-        let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
-        // With leftovers the script's unzip would ask a question that nobody sees.
-        remove_tree(disk, &self.unpacked(ctx)).map_err(failed)?;
-        // An earlier run that broke off may have copied its executable already, or more.
-        self.bring_back_executable(ctx).map_err(failed)?;
-        let script = installation.upgrade_script.to_string_lossy().into_owned();
-        let owner = self.account(ctx, &["bash".to_owned(), script])?;
-        self.bring_back_package(ctx).map_err(failed)?;
-        let package = packages::find(&installation.package_dir, &ctx.plan().target)
-            .map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
-        let target = folder.join(&ctx.plan().package.file);
-        let mut source = package.path.clone();
-        let there = target.is_there();
-        if !self.script_began(ctx)? {
-            ctx.journal(JOURNAL, &ScriptRecord { package_was_there: there })?;
-        }
-        if there && is_same_file(&package.path, &target) {
-            // Some keep their packages beside the script, which removes what it has unpacked.
-            source = self.kept_package(ctx);
-            rename_durably(disk, &target, &source).map_err(failed)?;
-        } else if there {
-            // A folder of that name is not ours to remove.
-            disk.remove_file(&target).map_err(FilesError::at("remove", &target)).map_err(failed)?;
-        }
-        let attributes =
-            Attributes { mode: 0o644, uid: owner.uid, gid: owner.gid, ..Attributes::default() };
-        self.give_package(ctx, &source, &target, &attributes)?;
-        let script = installation.upgrade_script.file_name().unwrap_or_default();
-        let words = ["bash".to_owned(), script.to_string_lossy().into_owned()];
-        let program = site_program(installation, owner, &words, &folder).with("LC_ALL", "C");
-        Ok(Program { umask: Some(0o022), ..program })
+/// Tells whether the script may have been run in this sequence.
+pub(super) fn script_began(ctx: &Context) -> Result<bool, StepError> {
+    Ok(!ctx.journalled(Step::Upgrade, &JOURNAL)?.is_empty())
+}
+
+/// Removes what an earlier run left and puts a copy of the package beside the script.
+fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError> {
+    let disk = &*host.disk;
+    let installation = ctx.installation();
+    let folder = script_dir(ctx);
+    let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
+    // With leftovers the script's unzip would ask a question that nobody sees.
+    remove_tree(disk, &script_unpack_dir(ctx)).map_err(failed)?;
+    // An earlier run that broke off may have copied its executable already, or more.
+    restore_executable(host, ctx).map_err(failed)?;
+    let script = installation.upgrade_script.to_string_lossy().into_owned();
+    let owner = script_account(ctx, &["bash".to_owned(), script])?;
+    restore_package(host, ctx).map_err(failed)?;
+    let package = packages::find(&installation.package_dir, &ctx.plan().target)
+        .map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
+    let target = folder.join(&ctx.plan().package.file);
+    let mut source = package.path.clone();
+    let there = target.is_there();
+    if !script_began(ctx)? {
+        ctx.journal(&JOURNAL, &ScriptRecord { package_was_there: there })?;
     }
-
-    /// Writes the zip that the script unpacks. That is a copy wherever it will do, for a site's script may compare its
-    /// checksum. The script knows only the vendor's layout, and installs all of it: else it gets a repacked one.
-    fn give_package(
-        &self,
-        ctx: &Context,
-        source: &Path,
-        target: &Path,
-        attributes: &Attributes,
-    ) -> Result<(), StepError> {
-        let (disk, control) = (&*self.disk, control(ctx));
-        let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
-        let mut staged = self.whole_stage(ctx)?;
-        let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
-        // The checksum of the copy tells what is wrong with one that cannot be opened any more.
-        if !skipped.is_empty() || packages::is_plain(disk, source).is_ok_and(|is_plain| !is_plain) {
-            return staged.repack(disk, &control, target, attributes).map_err(failed);
-        }
-        let digest =
-            Copier::new(disk, &control).copy_one(source, target, attributes).map_err(failed)?;
-        if !digest.eq_ignore_ascii_case(&ctx.plan().package.sha256) {
-            let text = format!("{} is not the plan's package any more", shown(source));
-            return Err(StepError::new(Code::PackageDiffers, text));
-        }
-        Ok(())
+    if there && is_same_file(&package.path, &target) {
+        // Some keep their packages beside the script, which removes what it has unpacked.
+        source = kept_package(ctx);
+        rename_durably(disk, &target, &source).map_err(failed)?;
+    } else if there {
+        // A folder of that name is not ours to remove.
+        disk.remove_file(&target).map_err(FilesError::at("remove", &target)).map_err(failed)?;
     }
+    let attributes =
+        Attributes { mode: 0o644, uid: owner.uid, gid: owner.gid, ..Attributes::default() };
+    give_package(host, ctx, &source, &target, &attributes)?;
+    let script = installation.upgrade_script.file_name().unwrap_or_default();
+    let words = ["bash".to_owned(), script.to_string_lossy().into_owned()];
+    let program = site_program(installation, owner, &words, &folder).with("LC_ALL", "C");
+    Ok(Program { umask: Some(0o022), ..program })
+}
 
-    /// The script has put the new executable where the old one was: takes it into the interlock, as
-    /// the old one was, and the old one into the old tree.
-    fn take_over(&self, ctx: &Context, said: &str) -> Result<(), StepError> {
-        let lock = self.interlock(ctx);
-        if lock.look() != InterlockState::Both {
-            let text = format!(
-                "the upgrade script ended, but there is no new {}; it said: {said}",
-                shown(&lock.open)
-            );
-            return Err(StepError::new(Code::ScriptFailed, text));
-        }
-        self.change_executables(&lock, &self.old_tree(ctx))
-            .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))
+/// Writes the zip that the script unpacks. That is a copy wherever it will do, for a site's script may compare its
+/// checksum. The script knows only the vendor's layout, and installs all of it: else it gets a repacked one.
+fn give_package(
+    host: &HostSteps,
+    ctx: &Context,
+    source: &Path,
+    target: &Path,
+    attributes: &Attributes,
+) -> Result<(), StepError> {
+    let (disk, control) = (&*host.disk, control(ctx));
+    let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
+    let mut staged = require_staged(host, ctx)?;
+    let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
+    // The checksum of the copy tells what is wrong with one that cannot be opened any more.
+    if !skipped.is_empty() || packages::is_plain(disk, source).is_ok_and(|is_plain| !is_plain) {
+        return staged.repack(disk, &control, target, attributes).map_err(failed);
     }
-
-    /// First of all the new one goes from where it could be started; only behind the interlock does it become
-    /// executable.
-    fn change_executables(&self, lock: &Interlock, kept: &Path) -> Result<(), FilesError> {
-        let disk = &*self.disk;
-        let look = |path: &Path| path.look().map_err(FilesError::at("look at", path));
-        let attributes = Attributes::read(&lock.held, &look(&lock.held)?)
-            .map_err(FilesError::at("read the attributes of", &lock.held))?;
-        let incoming = incoming(lock);
-        rename_durably(disk, &lock.open, &incoming)?;
-        // `cp` gives a new file the zip's mode, which has no executable bit.
-        let mtime_ns = modified_ns(&look(&incoming)?);
-        let attributes = Attributes { mode: attributes.mode | 0o111, mtime_ns, ..attributes };
-        disk.set_attributes(&incoming, &attributes, OwnerPolicy::WhereAllowed)
-            .map_err(FilesError::at("set owner and mode of", &incoming))?;
-        create_dir_durably(disk, kept, 0o755)?;
-        rename_durably(disk, &lock.held, &kept.join(BINARY))?;
-        rename_durably(disk, &incoming, &lock.held)
+    let digest =
+        Copier::new(disk, &control).copy_one(source, target, attributes).map_err(failed)?;
+    if !digest.eq_ignore_ascii_case(&ctx.plan().package.sha256) {
+        let text = format!("{} is not the plan's package any more", shown(source));
+        return Err(StepError::new(Code::PackageDiffers, text));
     }
+    Ok(())
+}
 
-    /// Makes durable what the script wrote and removed, and so did whoever ended before that: nobody
-    /// else does it.
-    pub(super) fn settle_software(
-        &self,
-        ctx: &Context,
-        staged: &StagedPackage,
-        code: Code,
-    ) -> Result<(), StepError> {
-        let mut names: BTreeSet<PathBuf> =
-            expected(&staged.entries, BINARY, &[]).into_iter().map(|(path, _)| path).collect();
-        if let Some(backup) = self.own_manifest(ctx)? {
-            let old = software(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
-            names.extend(old.filter_map(|entry| entry.relative()));
-        }
-        let server = &ctx.installation().server_dir;
-        let mut all: Vec<PathBuf> = names.iter().map(|name| server.join(name)).collect();
-        all.extend([self.interlock(ctx).held, self.old_tree(ctx).join(BINARY)]);
-        let mut folders: BTreeSet<PathBuf> =
-            all.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_path_buf).collect();
-        // The copy of the package is gone from here.
-        folders.insert(self.script_dir(ctx));
-        // The old tree may be gone, too: then the folder above it says so.
-        let old = self.old_tree(ctx);
-        let ours = |folder: &Path| {
-            folder.starts_with(server) || *folder == old || Some(folder) == old.parent()
-        };
-        folders.retain(|folder| folder.is_folder() && ours(folder));
-        all.retain(|path| path.look().is_ok_and(|found| found.is_file()));
-        make_names_durable(&*self.disk, &all, &folders).map_err(|e| file_error(ctx, code, &e))
-    }
-
-    /// Puts the software back from the backup.
-    pub(super) fn undo_script(&self, ctx: &Context) -> Result<String, StepError> {
-        let begun: Vec<ScriptRecord> = ctx.journalled(Step::Upgrade, JOURNAL)?;
-        let Some(begun) = begun.first() else {
-            return Ok("the script was never run".to_owned());
-        };
-        let Some(backup) = self.own_backup(ctx)? else {
-            let text = "there is no good backup of this sequence to restore the software from";
-            return Err(StepError::new(Code::UndoFailed, text));
-        };
-        let staged = self.staged_for_upgrade(ctx)?;
-        let put_back = || -> Result<_, FilesError> {
-            self.bring_back_executable(ctx)?;
-            self.bring_back_package(ctx)?;
-            let restored = self.restore_software(ctx, &backup)?;
-            let removed = self.remove_new_files(ctx, &backup, &staged)?;
-            remove_tree(&*self.disk, &self.unpacked(ctx))?;
-            if !begun.package_was_there {
-                let copy = self.script_dir(ctx).join(&ctx.plan().package.file);
-                remove_tree(&*self.disk, &copy)?;
-            }
-            Ok((restored, removed))
-        };
-        let (restored, removed) = put_back().map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
-        self.drop_empty_old_tree(ctx)?;
-        self.settle_software(ctx, &staged, Code::UndoFailed)?;
-        Ok(format!("{restored} files restored from the backup, {removed} removed"))
-    }
-
-    /// Where the package is while the script has a copy in its place.
-    fn kept_package(&self, ctx: &Context) -> PathBuf {
-        self.script_dir(ctx).join(format!(".grayfin-kept-{}", ctx.plan().package.file))
-    }
-
-    /// The package is where it was, whatever became of the copy.
-    fn bring_back_package(&self, ctx: &Context) -> Result<(), FilesError> {
-        let (kept, place) =
-            (self.kept_package(ctx), self.script_dir(ctx).join(&ctx.plan().package.file));
-        if kept.look().is_err() {
-            return Ok(());
-        }
-        self.disk.rename_over(&kept, &place).map_err(FilesError::at("put back", &place))?;
-        settle_rename(&*self.disk, &kept, &place)
-    }
-
-    /// The old executable is in the interlock again, whatever became of the new one.
-    fn bring_back_executable(&self, ctx: &Context) -> Result<(), FilesError> {
-        let disk = &*self.disk;
-        let lock = self.interlock(ctx);
-        let kept = self.old_tree(ctx).join(BINARY);
-        let is_kept = kept.is_there();
-        if is_kept || lock.look() == InterlockState::Both {
-            remove_tree(disk, &lock.open)?;
-        }
-        if is_kept {
-            remove_tree(disk, &lock.held)?;
-            rename_durably(disk, &kept, &lock.held)?;
-        }
-        remove_tree(disk, &incoming(&lock))
-    }
-
-    /// Replaces every file of the software that is not as in the backup.
-    fn restore_software(&self, ctx: &Context, backup: &Backup) -> Result<usize, FilesError> {
-        let control = control(ctx);
-        let copier = Copier { owners: OwnerPolicy::Exact, ..Copier::new(&*self.disk, &control) };
-        let mut restored = 0;
-        for (number, copied) in backup.present().filter(|(_, p)| p.part.id == "software") {
-            let root = copied.part.path();
-            let from = backup.copy_of(copied);
-            let entries = backup.entries(number);
-            let compared = CompareOptions::new(&*self.disk, &control).run(&root, &entries)?;
-            let wrong: BTreeSet<PathBuf> =
-                compared.differences.into_iter().map(|d| d.path).collect();
-            let mut made: Vec<PathBuf> = Vec::new();
-            for entry in &entries {
-                let Some(relative) = entry.relative() else { continue };
-                let target = root.join(&relative);
-                // Where a link was in a folder's place, what it led to was compared.
-                let is_gone = made.iter().any(|folder| target.starts_with(folder));
-                if relative.as_os_str().is_empty() || !is_gone && !wrong.contains(&target) {
-                    continue;
-                }
-                let is_folder = target.look().is_ok_and(|found| found.is_dir());
-                if entry.kind == FileKind::Folder && !is_folder {
-                    made.push(target.clone());
-                }
-                self.put_back(&copier, &from.join(&relative), &target, entry)?;
-                restored += 1;
-            }
-            for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
-                let Some(relative) = entry.relative() else { continue };
-                let path = below(&root, &relative);
-                self.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
-            }
-        }
-        Ok(restored)
-    }
-
-    fn put_back(
-        &self,
-        copier: &Copier<'_>,
-        from: &Path,
-        target: &Path,
-        entry: &TreeEntry,
-    ) -> Result<(), FilesError> {
-        let at = FilesError::at;
-        match &entry.kind {
-            FileKind::Folder => {
-                // A link has no place where a folder was, whatever it leads to.
-                if target.look().is_ok_and(|found| found.is_dir()) {
-                    return self
-                        .disk
-                        .set_attributes(target, &entry.attributes, OwnerPolicy::Exact)
-                        .map_err(at("set owner and mode of", target));
-                }
-                remove_tree(&*self.disk, target)?;
-                self.disk
-                    .make(NewEntry::Folder, target, &entry.attributes, OwnerPolicy::Exact)
-                    .map_err(at("create", target))
-            }
-            FileKind::File { .. } => {
-                let name = target.file_name().unwrap_or_default().to_string_lossy();
-                let fresh = target.with_file_name(format!(".grayfin-restore-{name}"));
-                remove_tree(&*self.disk, &fresh)?;
-                copier.copy_one(from, &fresh, &entry.attributes)?;
-                self.disk.rename_over(&fresh, target).map_err(at("put back", target))
-            }
-            FileKind::Link { target: points_to } => {
-                remove_tree(&*self.disk, target)?;
-                let points_to = decode_path(points_to).unwrap_or_default();
-                self.disk
-                    .make(NewEntry::Link(&points_to), target, &entry.attributes, OwnerPolicy::Exact)
-                    .map_err(at("put back the link", target))
-            }
-            FileKind::Special => Ok(()),
-        }
-    }
-
-    /// Removes files and folders that the package has and the backup has not.
-    fn remove_new_files(
-        &self,
-        ctx: &Context,
-        backup: &Backup,
-        staged: &StagedPackage,
-    ) -> Result<usize, FilesError> {
-        let old: BTreeSet<String> = software(backup).map(|entry| entry.path).collect();
-        let server = &ctx.installation().server_dir;
-        let mut removed = 0;
-        let mut folders = BTreeSet::new();
-        for (path, _) in expected(&staged.entries, BINARY, &[]) {
-            let here = server.join(&path);
-            let is_new = !old.contains(&encode_path(&path)) && path != Path::new(BINARY);
-            if is_new
-                && here.look().is_ok_and(|found| found.is_file() || found.file_type().is_symlink())
-            {
-                self.disk.remove_file(&here).map_err(FilesError::at("remove", &here))?;
-                removed += 1;
-            }
-            folders.extend(path.ancestors().skip(1).map(Path::to_path_buf));
-        }
-        let folder_entries = staged.entries.iter().filter(|e| e.kind == FileKind::Folder);
-        folders.extend(
-            folder_entries.filter_map(|e| {
-                e.relative()?.strip_prefix(packages::TOP).ok().map(Path::to_path_buf)
-            }),
+/// The script has put the new executable where the old one was: takes it into the interlock, as
+/// the old one was, and the old one into the old tree.
+fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), StepError> {
+    let lock = interlock_of(ctx);
+    if lock.look() != InterlockState::Both {
+        let text = format!(
+            "the upgrade script ended, but there is no new {}; it said: {said}",
+            shown(&lock.open)
         );
-        for folder in folders.iter().rev().filter(|f| !f.as_os_str().is_empty()) {
-            let work = folder.starts_with("clusterDemo");
-            if !work && !old.contains(&encode_path(folder)) {
-                // One that holds something else stays, and the comparison with the backup says so.
-                drop(self.disk.remove_dir(&server.join(folder)));
-            }
+        return Err(StepError::new(Code::ScriptFailed, text));
+    }
+    swap_executables(host, &lock, &old_tree(ctx))
+        .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))
+}
+
+/// First of all the new one goes from where it could be started; only behind the interlock does it become
+/// executable.
+fn swap_executables(host: &HostSteps, lock: &Interlock, kept: &Path) -> Result<(), FilesError> {
+    let disk = &*host.disk;
+    let look = |path: &Path| path.look().map_err(FilesError::at("look at", path));
+    let attributes = Attributes::read(&lock.held, &look(&lock.held)?)
+        .map_err(FilesError::at("read the attributes of", &lock.held))?;
+    let incoming = incoming(lock);
+    rename_durably(disk, &lock.open, &incoming)?;
+    // `cp` gives a new file the zip's mode, which has no executable bit.
+    let mtime_ns = modified_ns(&look(&incoming)?);
+    let attributes = Attributes { mode: attributes.mode | 0o111, mtime_ns, ..attributes };
+    disk.set_attributes(&incoming, &attributes, OwnerPolicy::WhereAllowed)
+        .map_err(FilesError::at("set owner and mode of", &incoming))?;
+    create_dir_durably(disk, kept, 0o755)?;
+    rename_durably(disk, &lock.held, &kept.join(BINARY))?;
+    rename_durably(disk, &incoming, &lock.held)
+}
+
+/// Makes durable what the script wrote and removed, and so did whoever ended before that: nobody
+/// else does it.
+pub(super) fn sync_software(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+    code: Code,
+) -> Result<(), StepError> {
+    let mut names: BTreeSet<PathBuf> =
+        expected(&staged.entries, BINARY, &[]).into_iter().map(|(path, _)| path).collect();
+    if let Some(backup) = open_manifest(host, ctx)? {
+        let old = software(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
+        names.extend(old.filter_map(|entry| entry.relative()));
+    }
+    let server = &ctx.installation().server_dir;
+    let mut all: Vec<PathBuf> = names.iter().map(|name| server.join(name)).collect();
+    all.extend([interlock_of(ctx).held, old_tree(ctx).join(BINARY)]);
+    let mut folders: BTreeSet<PathBuf> =
+        all.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_path_buf).collect();
+    // The copy of the package is gone from here.
+    folders.insert(script_dir(ctx));
+    // The old tree may be gone, too: then the folder above it says so.
+    let old = old_tree(ctx);
+    let ours = |folder: &Path| {
+        folder.starts_with(server) || *folder == old || Some(folder) == old.parent()
+    };
+    folders.retain(|folder| folder.is_folder() && ours(folder));
+    all.retain(|path| path.look().is_ok_and(|found| found.is_file()));
+    make_names_durable(&*host.disk, &all, &folders).map_err(|e| file_error(ctx, code, &e))
+}
+
+/// Puts the software back from the backup.
+pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
+    let begun: Vec<ScriptRecord> = ctx.journalled(Step::Upgrade, &JOURNAL)?;
+    let Some(begun) = begun.first() else {
+        return Ok("the script was never run".to_owned());
+    };
+    let Some(backup) = open_backup(host, ctx)? else {
+        let text = "there is no good backup of this sequence to restore the software from";
+        return Err(StepError::new(Code::UndoFailed, text));
+    };
+    let staged = staged_for_upgrade(host, ctx)?;
+    let put_back = || -> Result<_, FilesError> {
+        restore_executable(host, ctx)?;
+        restore_package(host, ctx)?;
+        let restored = restore_software(host, ctx, &backup)?;
+        let removed = remove_new_files(host, ctx, &backup, &staged)?;
+        remove_tree(&*host.disk, &script_unpack_dir(ctx))?;
+        if !begun.package_was_there {
+            let copy = script_dir(ctx).join(&ctx.plan().package.file);
+            remove_tree(&*host.disk, &copy)?;
         }
-        Ok(removed)
-    }
+        Ok((restored, removed))
+    };
+    let (restored, removed) = put_back().map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
+    drop_empty_old_tree(host, ctx)?;
+    sync_software(host, ctx, &staged, Code::UndoFailed)?;
+    Ok(format!("{restored} files restored from the backup, {removed} removed"))
+}
 
-    fn script_dir(&self, ctx: &Context) -> PathBuf {
-        let script = &ctx.installation().upgrade_script;
-        script.parent().unwrap_or(script).to_path_buf()
-    }
+/// Where the package is while the script has a copy in its place.
+fn kept_package(ctx: &Context) -> PathBuf {
+    script_dir(ctx).join(format!(".grayfin-kept-{}", ctx.plan().package.file))
+}
 
-    /// Where the script unpacks.
-    fn unpacked(&self, ctx: &Context) -> PathBuf {
-        self.script_dir(ctx).join(format!("v{}", ctx.plan().target))
+/// The package is where it was, whatever became of the copy.
+fn restore_package(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
+    let (kept, place) = (kept_package(ctx), script_dir(ctx).join(&ctx.plan().package.file));
+    if kept.look().is_err() {
+        return Ok(());
     }
+    host.disk.rename_over(&kept, &place).map_err(FilesError::at("put back", &place))?;
+    settle_rename(&*host.disk, &kept, &place)
+}
+
+/// The old executable is in the interlock again, whatever became of the new one.
+fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
+    let disk = &*host.disk;
+    let lock = interlock_of(ctx);
+    let kept = old_tree(ctx).join(BINARY);
+    let is_kept = kept.is_there();
+    if is_kept || lock.look() == InterlockState::Both {
+        remove_tree(disk, &lock.open)?;
+    }
+    if is_kept {
+        remove_tree(disk, &lock.held)?;
+        rename_durably(disk, &kept, &lock.held)?;
+    }
+    remove_tree(disk, &incoming(&lock))
+}
+
+/// Replaces every file of the software that is not as in the backup.
+fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<usize, FilesError> {
+    let control = control(ctx);
+    let copier = Copier { owners: OwnerPolicy::Exact, ..Copier::new(&*host.disk, &control) };
+    let mut restored = 0;
+    for (number, copied) in backup.present().filter(|(_, p)| p.part.id == "software") {
+        let root = copied.part.path();
+        let from = backup.copy_of(copied);
+        let entries = backup.entries(number);
+        let compared = CompareOptions::new(&*host.disk, &control).run(&root, &entries)?;
+        let wrong: BTreeSet<PathBuf> = compared.differences.into_iter().map(|d| d.path).collect();
+        let mut made: Vec<PathBuf> = Vec::new();
+        for entry in &entries {
+            let Some(relative) = entry.relative() else { continue };
+            let target = root.join(&relative);
+            // Where a link was in a folder's place, what it led to was compared.
+            let is_gone = made.iter().any(|folder| target.starts_with(folder));
+            if relative.as_os_str().is_empty() || !is_gone && !wrong.contains(&target) {
+                continue;
+            }
+            let is_folder = target.look().is_ok_and(|found| found.is_dir());
+            if entry.kind == FileKind::Folder && !is_folder {
+                made.push(target.clone());
+            }
+            restore_entry(host, &copier, &from.join(&relative), &target, entry)?;
+            restored += 1;
+        }
+        for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
+            let Some(relative) = entry.relative() else { continue };
+            let path = below(&root, &relative);
+            host.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
+        }
+    }
+    Ok(restored)
+}
+
+fn restore_entry(
+    host: &HostSteps,
+    copier: &Copier<'_>,
+    from: &Path,
+    target: &Path,
+    entry: &TreeEntry,
+) -> Result<(), FilesError> {
+    let at = FilesError::at;
+    match &entry.kind {
+        FileKind::Folder => {
+            // A link has no place where a folder was, whatever it leads to.
+            if target.look().is_ok_and(|found| found.is_dir()) {
+                return host
+                    .disk
+                    .set_attributes(target, &entry.attributes, OwnerPolicy::Exact)
+                    .map_err(at("set owner and mode of", target));
+            }
+            remove_tree(&*host.disk, target)?;
+            host.disk
+                .make(NewEntry::Folder, target, &entry.attributes, OwnerPolicy::Exact)
+                .map_err(at("create", target))
+        }
+        FileKind::File { .. } => {
+            let name = target.file_name().unwrap_or_default().to_string_lossy();
+            let fresh = target.with_file_name(format!(".grayfin-restore-{name}"));
+            remove_tree(&*host.disk, &fresh)?;
+            copier.copy_one(from, &fresh, &entry.attributes)?;
+            host.disk.rename_over(&fresh, target).map_err(at("put back", target))
+        }
+        FileKind::Link { target: points_to } => {
+            remove_tree(&*host.disk, target)?;
+            let points_to = decode_path(points_to).unwrap_or_default();
+            host.disk
+                .make(NewEntry::Link(&points_to), target, &entry.attributes, OwnerPolicy::Exact)
+                .map_err(at("put back the link", target))
+        }
+        FileKind::Special => Ok(()),
+    }
+}
+
+/// Removes files and folders that the package has and the backup has not.
+fn remove_new_files(
+    host: &HostSteps,
+    ctx: &Context,
+    backup: &Backup,
+    staged: &StagedPackage,
+) -> Result<usize, FilesError> {
+    let old: BTreeSet<String> = software(backup).map(|entry| entry.path).collect();
+    let server = &ctx.installation().server_dir;
+    let mut removed = 0;
+    let mut folders = BTreeSet::new();
+    for (path, _) in expected(&staged.entries, BINARY, &[]) {
+        let here = server.join(&path);
+        let is_new = !old.contains(&encode_path(&path)) && path != Path::new(BINARY);
+        if is_new
+            && here.look().is_ok_and(|found| found.is_file() || found.file_type().is_symlink())
+        {
+            host.disk.remove_file(&here).map_err(FilesError::at("remove", &here))?;
+            removed += 1;
+        }
+        folders.extend(path.ancestors().skip(1).map(Path::to_path_buf));
+    }
+    let folder_entries = staged.entries.iter().filter(|e| e.kind == FileKind::Folder);
+    folders.extend(
+        folder_entries
+            .filter_map(|e| e.relative()?.strip_prefix(packages::TOP).ok().map(Path::to_path_buf)),
+    );
+    for folder in folders.iter().rev().filter(|f| !f.as_os_str().is_empty()) {
+        let work = folder.starts_with("clusterDemo");
+        if !work && !old.contains(&encode_path(folder)) {
+            // One that holds something else stays, and the comparison with the backup says so.
+            drop(host.disk.remove_dir(&server.join(folder)));
+        }
+    }
+    Ok(removed)
+}
+
+fn script_dir(ctx: &Context) -> PathBuf {
+    let script = &ctx.installation().upgrade_script;
+    script.parent().unwrap_or(script).to_path_buf()
+}
+
+/// Where the script unpacks.
+fn script_unpack_dir(ctx: &Context) -> PathBuf {
+    script_dir(ctx).join(format!("v{}", ctx.plan().target))
 }
 
 /// Tells whether a file is another one by a second way; a link to it is not.

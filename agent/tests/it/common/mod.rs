@@ -36,10 +36,10 @@ use grayfin_agent::{
 use grayfin_types::{
     Code, NodeAlias, Token,
     host::{MemoryObject, NodeSpec, Problem, ProcessIdentity},
-    host_sequence::Step,
     ids::NodeRole,
     plan::{HostPlan, Override, Package, Plan, Policy, UpgradeMode},
     reason::Observed,
+    step::Step,
     vouch::VouchedFact,
 };
 use serde_json::Value;
@@ -397,7 +397,11 @@ impl Host {
     pub(crate) async fn run(&self, step: Step) -> Result<StepSummary, StepError> {
         let ctx = self.context(step);
         if step == Step::Stage {
-            self.steps.remember_settings(&self.context_under(Token(0), step)).await?;
+            grayfin_agent::steps::snapshot_settings(
+                &self.steps,
+                &self.context_under(Token(0), step),
+            )
+            .await?;
         }
         self.steps.settle(&ctx.work().state_dir, ctx.installation()).await?;
         match self.steps.precheck(step, &ctx).await {

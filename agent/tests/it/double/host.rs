@@ -11,7 +11,10 @@ use grayfin_agent::{
     step_context::{Context, StepError, StepSummary},
     steps::{Executor, Precheck},
 };
-use grayfin_types::{Code, NodeAlias, host_sequence::Step};
+use grayfin_types::{
+    Code, NodeAlias,
+    step::{Effect, Step},
+};
 
 use super::{NEW, NODES, OLD};
 
@@ -154,28 +157,29 @@ impl Host {
     }
 
     async fn do_step(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
-        match step {
-            Step::Stage => self.write("staged", NEW),
-            Step::Guard | Step::Join => {}
-            Step::Quiesce => {
-                let version: String = ctx.capture("version", &OLD.to_owned())?;
+        match step.effect() {
+            Effect::Unpacks => self.write("staged", NEW),
+            Effect::ReadOnly => {}
+            Effect::StopsDataNodes => {
+                let version: String = ctx
+                    .capture(&grayfin_agent::step_context::Key::new("version"), &OLD.to_owned())?;
                 assert_eq!(version, OLD);
                 self.stop(ctx, &["node43"], &[]).await?;
             }
-            Step::Stop => self.stop(ctx, &["ctl43"], &["agent43"]).await?,
-            Step::Backup => {
+            Effect::StopsControllers => self.stop(ctx, &["ctl43"], &["agent43"]).await?,
+            Effect::BacksUp => {
                 self.object_if(self.any_running(), "backup while something runs");
                 self.write("interlock", "");
                 self.write("backup", &self.read("installed").unwrap());
             }
-            Step::Upgrade => {
+            Effect::ReplacesSoftware => {
                 self.object_if(self.any_running(), "upgrade while something runs");
                 self.object_if(self.read("interlock").is_none(), "upgrade without the interlock");
                 self.object_if(self.read("backup").is_none(), "upgrade without a backup");
-                ctx.journal("renamed", &"everything")?;
+                ctx.journal(&grayfin_agent::step_context::Key::new("renamed"), &"everything")?;
                 self.write("installed", NEW);
             }
-            Step::Start => {
+            Effect::StartsNodes => {
                 self.object_if(!ctx.first_start(), "started without the first-start intent");
                 self.remove("interlock");
                 self.start(&NODES);
@@ -188,19 +192,19 @@ impl Host {
     fn undo_step(&self, step: Step, ctx: &Context) {
         let is_start = step == Step::Start;
         self.object_if(ctx.first_start() != is_start, "undone after the first start");
-        match step {
-            Step::Upgrade => {
+        match step.effect() {
+            Effect::ReplacesSoftware => {
                 self.object_if(self.any_running(), "software restored while something runs");
                 self.write("installed", OLD);
             }
-            Step::Backup => self.remove("interlock"),
-            Step::Stop => self.start(&["ctl43", "agent43"]),
-            Step::Quiesce => self.start(&["node43"]),
-            Step::Start => {
+            Effect::BacksUp => self.remove("interlock"),
+            Effect::StopsControllers => self.start(&["ctl43", "agent43"]),
+            Effect::StopsDataNodes => self.start(&["node43"]),
+            Effect::StartsNodes => {
                 self.object_if(self.any_running(), "held while something runs");
                 self.write("interlock", "");
             }
-            Step::Stage | Step::Guard | Step::Join => {
+            Effect::Unpacks | Effect::ReadOnly => {
                 self.object_if(true, "undo of a step that has none");
             }
         }
@@ -223,19 +227,19 @@ impl Executor for Host {
         }
         let installed = self.read("installed");
         let running = |node| self.running(node).is_some();
-        let done = match step {
-            Step::Stage => self.read("staged").is_some(),
-            Step::Guard | Step::Join => false,
-            Step::Quiesce => !running("node43"),
-            Step::Stop => !self.any_running(),
-            Step::Backup => {
+        let done = match step.effect() {
+            Effect::Unpacks => self.read("staged").is_some(),
+            Effect::ReadOnly => false,
+            Effect::StopsDataNodes => !running("node43"),
+            Effect::StopsControllers => !self.any_running(),
+            Effect::BacksUp => {
                 if self.any_running() {
                     return StepError::new(Code::ProcessAppeared, "something runs").into();
                 }
                 self.read("backup").is_some() && self.read("interlock").is_some()
             }
-            Step::Upgrade => installed.as_deref() == Some(NEW),
-            Step::Start => self.all_run(NEW),
+            Effect::ReplacesSoftware => installed.as_deref() == Some(NEW),
+            Effect::StartsNodes => self.all_run(NEW),
         };
         assert!(ctx.deadline() > ctx.now());
         if done { Precheck::AlreadyDone } else { Precheck::Ready }
@@ -259,19 +263,16 @@ impl Executor for Host {
 
     async fn verify(&self, step: Step, _: &Context) -> Result<StepSummary, StepError> {
         let wrong = |what: &str| Err(StepError::new(Code::JoinFailed, what.to_owned()));
-        match step {
-            Step::Quiesce if self.running("node43").is_some() => wrong("node43 runs"),
-            Step::Stop if self.any_running() => wrong("something runs"),
-            Step::Upgrade if self.read("installed").as_deref() != Some(NEW) => wrong("not new"),
-            Step::Start | Step::Join if !self.all_run(NEW) => wrong("not all run the new version"),
-            Step::Stage
-            | Step::Guard
-            | Step::Quiesce
-            | Step::Stop
-            | Step::Backup
-            | Step::Upgrade
-            | Step::Start
-            | Step::Join => Ok(StepSummary(format!("{step} verified"))),
+        match step.effect() {
+            Effect::StopsDataNodes if self.running("node43").is_some() => wrong("node43 runs"),
+            Effect::StopsControllers if self.any_running() => wrong("something runs"),
+            Effect::ReplacesSoftware if self.read("installed").as_deref() != Some(NEW) => {
+                wrong("not new")
+            }
+            _ if step.is_past_first_start() && !self.all_run(NEW) => {
+                wrong("not all run the new version")
+            }
+            _ => Ok(StepSummary(format!("{step} verified"))),
         }
     }
 

@@ -20,9 +20,10 @@
 
 use grayfin_types::{
     Code, HostId, Token,
-    host_sequence::{Report, SequenceState, Step},
+    host_sequence::{Report, SequenceState},
     rollout::HostPhase,
     rule::mutant_active,
+    step::Step,
     vouch::Vouch,
 };
 use serde::{Deserialize, Serialize};
@@ -232,7 +233,7 @@ impl HostRun {
     pub fn permit_answered(&mut self, answer: PermitRecord, too_late: bool) {
         let denied_before = self.last_go.as_ref().is_some_and(|last| !last.allowed);
         // The guard asks before the host's files are copied, which may take long. Nothing goes down with that permit.
-        let looks = matches!(self.phase, HostPhase::Working { step } if step <= Step::Guard);
+        let looks = matches!(self.phase, HostPhase::Working { step } if step.precedes_downtime());
         self.disturbed |= answer.allowed && !looks;
         if too_late || (answer.allowed && denied_before) {
             self.retry_when_up = too_late;

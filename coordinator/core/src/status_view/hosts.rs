@@ -3,10 +3,11 @@
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId,
     host::ProcessState,
-    host_sequence::{ReportKind, SequenceState, Step},
+    host_sequence::{ReportKind, SequenceState},
     reason::{Finding, Reason},
     rollout::{Explanation, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, HostSummary, Progress},
+    step::{Precondition, Step},
     text::{part, typed},
 };
 
@@ -91,7 +92,7 @@ fn step(run: &HostStatus, state: RolloutState) -> String {
         HostPhase::Working { step } if goes_back(run.phase, run.sequence.as_ref(), state) => {
             undoing(*step)
         }
-        HostPhase::Working { step } => doing(*step).to_owned(),
+        HostPhase::Working { step } => step.spec().wording.to_owned(),
         HostPhase::Recovering => "up, being checked".to_owned(),
         HostPhase::Closing => "up, finishing".to_owned(),
         HostPhase::Done => "done".to_owned(),
@@ -100,22 +101,8 @@ fn step(run: &HostStatus, state: RolloutState) -> String {
     }
 }
 
-/// Says what a host agent does in a step.
-pub const fn doing(step: Step) -> &'static str {
-    match step {
-        Step::Stage => "preparing",
-        Step::Guard => "checking before the stop",
-        Step::Quiesce => "stopping the data nodes",
-        Step::Stop => "stopping",
-        Step::Backup => "backing up",
-        Step::Upgrade => "replacing the software",
-        Step::Start => "starting",
-        Step::Join => "joining the cluster",
-    }
-}
-
 fn undoing(step: Step) -> String {
-    format!("undoing: {}", doing(step))
+    format!("undoing: {}", step.spec().wording)
 }
 
 /// Says how the host in turn of a halted rollout stands.
@@ -143,10 +130,10 @@ pub(super) fn halted(run: &HostStatus) -> String {
 /// Says how a host failed.
 fn failure(run: &HostStatus) -> String {
     match &run.sequence {
-        Some(SequenceState::Failed { step, .. }) => format!("failed while {}", doing(*step)),
+        Some(SequenceState::Failed { step, .. }) => format!("failed while {}", step.spec().wording),
         Some(SequenceState::Refused { .. }) => "failed a check, nothing was changed".to_owned(),
         Some(SequenceState::Undone { step, .. }) => {
-            format!("failed while {}, the old version runs again", doing(*step))
+            format!("failed while {}, the old version runs again", step.spec().wording)
         }
         Some(SequenceState::Up) => "is up, but not every check passes".to_owned(),
         Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
@@ -205,7 +192,7 @@ pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostSummary]) {
         match run.phase() {
             HostPhase::Working { step } => at_work(seen, run, step, line),
             HostPhase::Waiting if run.staging == StagingProgress::Ordered => {
-                doing(Step::Stage).clone_into(&mut line.step);
+                Step::Stage.spec().wording.clone_into(&mut line.step);
                 at_work(seen, run, Step::Stage, line);
             }
             HostPhase::Recovering => checks(seen, line),
@@ -367,7 +354,7 @@ fn in_turn_now(rollout: &Rollout, run: &HostRun) -> String {
         HostPhase::Working { step } if rollout.plan.turn.is_none() => {
             let back = goes_back(run.phase(), run.sequence(), rollout.state);
             let deed = if back { "its upgrade is being undone" } else { "it is being upgraded" };
-            format!("{deed} now, at step `{step}` ({})", doing(step))
+            format!("{deed} now, at step `{step}` ({})", step.spec().wording)
         }
         HostPhase::Waiting
         | HostPhase::Staged
@@ -392,14 +379,13 @@ fn missed_at_work(
     now_ms: u64,
 ) -> Vec<Reason> {
     let HostPhase::Working { step } = run.phase() else { return Vec::new() };
-    let needed: &[Gate] = match step {
-        Step::Guard | Step::Quiesce | Step::Start => &[Gate::LeaderClear],
-        Step::Join => &[Gate::LeaderClear, Gate::NodesUp],
-        Step::Stage | Step::Stop | Step::Backup | Step::Upgrade => &[],
-    };
+    let needed = step.spec().needs.iter().map(|need| match need {
+        Precondition::Leader => Gate::LeaderClear,
+        Precondition::NodesUp => Gate::NodesUp,
+    });
     let (moment, host) = (GatePhase::After, Some(&run.host));
     let input = GateInput::of_rollout(state, view, rollout, moment, host, now_ms);
-    gates::against(&gates::ask(needed.iter().copied(), &input))
+    gates::against(&gates::ask(needed, &input))
 }
 
 fn gates_now(
@@ -483,7 +469,7 @@ fn way_back_of(rollout: &Rollout, run: &HostRun) -> String {
         Some(SequenceState::Failed { first_start: true, .. } | SequenceState::Up) => format!(
             "no: {target} may have started on `{host}`, and it rewrites the metadata; finish the upgrade"
         ),
-        Some(SequenceState::Running { step: Step::Start | Step::Join }) => format!(
+        Some(SequenceState::Running { step }) if step.is_past_first_start() => format!(
             "no: {target} is starting on `{host}`, and it rewrites the metadata; the upgrade must be finished"
         ),
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(

@@ -9,11 +9,12 @@ pub mod lists;
 
 use grayfin_types::{
     Code,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::HostPlan,
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
+    step::Step,
     text::{count, duration, some, time},
     vouch::VouchedFact,
 };
@@ -31,7 +32,6 @@ use crate::{
     windows::is_for_later,
 };
 
-pub use hosts::doing;
 pub(crate) use hosts::goes_back;
 
 /// Says what is going on. `live` is what a leader sees now, with the present time of the view's clock;
@@ -640,7 +640,7 @@ fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
 fn abort(run: &HostRun, rollout: &Rollout) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
     let forward = operator_actions::started_new(run)
-        || matches!(run.phase(), HostPhase::Working { step: Step::Start | Step::Join });
+        || matches!(run.phase(), HostPhase::Working { step } if step.is_past_first_start());
     match run.sequence() {
         Some(SequenceState::Up) => format!("end the rollout; {host} stays on {target}"),
         _ if operator_actions::cannot_go_back(run) => {

@@ -4,11 +4,12 @@ use grayfin_types::{
     Code, RolloutId, Seq, Token,
     events::{Event, EventBody},
     host::Problem,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
     rollout::{
         CanaryStatus, Explanation, HostLine, HostPhase, LockStatus, RolloutState, RolloutStatus,
     },
+    step::Step,
 };
 use jiff::tz::TimeZone;
 

@@ -8,12 +8,13 @@ mod rollouts;
 use grayfin_language::Language;
 use grayfin_types::{
     Code, Seq,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{
         Estimate, HostGroup, HostSummary, OperatorAction, Progress, RolloutHealth, StatusView, Wait,
     },
+    step::Step,
 };
 use unicode_width::UnicodeWidthStr;
 

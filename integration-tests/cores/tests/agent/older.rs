@@ -5,10 +5,7 @@ use grayfin_agent_core::{
     EntryBody,
     entries::{Event, VERSION},
 };
-use grayfin_types::{
-    Token,
-    host_sequence::{SequenceState, Step},
-};
+use grayfin_types::{Token, host_sequence::SequenceState, step::Step};
 
 /// Reads a ledger as if the build that wrote it had not known a step.
 fn read_without(driver: &mut Driver, step: Step) {
@@ -64,7 +61,7 @@ fn a_step_that_was_added_has_a_form_that_older_builds_refuse() {
     assert_eq!(
         first.collect::<Vec<_>>(),
         ["stage", "guard", "quiesce", "stop", "backup", "upgrade", "start", "join"],
-        "builds of form 1 know no other steps: `form_of` gives a new one the next form"
+        "builds of form 1 know no other steps: a new row takes the next version"
     );
     assert!(Step::ALL.into_iter().all(|step| form(step) <= VERSION), "raise `VERSION`");
 }

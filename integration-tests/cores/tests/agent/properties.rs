@@ -10,7 +10,7 @@ use grayfin_agent_core::{
     fold,
     host_sequence::{ActionOutcome, NextAction, PrecheckResult},
 };
-use grayfin_types::{OrderNumber, Token, host_sequence::Step};
+use grayfin_types::{OrderNumber, Token, step::Step};
 use proptest::prelude::*;
 
 /// One thing that happens.

@@ -6,11 +6,7 @@ use grayfin_agent_core::{
     entries::{Event, OrderResponse, Task},
     fence::{self, ReadmissionVerdict},
 };
-use grayfin_types::{
-    Token,
-    host_sequence::{SequenceState, Step},
-    lost_state::Readmit,
-};
+use grayfin_types::{Token, host_sequence::SequenceState, lost_state::Readmit, step::Step};
 
 /// A host that was undone because its upgrade failed.
 fn undone() -> Driver {

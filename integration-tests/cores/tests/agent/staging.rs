@@ -8,7 +8,7 @@ use grayfin_agent_core::{
     staging::{self, StagingAction},
     state::{Staging, StagingState},
 };
-use grayfin_types::{Code, OrderNumber, Token, host_sequence::Step};
+use grayfin_types::{Code, OrderNumber, Token, step::Step};
 
 fn staged(driver: &Driver) -> &Staging {
     let cluster = CLUSTER.parse().unwrap();

@@ -1,11 +1,7 @@
 //! The turn that another tool takes: the host is lent after the guard, and only its return leads to a close.
 
 use grayfin_agent_core::{entries::Task, fence, host_sequence::NextAction};
-use grayfin_types::{
-    Token,
-    host_sequence::{SequenceState, Step},
-    plan::MaintenanceTurn,
-};
+use grayfin_types::{Token, host_sequence::SequenceState, plan::MaintenanceTurn, step::Step};
 
 use crate::common::{CLUSTER, Driver, HOST, authority, fails, kind, plan, refuses};
 

@@ -5,10 +5,7 @@ use grayfin_agent_core::{
     entries::Task,
     host_sequence::{ActionOutcome, NextAction, StepFailure},
 };
-use grayfin_types::{
-    Code, NodeAlias,
-    host_sequence::{SequenceState, Step},
-};
+use grayfin_types::{Code, NodeAlias, host_sequence::SequenceState, step::Step};
 
 /// However often it is tried, the message names the step that failed first, and once.
 #[test]

@@ -2,7 +2,8 @@
 
 use grayfin_agent_core::entries::Task;
 use grayfin_types::{
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
+    step::Step,
     vouch::{Vouch, VouchedFact},
 };
 

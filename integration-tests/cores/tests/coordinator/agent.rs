@@ -1,7 +1,12 @@
-//! A fake host agent: a ledger, the fence, and a sequence that takes its host's nodes down and up.
+//! A fake host agent: the real core, with steps that take the model's nodes down and up.
 
 use std::collections::BTreeMap;
 
+use fakes::{AgentCore, StepCall};
+use grayfin_agent_core::{
+    State,
+    entries::{Order, Task},
+};
 use grayfin_coordinator_core::{
     permit::Request,
     state::{
@@ -10,16 +15,22 @@ use grayfin_coordinator_core::{
     },
 };
 use grayfin_types::{
-    Code, DdbVersion, Generation, HostId, NodeAlias, OrderNumber, Token,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    Code, Generation, HostId, NodeAlias, OrderNumber, Token,
+    host_sequence::Report,
     ids::NodeRole,
-    plan::CanaryOrder,
+    plan::{CanaryOrder, Plan},
     reason::Observed,
     rollout::{CanaryStatus, EngineRows},
+    step::{Effect, Step},
     temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings, add},
 };
 
-use crate::model::{Model, cluster, version};
+use crate::model::{Model, cluster};
+
+/// How long a step takes.
+const STEP_MS: u64 = 300;
+/// How long a stop permit is waited for.
+const PERMIT_MS: u64 = 3_000;
 
 /// What a host agent says.
 #[derive(Debug, Clone)]
@@ -42,30 +53,29 @@ pub(crate) enum Fault {
     Fail(Step),
 }
 
+/// A stop permit that was requested.
 #[derive(Debug, Clone)]
-pub(crate) struct Work {
-    pub(crate) token: Token,
-    pub(crate) step: Step,
-    pub(crate) ended: Option<SequenceState>,
-    pub(crate) first_start: bool,
-    pub(crate) abort: bool,
-    began_ms: u64,
-    go: Option<(u64, u64)>,
-    go_for: Vec<NodeAlias>,
+struct PendingPermit {
+    request: u64,
+    asked_ms: u64,
+    nodes: Vec<NodeAlias>,
 }
 
+/// Dereferences to its ledger's state, which tests read and tamper with.
 #[derive(Debug, Clone)]
 pub(crate) struct PlayedHostAgent {
     pub(crate) host: HostId,
     pub(crate) ledger: String,
     pub(crate) generation: Generation,
-    pub(crate) position: u64,
-    pub(crate) floor: Token,
-    pub(crate) lock: Option<Work>,
-    pub(crate) last_order: Option<(OrderNumber, OrderAnswered)>,
-    pub(crate) reports: Vec<Report>,
+    core: AgentCore,
+    /// How many of the core's reports were sent.
+    sent: usize,
+    /// When the running step began.
+    began_ms: u64,
+    permit: Option<PendingPermit>,
+    /// The next rollback fails.
+    undo_fails: bool,
     pub(crate) fault: Option<Fault>,
-    pub(crate) target: Option<DdbVersion>,
     pub(crate) runs: u32,
     pub(crate) rows_lost: u64,
     pub(crate) rows_unread: u64,
@@ -82,7 +92,6 @@ pub(crate) struct PlayedHostAgent {
     pub(crate) unsupported: Option<TemporarySetting>,
     /// It stands still: these are the orders that it has not begun with.
     pub(crate) asleep: Option<Vec<OrderEntry>>,
-    staging: bool,
     /// What its writer was told last.
     pub(crate) canary: Option<CanaryOrder>,
     acked: BTreeMap<u64, u64>,
@@ -90,19 +99,32 @@ pub(crate) struct PlayedHostAgent {
     pub(crate) out: Vec<Said>,
 }
 
+impl std::ops::Deref for PlayedHostAgent {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.core.state
+    }
+}
+
+impl std::ops::DerefMut for PlayedHostAgent {
+    fn deref_mut(&mut self) -> &mut State {
+        &mut self.core.state
+    }
+}
+
 impl PlayedHostAgent {
     pub(crate) fn new(host: HostId) -> Self {
         Self {
             ledger: format!("ledger-{host}"),
             generation: Generation(1),
+            core: AgentCore::new(&host),
             host,
-            position: 1,
-            floor: Token(0),
-            lock: None,
-            last_order: None,
-            reports: Vec::new(),
+            sent: 0,
+            began_ms: 0,
+            permit: None,
+            undo_fails: false,
             fault: None,
-            target: None,
             runs: 0,
             rows_lost: 0,
             rows_unread: 0,
@@ -113,7 +135,6 @@ impl PlayedHostAgent {
             cannot_reach: false,
             unsupported: None,
             asleep: None,
-            staging: false,
             canary: None,
             acked: BTreeMap::new(),
             requests: 0,
@@ -121,182 +142,70 @@ impl PlayedHostAgent {
         }
     }
 
-    pub(crate) fn open_lock(&self) -> Option<Token> {
-        self.lock.as_ref().map(|h| h.token)
-    }
-
-    fn report(&mut self, token: Token, step: Step, happened: ReportKind) {
-        self.position += 1;
-        let report = Report {
-            host: self.host.clone(),
-            token,
-            cluster: None,
-            step,
-            undo: false,
-            happened,
-            seen: String::new(),
-            position: self.position,
-            chain: String::new(),
-            at_ms: 0,
-        };
-        self.reports.push(report.clone());
-        self.out.push(Said::Report(report));
+    fn send_reports(&mut self) {
+        self.out.extend(self.core.reports[self.sent..].iter().cloned().map(Said::Report));
+        self.sent = self.core.reports.len();
     }
 
     /// After a reconnect: reports that were not committed are sent again.
     pub(crate) fn resend(&mut self, committed: u64) {
         self.out.clear();
-        let again = self.reports.iter().filter(|r| r.position > committed).cloned();
-        self.out.extend(again.map(Said::Report));
-        if let Some(lock) = &mut self.lock {
-            // A go that was asked for over the old link is not waited for.
-            lock.go = None;
-        }
+        self.sent = self.core.reports.partition_point(|report| report.position <= committed);
+        self.send_reports();
+        // A permit that was requested over the old link is not waited for.
+        self.permit = None;
     }
 
     pub(crate) fn promise(&mut self, token: Token) {
-        let promised = self.lock.is_none();
-        if promised && token > self.floor {
-            self.floor = token;
-            self.position += 1;
-        }
+        let refusal = self.core.promise(&cluster(), token).err();
         self.out.push(Said::Promise(PromiseAnswered {
             host: self.host.clone(),
             cluster: cluster(),
             token,
-            promised,
-            code: (!promised).then_some(Code::LockOpen),
-            why: if promised { String::new() } else { "a lock is open".to_owned() },
+            promised: refusal.is_none(),
+            code: refusal.as_ref().map(|it| it.code),
+            why: refusal.map(|it| it.why).unwrap_or_default(),
             ledger_position: self.position,
             chain: String::new(),
         }));
     }
 
-    pub(crate) fn order(&mut self, order: &OrderEntry, target: &DdbVersion, now_ms: u64) {
+    pub(crate) fn order(&mut self, order: &OrderEntry, plan: &Plan, now_ms: u64) {
         if let Some(heard) = &mut self.asleep {
             heard.push(order.clone());
             return;
         }
-        if let Some((number, answer)) = &self.last_order {
-            if order.number == *number {
-                self.out.push(Said::Answer(answer.clone()));
-                return;
-            }
-            if order.number < *number {
-                let answer = self.answer(order, Err((Code::TokenStale, "an older order")));
-                self.out.push(Said::Answer(answer));
-                return;
-            }
-        }
-        let outcome = self.judge(order);
-        self.position += 1;
-        let answer = self.answer(order, outcome);
-        self.last_order = Some((order.number, answer.clone()));
-        self.out.push(Said::Answer(answer.clone()));
-        if answer.accepted {
-            self.take(order, target, now_ms);
-        }
-    }
-
-    fn judge(&self, order: &OrderEntry) -> Result<Option<SequenceState>, (Code, &'static str)> {
-        let own = self.lock.as_ref().filter(|h| h.token == order.token);
-        match order.kind {
-            OrderKind::Run if self.lock.is_some() => Err((Code::LockOpen, "a lock is open")),
-            OrderKind::Run if order.token <= self.floor => Err((Code::TokenStale, "old token")),
-            OrderKind::Run => Ok(Some(SequenceState::Running { step: Step::Stage })),
-            OrderKind::Retry | OrderKind::Undo | OrderKind::Abort if own.is_none() => {
-                Err((Code::TokenStale, "the token is not open"))
-            }
-            OrderKind::Retry if own.is_some_and(|h| h.ended.is_none()) => {
-                Err((Code::WrongState, "the sequence has not ended yet"))
-            }
-            OrderKind::Undo if own.is_some_and(|h| h.first_start) => {
-                Err((Code::UndoImpossible, "the first start was made"))
-            }
-            OrderKind::Close => match own.map(|h| &h.ended) {
-                None => Ok(Some(SequenceState::Closed)),
-                Some(Some(
-                    SequenceState::Up
-                    | SequenceState::Refused { .. }
-                    | SequenceState::Undone { .. },
-                )) => Ok(Some(SequenceState::Closed)),
-                Some(_) => Err((Code::WrongState, "the host is not whole")),
-            },
-            _ => Ok(None),
-        }
-    }
-
-    fn answer(
-        &self,
-        order: &OrderEntry,
-        outcome: Result<Option<SequenceState>, (Code, &'static str)>,
-    ) -> OrderAnswered {
-        let (accepted, state, code, why) = match outcome {
-            Ok(state) => (true, state, None, ""),
-            Err((code, why)) => (false, None, Some(code), why),
-        };
-        OrderAnswered {
+        let (response, is_taken) = self.core.order(&Order {
+            authority: AgentCore::authority(),
+            cluster: cluster(),
+            number: order.number,
+            token: order.token,
+            rollout: order.rollout.clone(),
+            task: task(order, plan),
+        });
+        self.out.push(Said::Answer(OrderAnswered {
             host: self.host.clone(),
             cluster: cluster(),
             number: order.number,
             token: order.token,
-            accepted,
-            code,
-            why: why.to_owned(),
+            accepted: response.accepted,
+            code: response.code,
+            why: response.why,
             ledger_position: self.position,
             chain: String::new(),
-            state,
+            state: response.state,
+        }));
+        if is_taken {
+            self.take(order, now_ms);
         }
+        self.send_reports();
     }
 
-    fn take(&mut self, order: &OrderEntry, target: &DdbVersion, now_ms: u64) {
+    fn take(&mut self, order: &OrderEntry, now_ms: u64) {
         match order.kind {
-            OrderKind::Stage => self.staging = true,
-            OrderKind::Run => {
-                self.runs += 1;
-                self.target = Some(target.clone());
-                self.lock = Some(Work {
-                    token: order.token,
-                    step: Step::Guard,
-                    ended: None,
-                    first_start: false,
-                    abort: false,
-                    began_ms: now_ms,
-                    go: None,
-                    go_for: Vec::new(),
-                });
-                let state = SequenceState::Running { step: Step::Guard };
-                self.report(order.token, Step::Guard, ReportKind::State { state });
-            }
-            OrderKind::Retry => {
-                if let Some(lock) = &mut self.lock {
-                    lock.ended = None;
-                    lock.began_ms = now_ms;
-                    lock.step = if lock.first_start { Step::Start } else { Step::Guard };
-                    let state = SequenceState::Running { step: lock.step };
-                    let (token, step) = (lock.token, lock.step);
-                    self.report(token, step, ReportKind::State { state });
-                }
-            }
-            OrderKind::Undo | OrderKind::Abort => {
-                if let Some(lock) = &mut self.lock {
-                    lock.abort = true;
-                    let failed = matches!(lock.ended, Some(SequenceState::Failed { .. }));
-                    if lock.first_start && failed {
-                        lock.ended = None;
-                        lock.step = Step::Start;
-                    }
-                }
-            }
-            OrderKind::Close => {
-                self.floor = self.floor.max(order.token);
-                self.lock = self.lock.take().filter(|h| h.token != order.token);
-                self.report(
-                    order.token,
-                    Step::Join,
-                    ReportKind::State { state: SequenceState::Closed },
-                );
-            }
+            OrderKind::Run => (self.runs, self.began_ms) = (self.runs + 1, now_ms),
+            OrderKind::Retry => self.began_ms = now_ms,
+            OrderKind::Stage | OrderKind::Undo | OrderKind::Abort | OrderKind::Close => {}
             OrderKind::CanaryStart => {
                 if let OrderBody::Canary(canary) = &order.body {
                     self.canary = Some(canary.clone());
@@ -418,67 +327,40 @@ impl PlayedHostAgent {
         model: &mut Model,
         now_ms: u64,
     ) {
-        let Some(lock) = &mut self.lock else { return };
-        if lock.go.is_none_or(|(asked, _)| asked != request) {
-            return;
-        }
-        lock.go = None;
+        let Some(permit) = self.permit.take_if(|it| it.request == request) else { return };
         if !allowed {
-            self.end_badly(Code::NoGo, model, now_ms);
-            return;
+            self.core.finish(Err((Code::NoGo, "it failed")));
+        } else if self.core.going_down(&permit.nodes) {
+            permit.nodes.iter().for_each(|node| model.set_up(node, false, now_ms));
         }
-        for node in std::mem::take(&mut lock.go_for) {
+        self.began_ms = now_ms;
+        self.send_reports();
+    }
+
+    /// The machine reboots: its nodes are gone.
+    pub(crate) fn restarted(&mut self, model: &mut Model, now_ms: u64) {
+        for node in self.nodes(model, true, |_| true) {
             model.set_up(&node, false, now_ms);
         }
-        lock.began_ms = now_ms;
-    }
-
-    /// The machine is restarted after the host was undone: its nodes are gone, and are started again.
-    pub(crate) fn restarted(&mut self, model: &mut Model, now_ms: u64) {
-        let Some(lock) = &mut self.lock else { return };
-        (lock.ended, lock.abort, lock.began_ms) = (None, true, now_ms);
-        let (token, step) = (lock.token, Step::Quiesce);
-        let nodes: Vec<_> = model.of_host(&self.host).map(|n| n.spec.alias.clone()).collect();
-        nodes.iter().for_each(|node| model.set_up(node, false, now_ms));
-        let state = SequenceState::Running { step };
-        self.report(token, step, ReportKind::State { state });
-    }
-
-    /// A step fails: undone before the first start, kept after it.
-    fn end_badly(&mut self, code: Code, model: &mut Model, now_ms: u64) {
-        let Some(lock) = &mut self.lock else { return };
-        let message = "it failed".to_owned();
-        let (token, step) = (lock.token, lock.step);
-        let state = if lock.first_start {
-            SequenceState::Failed { step, code, message, first_start: true }
-        } else {
-            for node in model.of_host(&self.host).map(|n| n.spec.alias.clone()).collect::<Vec<_>>()
-            {
-                if !model.of_host(&self.host).any(|n| n.spec.alias == node && n.up) {
-                    model.set_up(&node, true, now_ms);
-                }
-            }
-            let refused = matches!(step, Step::Guard);
-            if refused {
-                SequenceState::Refused { step, code, message }
-            } else {
-                SequenceState::Undone { step, code, message }
-            }
-        };
-        lock.ended = Some(state.clone());
-        self.report(token, step, ReportKind::State { state });
+        self.core.boot_id.push('+');
+        self.core.advance();
+        self.began_ms = now_ms;
+        self.send_reports();
     }
 
     /// What the host agent does by itself, connected or not.
     pub(crate) fn work(&mut self, model: &mut Model, connected: bool, now_ms: u64) {
         self.set_controller(model);
-        if self.staging {
-            self.staging = false;
-            self.report(Token(0), Step::Stage, ReportKind::Started);
-            self.report(Token(0), Step::Stage, ReportKind::finished(1));
-        }
+        self.core.stage(&cluster());
         self.write_canary();
-        self.step(model, connected, now_ms);
+        while let Some(call) = self.core.advance()
+            && let Some(result) = self.poll(call, model, connected, now_ms)
+        {
+            self.permit = None;
+            self.core.finish(result);
+            self.began_ms = now_ms;
+        }
+        self.send_reports();
     }
 
     fn write_canary(&mut self) {
@@ -501,106 +383,96 @@ impl PlayedHostAgent {
         }));
     }
 
-    fn step(&mut self, model: &mut Model, connected: bool, now_ms: u64) {
-        let fault = self.fault;
-        let Some(lock) = &mut self.lock else { return };
-        if lock.abort && !lock.first_start {
-            if lock.ended.is_none() && now_ms.saturating_sub(lock.began_ms) < 300 {
-                return;
+    fn nodes(&self, model: &Model, up: bool, role: fn(NodeRole) -> bool) -> Vec<NodeAlias> {
+        let nodes = model.of_host(&self.host).filter(|n| n.up == up && role(n.spec.role));
+        nodes.map(|n| n.spec.alias.clone()).collect()
+    }
+
+    /// Works on a step. Returns its result once it has one.
+    fn poll(
+        &mut self,
+        StepCall { step, undo }: StepCall,
+        model: &mut Model,
+        connected: bool,
+        now_ms: u64,
+    ) -> Option<Result<(), (Code, &'static str)>> {
+        let failed = |code| Some(Err((code, "it failed")));
+        let is_due = now_ms.saturating_sub(self.began_ms) >= STEP_MS;
+        if undo {
+            if std::mem::take(&mut self.undo_fails) || step.is_past_first_start() {
+                return failed(Code::StartFailed);
             }
-            let failed = matches!(lock.ended, None | Some(SequenceState::Failed { .. }));
-            lock.abort = false;
-            if failed {
-                lock.go = None;
-                if lock.step == Step::Guard {
-                    lock.step = Step::Quiesce;
+            if step.effect() == Effect::StopsDataNodes {
+                is_due.then_some(())?;
+                for node in self.nodes(model, false, |_| true) {
+                    model.set_up(&node, true, now_ms);
                 }
-                self.end_badly(Code::Aborted, model, now_ms);
             }
-            return;
+            return Some(Ok(()));
         }
-        if lock.ended.is_some() {
-            return;
+        if step.effect() == Effect::Unpacks {
+            return Some(Ok(()));
         }
-        if let Some((_, asked_ms)) = lock.go {
-            if now_ms.saturating_sub(asked_ms) > 3_000 {
-                lock.go = None;
-                self.end_badly(Code::NoGo, model, now_ms);
-            }
-            return;
+        is_due.then_some(())?;
+        if self.core.is_aborted() {
+            return failed(Code::Aborted);
         }
-        if now_ms.saturating_sub(lock.began_ms) < 300 {
-            return;
+        if let Some(permit) = &self.permit {
+            return failed(Code::NoGo).filter(|_| now_ms - permit.asked_ms > PERMIT_MS);
         }
-        let (token, step) = (lock.token, lock.step);
-        match fault {
-            Some(Fault::Refuse) if step == Step::Guard => {
-                self.end_badly(Code::GuardRefused, model, now_ms);
-                return;
-            }
-            Some(Fault::Undo(at)) if at == step => {
-                self.end_badly(Code::StopFailed, model, now_ms);
-                return;
-            }
+        match self.fault {
+            Some(Fault::Refuse) if step == Step::Guard => return failed(Code::GuardRefused),
+            Some(Fault::Undo(at)) if at == step => return failed(Code::StopFailed),
             Some(Fault::Fail(at)) if at == step => {
-                let first_start = step >= Step::Start;
-                lock.first_start |= first_start;
-                let (code, message) = (Code::StartFailed, "it does not start".to_owned());
-                let state = SequenceState::Failed { step, code, message, first_start };
-                lock.ended = Some(state.clone());
-                self.report(token, step, ReportKind::State { state });
-                return;
+                self.undo_fails = !step.is_past_first_start();
+                return Some(Err((Code::StartFailed, "it does not start")));
             }
             _ => {}
         }
-        let down = |role: fn(NodeRole) -> bool| -> Vec<NodeAlias> {
-            let of_host = model.of_host(&self.host);
-            of_host.filter(|n| n.up && role(n.spec.role)).map(|n| n.spec.alias.clone()).collect()
-        };
-        let wanted = match step {
-            Step::Quiesce => down(|role| role == NodeRole::DataNode),
-            Step::Stop => down(|role| role != NodeRole::DataNode),
+        let lock = self.lock.as_ref()?;
+        let (token, target) = (lock.token, lock.plan.target.clone());
+        let nodes = match step.effect() {
+            Effect::StopsDataNodes => self.nodes(model, true, |role| role == NodeRole::DataNode),
+            Effect::StopsControllers => self.nodes(model, true, |role| role != NodeRole::DataNode),
+            Effect::StartsNodes => {
+                let own: Vec<_> = model.of_host(&self.host).map(|n| n.spec.alias.clone()).collect();
+                for name in own {
+                    model.node_mut(name.as_str()).version = target.clone();
+                    model.set_up(&name, true, now_ms);
+                }
+                Vec::new()
+            }
             _ => Vec::new(),
         };
-        if !wanted.is_empty() {
-            if !connected {
-                self.end_badly(Code::NoGo, model, now_ms);
-                return;
-            }
-            self.requests += 1;
-            lock.go = Some((self.requests, now_ms));
-            lock.go_for.clone_from(&wanted);
-            self.out.push(Said::Go(Request {
-                cluster: cluster(),
-                host: self.host.clone(),
-                token,
-                request: self.requests,
-                nodes: wanted,
-            }));
-            return;
+        if nodes.is_empty() {
+            return Some(Ok(()));
         }
-        if step == Step::Start {
-            lock.first_start = true;
-            let target = self.target.clone().unwrap_or_else(|| version(crate::model::NEW));
-            let own: Vec<_> = model.of_host(&self.host).map(|n| n.spec.alias.clone()).collect();
-            for name in own {
-                model.node_mut(name.as_str()).version = target.clone();
-                model.set_up(&name, true, now_ms);
-            }
+        if !connected {
+            return failed(Code::NoGo);
         }
-        let next = Step::ALL.into_iter().find(|s| *s > step);
-        lock.began_ms = now_ms;
-        match next {
-            Some(next) => {
-                lock.step = next;
-                self.report(token, step, ReportKind::finished(1));
-                self.report(token, next, ReportKind::Started);
-            }
-            None => {
-                lock.ended = Some(SequenceState::Up);
-                self.report(token, step, ReportKind::finished(1));
-                self.report(token, step, ReportKind::State { state: SequenceState::Up });
-            }
-        }
+        self.requests += 1;
+        let (host, request) = (self.host.clone(), self.requests);
+        self.permit = Some(PendingPermit { request, asked_ms: now_ms, nodes: nodes.clone() });
+        // The coordinator must know of the step before it judges the request.
+        self.send_reports();
+        self.out.push(Said::Go(Request { cluster: cluster(), host, token, request, nodes }));
+        None
+    }
+}
+
+fn task(order: &OrderEntry, plan: &Plan) -> Task {
+    let plan = || Box::new(plan.clone());
+    match (order.kind, order.body.clone()) {
+        (OrderKind::Stage, _) => Task::Stage { plan: plan() },
+        (OrderKind::Run, _) => Task::Run { plan: plan() },
+        (OrderKind::Retry, _) => Task::Retry,
+        (OrderKind::Undo, _) => Task::Undo,
+        (OrderKind::Abort, _) => Task::Abort,
+        (OrderKind::Close, _) => Task::Close,
+        (OrderKind::Vouch, OrderBody::Vouch(vouch)) => Task::Vouch { vouch },
+        (OrderKind::CanaryStart, OrderBody::Canary(canary)) => Task::CanaryStart { canary },
+        (OrderKind::CanaryStop, OrderBody::Canary(canary)) => Task::CanaryStop { canary },
+        (OrderKind::CanaryCheck, OrderBody::Canary(canary)) => Task::CanaryCheck { canary },
+        _ => panic!("{order:?} has the wrong body"),
     }
 }

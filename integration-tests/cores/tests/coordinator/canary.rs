@@ -8,9 +8,9 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
-    host_sequence::Step,
     plan::{CanaryOrder, CanarySpec},
     rollout::{HostPhase, RolloutState, RolloutStatus},
+    step::Step,
     windows::{Selector, Span},
 };
 

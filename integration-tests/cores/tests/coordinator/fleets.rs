@@ -19,10 +19,10 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     CampaignId, ClusterId, Code, Token,
     fleet::{ClusterSettings, FleetConfig, RolloutOptions, Strategy, Wave},
-    host_sequence::Step,
     plan::{CanarySpec, Plan, PlanResponse, RecoveryPolicy},
     reason::{Decision, Finding, Reason},
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{

@@ -8,9 +8,9 @@ use std::{fs, path::Path};
 
 use grayfin_coordinator_core::{FORM, StampedCmd, State, apply, state::commands::ControlAction};
 use grayfin_types::{
-    host_sequence::Step,
     plan::{CanarySpec, RecoveryPolicy},
     rollout::RolloutState,
+    step::Step,
 };
 
 use crate::{
@@ -75,9 +75,12 @@ fn stored_commands_make_what_they_always_made_in_this_form() {
 /// Reports are stored as they came.
 #[test]
 fn a_new_step_takes_a_new_form() {
+    let since = |step: Step| step.spec().since.coordinator_state;
+    assert!(Step::ALL.into_iter().all(|step| since(step) <= FORM), "raise `FORM`");
+    let first = Step::ALL.into_iter().filter(|step| since(*step) == 1).map(Step::name);
     assert_eq!(
-        Step::ALL.map(Step::name).join(" "),
+        first.collect::<Vec<_>>().join(" "),
         "stage guard quiesce stop backup upgrade start join",
-        "older coordinators cannot read reports of another step: raise `FORM`, then correct this list"
+        "older coordinators cannot read reports of another step: a new row takes the next `FORM`"
     );
 }

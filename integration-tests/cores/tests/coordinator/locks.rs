@@ -16,7 +16,8 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     ClusterId, HostId, Incarnation, RolloutId, Token,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
+    step::Step,
 };
 
 use crate::{

@@ -9,10 +9,11 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
     plan::CanarySpec,
     reason::Observed,
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{

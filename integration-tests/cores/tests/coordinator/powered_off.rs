@@ -8,9 +8,9 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code, HostId, Token,
     events::EventBody,
-    host_sequence::Step,
     plan::{CanarySpec, PauseAfter, PlanRequest},
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{

@@ -7,11 +7,11 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code, HostId,
-    host_sequence::Step,
     plan::{CanarySpec, HostPlan, PauseAfter, Plan, PlanRequest},
     proofs::{Compatibility, Evidence, EvidenceKind, FeaturesInUse},
     reason::Observed,
     rollout::RolloutState,
+    step::Step,
 };
 
 use crate::{

@@ -6,9 +6,9 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
-    host_sequence::Step,
     plan::CanarySpec,
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 use proptest::prelude::*;
 
@@ -159,7 +159,7 @@ fn run(seed: u64, canary: bool, seen: &mut Sometimes) {
         seen.halted |= world.rollout_state() == Some(RolloutState::Halted);
         seen.undone |= world.agents.values().any(|a| {
             a.lock.as_ref().is_some_and(|h| {
-                matches!(h.ended, Some(grayfin_types::host_sequence::SequenceState::Undone { .. }))
+                matches!(h.state(), grayfin_types::host_sequence::SequenceState::Undone { .. })
             })
         });
     }

@@ -8,10 +8,10 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code, Generation, LedgerId, OrderNumber, Token,
     events::EventBody,
-    host_sequence::Step,
     lost_state::{LedgerMark, Readmit},
     plan::CanarySpec,
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{
@@ -142,7 +142,8 @@ fn a_readmitted_host_is_whole_when_its_agent_has_taken_the_floor() {
     assert_eq!(enrolled(last), (None, None));
     assert_eq!(world.state.hosts[&host(2)].ledger_position, 5);
     let agent = world.agents.get_mut(&host(2)).unwrap();
-    (agent.position, agent.floor) = (6, readmit.floor);
+    agent.position = 6;
+    agent.floor = readmit.floor;
     world.state.hosts.get_mut(&host(2)).unwrap().mark = None;
     world.disconnect(&host(2));
     world.connect(&host(2));

@@ -3,9 +3,10 @@
 use grayfin_coordinator_core::Cmd;
 use grayfin_types::{
     events::EventBody,
-    host_sequence::{Report, ReportKind, Step},
+    host_sequence::{Report, ReportKind},
     plan::CanarySpec,
     rollout::RolloutState,
+    step::Step,
 };
 
 use crate::{model::host, world::World};

@@ -10,9 +10,10 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code, Incarnation, Term, Token,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::CanarySpec,
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{

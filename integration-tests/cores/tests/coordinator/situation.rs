@@ -9,11 +9,12 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
-    host_sequence::{Report, ReportKind, Step},
+    host_sequence::{Report, ReportKind},
     plan::{CanarySpec, PlanResponse},
     reason::{Observed, Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, RolloutState},
     status_view::{CheckResult, HostGroup, PreflightOutcome, RolloutHealth, StatusView},
+    step::Step,
 };
 
 use crate::{

@@ -11,11 +11,8 @@ use grayfin_coordinator_core::{
     status_view::hosts::explain,
 };
 use grayfin_types::{
-    Code, Generation, HostId, Token,
-    events::EventBody,
-    host_sequence::{ReportKind, Step},
-    plan::CanarySpec,
-    rollout::RolloutState,
+    Code, Generation, HostId, Token, events::EventBody, host_sequence::ReportKind,
+    plan::CanarySpec, rollout::RolloutState, step::Step,
 };
 
 use crate::{

@@ -8,9 +8,10 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code, Token,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::{CanarySpec, PauseAfter},
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{

@@ -8,10 +8,10 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code, Incarnation,
     events::EventBody,
-    host_sequence::Step,
     plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
     rollout::RolloutState,
+    step::Step,
     temporary_settings::TemporarySetting,
 };
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use grayfin_agent_core::host_sequence::Phase;
 use grayfin_coordinator_core::{
     Cmd, Response, gates,
     state::{
@@ -13,9 +14,10 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code, HostId,
     events::EventBody,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::CanarySpec,
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{
@@ -59,7 +61,7 @@ fn a_link_that_breaks_while_a_host_is_down_delays_and_nothing_more() {
     for step in [Step::Backup, Step::Upgrade, Step::Start, Step::Join] {
         let mut world = World::started(3, CANARY);
         world.until("db2 is at work", |w| {
-            w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.step == step)
+            w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current() == Some(step))
         });
         world.disconnect(&host(2));
         world.steps(60);
@@ -76,7 +78,7 @@ fn a_link_that_breaks_while_a_host_is_down_delays_and_nothing_more() {
 fn a_link_that_breaks_before_a_go_makes_the_host_undo_and_the_rollout_halt() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db2 stops", |w| {
-        w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.step == Step::Stop)
+        w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current() == Some(Step::Stop))
     });
     world.disconnect(&host(2));
     world.steps(60);
@@ -108,7 +110,7 @@ fn a_host_agent_with_a_lock_of_its_own_refuses_and_blocks_the_grant() {
     stray.until("db3 works", |w| w.agents[&host(3)].lock.is_some());
     let lock = stray.agents[&host(3)].lock.clone();
     world.agents.get_mut(&host(3)).unwrap().lock = lock.map(|mut h| {
-        h.ended = Some(SequenceState::Up);
+        h.phase = Phase::Ended(SequenceState::Up);
         h.token = grayfin_types::Token(999);
         h
     });
@@ -145,7 +147,7 @@ fn a_host_that_has_to_come_up_again_before_the_close_soaks_again() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db2 soaks", |w| codes(w) == [Code::Soaking]);
     let ended = |world: &mut World, state| {
-        world.agents.get_mut(&host(2)).unwrap().lock.as_mut().unwrap().ended = Some(state);
+        world.agents.get_mut(&host(2)).unwrap().lock.as_mut().unwrap().phase = Phase::Ended(state);
     };
     ended(&mut world, SequenceState::Running { step: Step::Start });
     let attempt = |w: &World| w.state.rollouts[&w.id].host(&host(2)).unwrap().attempt;

@@ -13,10 +13,11 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code, RolloutId, Token,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
     plan::{CanarySpec, MaintenanceTurn, Plan, PlanRequest},
     reason::Reason,
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{

@@ -14,10 +14,10 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code,
     events::EventBody,
-    host_sequence::Step,
     plan::CanarySpec,
     reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
+    step::Step,
     windows::{Selector, Span},
 };
 

@@ -14,9 +14,9 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
     events::{Event, EventBody},
-    host_sequence::Step,
     plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 
 use crate::{
@@ -179,13 +179,13 @@ impl World {
         let agent = self.agents.get_mut(host).unwrap();
         let hello = Enrol {
             ledger_position: agent.position,
-            last_orders: agent.last_order.iter().map(|(n, _)| (cluster(), *n)).collect(),
+            last_orders: BTreeMap::from([(cluster(), agent.last_order(&cluster()))]),
             ..enrol(host, agent.generation.0, &agent.ledger)
         };
         let fence = Fence {
             floor: agent.floor,
             open_lock: agent.open_lock(),
-            last_order: agent.last_order.as_ref().map_or(OrderNumber(0), |(n, _)| *n),
+            last_order: agent.last_order(&cluster()),
         };
         let ledger_id = hello.ledger_id.clone();
         let answer = self.apply(Cmd::Enrol(hello));
@@ -349,9 +349,9 @@ impl World {
                 self.agents.get_mut(&wanted.host).unwrap().ask_controller(&wanted.asked);
             }
             for wanted in &decision.wanted.orders {
-                let target = self.state.rollouts[&wanted.order.rollout].plan.target.clone();
+                let plan = &self.state.rollouts[&wanted.order.rollout].plan;
                 let agent = self.agents.get_mut(&wanted.host).unwrap();
-                agent.order(&wanted.order, &target, self.now_ms);
+                agent.order(&wanted.order, plan, self.now_ms);
             }
             if self.damped {
                 self.view.damp(&mut decision, self.now_ms);
@@ -372,7 +372,9 @@ impl World {
             self.model.nodes.iter().filter(|n| !n.up).map(|n| &n.host).collect();
         let ours: Vec<_> = down
             .iter()
-            .filter(|h| self.agents[**h].lock.as_ref().is_some_and(|w| w.step > Step::Guard))
+            .filter(|h| {
+                self.agents[**h].lock.as_ref().is_some_and(|lock| lock.begun(Step::Quiesce))
+            })
             .collect();
         assert!(ours.len() <= 1, "S1: {ours:?} are down");
         let open = self.agents.values().filter(|a| a.lock.is_some()).count();

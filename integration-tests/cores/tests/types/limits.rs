@@ -1,8 +1,8 @@
 //! How long steps may take.
 
 use grayfin_types::{
-    host_sequence::Step,
     plan::{self, Policy},
+    step::Step,
 };
 
 #[test]

@@ -1,5 +1,5 @@
 //! The one played host agent on the wire, for the coordinator's tests and for benchmarks: it speaks the real protocol over
-//! real mTLS, keeps what a ledger would keep, and does nothing to any database. What it sees is told by a [`World`].
+//! real mTLS, runs the real decision core, and does nothing to any database. What it sees is told by a [`World`].
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
@@ -17,23 +17,24 @@ use std::{
     time::Duration,
 };
 
-use fakes::ledger;
+use fakes::{AgentCore, StepCall, ledger};
+use grayfin_agent_core::entries::{Order, Task};
 use grayfin_proto::{
     MESSAGE_MAX, WIRE, certificate_files, documents,
     facts_delta::SentFacts,
     v1::{self, FromHost, OrderKind, ToHost, from_host, to_host},
 };
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, Token,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, Token,
     cluster::ClusterFacts,
     host::HostFacts,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
     known_problems::SettingValue,
     plan::{CanaryOrder, Plan},
     rollout::CanaryStatus,
+    step::{Effect, Step},
     temporary_settings::TemporarySettings,
 };
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     IntoStreamingRequest, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery,
@@ -137,23 +138,15 @@ pub struct Agent<W> {
     pub echo: watch::Sender<u64>,
     dialect: std::sync::Mutex<Dialect>,
     /// Another build's process took over.
-    replaced: tokio::sync::Notify,
+    replaced: Notify,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Disk {
-    /// Durable reports, by ledger position.
-    reports: Vec<Report>,
-    /// The last order's answer.
-    answer: Option<v1::OrderAnswer>,
-    /// Where the sequence stands; none without one.
-    state: Option<SequenceState>,
-    /// Goes already granted and carried out.
-    stopped: usize,
+    core: AgentCore,
+    /// How many of the core's reports were sent in this session.
+    sent: usize,
     requests: u64,
-    /// The version that it upgrades to.
-    target: Option<DdbVersion>,
-    writes: Option<CanaryOrder>,
 }
 
 /// The way to the coordinator.
@@ -184,7 +177,7 @@ impl<W: World> Agent<W> {
             world: Arc::clone(world),
             files,
             address: address.to_owned(),
-            disk: Mutex::default(),
+            disk: Mutex::new(Disk { core: AgentCore::new(host), sent: 0, requests: 0 }),
             told: Mutex::default(),
             stuck: watch::Sender::new(false),
             refuses: AtomicBool::new(false),
@@ -194,7 +187,7 @@ impl<W: World> Agent<W> {
             slow: AtomicBool::new(false),
             dialect: std::sync::Mutex::new(dialect),
             echo: watch::Sender::new(0),
-            replaced: tokio::sync::Notify::new(),
+            replaced: Notify::new(),
         })
     }
 
@@ -298,15 +291,19 @@ impl<W: World> Agent<W> {
         *self.told.lock().await = SentFacts::after(&welcome);
         self.resend(&out, welcome.committed_position).await;
         let goes: Arc<Goes> = Arc::default();
+        let ordered = Arc::new(Notify::new());
+        // It ends with the session.
         let mut work = tokio::task::JoinSet::new();
-        self.go_on(&mut work, &out, &goes).await;
+        work.spawn(Arc::clone(self).sequence(out.clone(), Arc::clone(&goes), Arc::clone(&ordered)));
         let every = Duration::from_millis(welcome.look_interval_ms.into());
         let mut looks = tokio::time::interval_at(tokio::time::Instant::now() + first_look, every);
         loop {
             let message = tokio::select! {
                 _ = looks.tick() => {
                     self.send_facts(&out).await;
-                    if let Some(canary) = &self.disk.lock().await.writes {
+                    let disk = self.disk.lock().await;
+                    let cluster = disk.core.state.cluster(&self.world.cluster());
+                    if let Some((_, canary)) = cluster.and_then(|it| it.canary.as_ref()) {
                         self.canary(canary, 0, &out).await;
                     }
                     continue;
@@ -319,7 +316,7 @@ impl<W: World> Agent<W> {
                 Some(to_host::Message::Promise(request)) => self.promise(request, &out).await,
                 Some(to_host::Message::Order(order)) => {
                     self.order(order, &out).await;
-                    self.go_on(&mut work, &out, &goes).await;
+                    ordered.notify_one();
                 }
                 Some(to_host::Message::Temporary(settings)) => {
                     let asked: TemporarySettings =
@@ -378,14 +375,11 @@ impl<W: World> Agent<W> {
     }
 
     async fn promise(&self, request: v1::PromiseRequest, out: &Out) {
-        let (promised, position) = self.world.change(&self.host, |m| {
-            if m.open_lock.is_some() || self.refuses.load(Ordering::SeqCst) {
-                return (false, m.position);
-            }
-            m.floor = m.floor.max(Token(request.token));
-            m.position += 1;
-            (true, m.position)
-        });
+        let mut disk = self.disk.lock().await;
+        let promised = !self.refuses.load(Ordering::SeqCst)
+            && disk.core.promise(&self.world.cluster(), Token(request.token)).is_ok();
+        let position = self.show_ledger(&disk);
+        drop(disk);
         let answer = v1::PromiseAnswer {
             cluster: request.cluster,
             token: request.token,
@@ -401,16 +395,22 @@ impl<W: World> Agent<W> {
 
     async fn order(&self, order: v1::Order, out: &Out) {
         let mut disk = self.disk.lock().await;
-        let last = self.machine().last_order;
-        if order.number > last {
-            let answer = self.take_up(&order, &mut disk, out).await;
-            disk.answer = Some(answer);
-        }
-        let answer = disk.answer.clone().filter(|a| a.number == order.number);
+        let (response, _) = disk.core.order(&read_order(&order));
+        let answer = v1::OrderAnswer {
+            cluster: order.cluster.clone(),
+            number: order.number,
+            token: order.token,
+            accepted: response.accepted,
+            code: response.code.map(|code| code.to_string()).unwrap_or_default(),
+            why: response.why,
+            ledger_position: self.show_ledger(&disk),
+            ledger_chain: String::new(),
+            state: response.state.map(|state| self.dialect().wrap(&state)),
+        };
+        drop(out.send(from_host(from_host::Message::Order(answer))).await);
+        disk.core.stage(&self.world.cluster());
+        self.send_reports(&mut disk, out).await;
         drop(disk);
-        if let Some(answer) = answer {
-            drop(out.send(from_host(from_host::Message::Order(answer))).await);
-        }
         if matches!(order.kind(), OrderKind::CanaryStop | OrderKind::CanaryCheck) {
             self.canary(&canary_order(&order), order.number, out).await;
         }
@@ -436,164 +436,128 @@ impl<W: World> Agent<W> {
         drop(out.send(from_host(from_host::Message::Canary(report))).await);
     }
 
-    async fn take_up(&self, order: &v1::Order, disk: &mut Disk, out: &Out) -> v1::OrderAnswer {
-        let token = Token(order.token);
-        let position = self.world.change(&self.host, |m| {
-            m.last_order = order.number;
-            m.position += 1;
-            match order.kind() {
-                OrderKind::Run | OrderKind::Lend => {
-                    m.open_lock = Some(token);
-                    m.floor = m.floor.max(token);
-                }
-                OrderKind::Close => m.open_lock = None,
-                _ => {}
-            }
-            m.position
+    /// Copies what facts and hellos say of the ledger into the [`Machine`]. Returns its position.
+    fn show_ledger(&self, disk: &Disk) -> u64 {
+        let state = &disk.core.state;
+        let last_order = state.last_order(&self.world.cluster()).0;
+        self.world.change(&self.host, |m| {
+            (m.position, m.floor) = (state.position, state.floor);
+            (m.open_lock, m.last_order) = (state.open_lock(), last_order);
         });
-        let state = match order.kind() {
-            // A turn has no work of its own here.
-            OrderKind::Lend => Some(SequenceState::Lent),
-            OrderKind::Abort if disk.state == Some(SequenceState::Lent) => disk.state.clone(),
-            OrderKind::Retry if disk.state == Some(SequenceState::Lent) => Some(SequenceState::Up),
-            OrderKind::Run | OrderKind::Retry => Some(SequenceState::Running { step: Step::Guard }),
-            OrderKind::Close => Some(SequenceState::Closed),
-            _ => None,
-        };
-        disk.state.clone_from(&state);
-        match order.kind() {
-            OrderKind::Stage => {
-                self.report(disk, out, Token(0), Step::Stage, ReportKind::finished(1)).await;
-            }
-            OrderKind::Run => {
-                let plan: Plan = documents::read("plan", order.document.as_ref()).unwrap();
-                (disk.stopped, disk.target) = (0, Some(plan.target));
-            }
-            OrderKind::Lend => {
-                let happened = ReportKind::State { state: SequenceState::Lent };
-                self.report(disk, out, token, Step::Stop, happened).await;
-            }
-            OrderKind::CanaryStart => disk.writes = Some(canary_order(order)),
-            OrderKind::CanaryStop => disk.writes = None,
-            _ => {}
-        }
-        v1::OrderAnswer {
-            cluster: order.cluster.clone(),
-            number: order.number,
-            token: order.token,
-            accepted: true,
-            code: String::new(),
-            why: String::new(),
-            ledger_position: position,
-            ledger_chain: String::new(),
-            state: state.map(|s| self.dialect().wrap(&s)),
-        }
+        state.position
     }
 
-    async fn report(
-        &self,
-        disk: &mut Disk,
-        out: &Out,
-        token: Token,
-        step: Step,
-        happened: ReportKind,
-    ) {
-        let position = self.world.change(&self.host, |m| {
-            m.position += 1;
-            m.position
-        });
-        let report = Report {
-            host: self.host.clone(),
-            token,
-            cluster: None,
-            step,
-            undo: false,
-            happened,
-            seen: String::new(),
-            position,
-            chain: String::new(),
-            at_ms: 1,
-        };
-        disk.reports.push(report.clone());
-        drop(out.send(from_host(from_host::Message::Report(self.dialect().wrap(&report)))).await);
+    async fn send_reports(&self, disk: &mut Disk, out: &Out) {
+        self.show_ledger(disk);
+        while let Some(report) = disk.core.reports.get(disk.sent) {
+            let report = from_host::Message::Report(self.dialect().wrap(report));
+            drop(out.send(from_host(report)).await);
+            disk.sent += 1;
+        }
     }
 
     async fn resend(&self, out: &Out, committed: u64) {
-        for report in self.disk.lock().await.reports.iter().filter(|r| r.position > committed) {
-            drop(
-                out.send(from_host(from_host::Message::Report(self.dialect().wrap(report)))).await,
-            );
+        let mut disk = self.disk.lock().await;
+        disk.sent = disk.core.reports.partition_point(|report| report.position <= committed);
+        self.send_reports(&mut disk, out).await;
+    }
+
+    /// Carries out the steps that the core asks for.
+    async fn sequence(self: Arc<Self>, out: Out, goes: Arc<Goes>, ordered: Arc<Notify>) {
+        loop {
+            let mut disk = self.disk.lock().await;
+            let call = disk.core.advance();
+            self.send_reports(&mut disk, &out).await;
+            let lock = disk.core.state.lock.as_ref();
+            let lock = lock.map(|it| (it.token, it.plan.target.clone(), it.is_turn()));
+            drop(disk);
+            let Some((StepCall { step, undo }, (token, target, is_turn))) = call.zip(lock) else {
+                ordered.notified().await;
+                continue;
+            };
+            let mut result = Ok(());
+            match step.effect() {
+                _ if is_turn => {}
+                Effect::StopsDataNodes if undo => self.world.change(&self.host, |m| m.down.clear()),
+                _ if undo => {}
+                Effect::ReadOnly if step == Step::Guard => {
+                    drop(self.stuck.subscribe().wait_for(|stuck| !*stuck).await);
+                }
+                Effect::StopsDataNodes => {
+                    result = self.stop(&["node", "agent"], token, &out, &goes).await;
+                }
+                Effect::StopsControllers => result = self.stop(&["ctl"], token, &out, &goes).await,
+                Effect::StartsNodes => self.world.change(&self.host, |m| {
+                    m.version = target;
+                    m.down.clear();
+                }),
+                _ => {}
+            }
+            self.disk.lock().await.core.finish(result);
         }
     }
 
-    /// Goes on with the sequence that is open, if one is.
-    async fn go_on(
-        self: &Arc<Self>,
-        work: &mut tokio::task::JoinSet<()>,
+    /// Stops nodes of these kinds once it has a permit.
+    async fn stop(
+        &self,
+        kinds: &[&str],
+        token: Token,
         out: &Out,
-        goes: &Arc<Goes>,
-    ) {
-        let running = matches!(self.disk.lock().await.state, Some(SequenceState::Running { .. }));
-        if running && work.is_empty() {
-            let (agent, out, goes) = (Arc::clone(self), out.clone(), Arc::clone(goes));
-            work.spawn(async move { agent.sequence(&out, &goes).await });
-        } else if !running {
-            work.abort_all();
-            while work.join_next().await.is_some() {}
-        }
-    }
-
-    /// The host sequence: data node and DolphinDB agent, then the controller, each with a permit; then
-    /// everything comes up on the new version.
-    async fn sequence(&self, out: &Out, goes: &Goes) {
-        let token = self.machine().open_lock.unwrap();
-        // It lives as long as this does.
-        drop(self.stuck.subscribe().wait_for(|stuck| !*stuck).await);
-        let actions = [vec!["node", "agent"], vec!["ctl"]];
-        let done = self.disk.lock().await.stopped;
-        for action in actions.iter().skip(done) {
-            let aliases: Vec<_> = action.iter().map(|kind| alias(kind, &self.host)).collect();
-            loop {
-                let request = {
-                    let mut disk = self.disk.lock().await;
-                    disk.requests += 1;
-                    disk.requests
-                };
-                let ask = v1::GoRequest {
-                    cluster: self.world.cluster().to_string(),
-                    token: token.0,
-                    request,
-                    nodes: aliases.iter().map(ToString::to_string).collect(),
-                };
-                drop(out.send(from_host(from_host::Message::Go(ask))).await);
-                let mut answers = goes.subscribe();
-                let answered = answers.wait_for(|all| all.contains_key(&request)).await;
-                let Some(allowed) = answered.ok().and_then(|all| all.get(&request).copied()) else {
-                    return;
-                };
-                if allowed {
-                    break;
-                }
-                if self.yields.load(Ordering::SeqCst) {
-                    let (step, code) = (Step::Guard, Code::NoGo);
-                    let state = SequenceState::Refused { step, code, message: String::new() };
-                    let mut disk = self.disk.lock().await;
-                    disk.state = Some(state.clone());
-                    let happened = ReportKind::State { state };
-                    return self.report(&mut disk, out, token, step, happened).await;
-                }
+        goes: &Goes,
+    ) -> Result<(), (Code, &'static str)> {
+        let aliases: Vec<_> = kinds.iter().map(|kind| alias(kind, &self.host)).collect();
+        while !aliases.iter().all(|alias| self.machine().down.contains(alias)) {
+            let mut disk = self.disk.lock().await;
+            if disk.core.is_aborted() {
+                return Err((Code::Aborted, "an operator has aborted it"));
+            }
+            disk.requests += 1;
+            let request = disk.requests;
+            drop(disk);
+            let ask = v1::GoRequest {
+                cluster: self.world.cluster().to_string(),
+                token: token.0,
+                request,
+                nodes: aliases.iter().map(ToString::to_string).collect(),
+            };
+            drop(out.send(from_host(from_host::Message::Go(ask))).await);
+            let mut answers = goes.subscribe();
+            let answered = answers.wait_for(|all| all.contains_key(&request)).await;
+            let is_allowed = answered.map(|all| all[&request]).unwrap();
+            if is_allowed && self.disk.lock().await.core.going_down(&aliases) {
+                self.world.change(&self.host, |m| m.down.extend(aliases.iter().cloned()));
+            } else if self.yields.load(Ordering::SeqCst) {
+                return Err((Code::NoGo, ""));
+            } else {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            self.world.change(&self.host, |m| m.down.extend(aliases));
-            self.disk.lock().await.stopped += 1;
         }
-        let mut disk = self.disk.lock().await;
-        self.world.change(&self.host, |m| {
-            m.version = disk.target.clone().unwrap();
-            m.down.clear();
-        });
-        disk.state = Some(SequenceState::Up);
-        let happened = ReportKind::State { state: SequenceState::Up };
-        self.report(&mut disk, out, token, Step::Join, happened).await;
+        Ok(())
+    }
+}
+
+fn read_order(wire: &v1::Order) -> Order {
+    let document = wire.document.as_ref();
+    let plan = || Box::new(documents::read::<Plan>("plan", document).unwrap());
+    let task = match wire.kind() {
+        OrderKind::Stage => Task::Stage { plan: plan() },
+        OrderKind::Run | OrderKind::Lend => Task::Run { plan: plan() },
+        OrderKind::Retry => Task::Retry,
+        OrderKind::Undo => Task::Undo,
+        OrderKind::Abort => Task::Abort,
+        OrderKind::Close => Task::Close,
+        OrderKind::Vouch => Task::Vouch { vouch: documents::read("vouch", document).unwrap() },
+        OrderKind::CanaryStart => Task::CanaryStart { canary: canary_order(wire) },
+        OrderKind::CanaryStop => Task::CanaryStop { canary: canary_order(wire) },
+        OrderKind::CanaryCheck => Task::CanaryCheck { canary: canary_order(wire) },
+        OrderKind::PayDebt | OrderKind::Unspecified => unreachable!("nobody orders {wire:?}"),
+    };
+    Order {
+        authority: AgentCore::authority(),
+        cluster: wire.cluster.parse().unwrap(),
+        number: OrderNumber(wire.number),
+        token: Token(wire.token),
+        rollout: wire.rollout.parse().unwrap(),
+        task,
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use grayfin_types::{events::Event, host_sequence::Step, rollout::RolloutState};
+use grayfin_types::{events::Event, rollout::RolloutState, step::Step};
 
 use super::by_hand::{self, Taken};
 use super::idle;

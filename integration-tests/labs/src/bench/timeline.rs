@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     HostId, NodeAlias,
     events::{Event, EventBody},
-    host_sequence::{Report, ReportKind, Step, node_state},
+    host_sequence::{Report, ReportKind, node_state},
     ids::NodeRole,
+    step::Step,
 };
 
 /// The parts of one host's turn, milliseconds.

@@ -11,7 +11,7 @@ mod run;
 use std::collections::BTreeSet;
 
 use anyhow::Context;
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 pub use run::{Places, Run, drive};
 

@@ -6,7 +6,7 @@
 //! The steps are the code's own list. Could run on a real cluster.
 
 use anyhow::{Context, ensure};
-use grayfin_types::{host_sequence::Step, rollout::RolloutState};
+use grayfin_types::{rollout::RolloutState, step::Step};
 use integration_tests::relay::Mode;
 use integration_tests::suite::{self, CANARY, FROM, ROLLOUT_LIMIT, TO};
 use integration_tests::{Lab, Options, wait};

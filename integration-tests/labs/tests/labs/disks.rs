@@ -8,8 +8,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use grayfin_types::{
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     rollout::{RolloutState, RolloutStatus},
+    step::Step,
 };
 use integration_tests::suite::{self, CANARY, Changed, FROM, TO};
 use integration_tests::verdict::Doubtful;

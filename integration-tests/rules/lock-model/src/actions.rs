@@ -11,8 +11,9 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Generation, Incarnation, LedgerId, OrderNumber, RolloutId, Term, Token,
-    host_sequence::{Report, ReportKind, Step},
+    host_sequence::{Report, ReportKind},
     rollout::RolloutState,
+    step::Step,
 };
 
 use crate::display::{CLUSTERS, GROUP, Told, cluster, host, rollout, rollout_of};

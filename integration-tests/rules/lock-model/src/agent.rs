@@ -14,9 +14,10 @@ use grayfin_agent_core::{
 use grayfin_coordinator_core::state::OrderKind;
 use grayfin_types::{
     Code, Incarnation, OrderNumber, Term, Token,
-    host_sequence::{ReportKind, Step},
+    host_sequence::ReportKind,
     lost_state::{Readmit, RecoveryAct},
     plan::Plan,
+    step::Step,
 };
 
 use crate::{
@@ -386,7 +387,7 @@ impl Agents {
                     if !intents.into_iter().all(|intent| life.event(intent, self.exact)) {
                         return;
                     }
-                    let needs_go = matches!(step, Step::Quiesce | Step::Stop) && !down;
+                    let needs_go = step.takes_nodes_down() && !down;
                     if needs_go && until_go {
                         return;
                     }

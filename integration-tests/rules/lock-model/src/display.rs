@@ -3,8 +3,9 @@
 use grayfin_coordinator_core::state::OrderKind;
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::{HostPlan, MaintenanceTurn, Plan, Policy},
+    step::Step,
 };
 
 /// How many host agents the model has.

@@ -2,7 +2,7 @@
 
 use grayfin_agent_core::host_sequence::{Phase, StepProgress};
 use grayfin_coordinator_core::state::OrderKind;
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 use stateright::{Model, Property};
 
 use crate::{

@@ -7,7 +7,10 @@ use grayfin_agent_core::{
     EntryBody, HostLock, LedgerEntry, State, entries, fold,
     host_sequence::{ActionOutcome, PrecheckResult, StepFailure, Success},
 };
-use grayfin_types::{Code, Generation, HostId, LedgerId, OrderNumber, host_sequence::Step};
+use grayfin_types::{
+    Code, Generation, HostId, LedgerId, OrderNumber,
+    step::{Effect, Step},
+};
 
 use crate::{
     canary::Writer,
@@ -326,7 +329,7 @@ impl World {
     pub(crate) fn copies(&self, h: usize) -> bool {
         self.agents[h].call.as_ref().is_some_and(|call| {
             call.what == What::Run
-                && matches!(call.step, Step::Backup | Step::Upgrade)
+                && matches!(call.step.effect(), Effect::BacksUp | Effect::ReplacesSoftware)
                 && call.at > 0
         })
     }
@@ -396,11 +399,12 @@ impl World {
             // Settle: what an earlier life started is ended before anything is judged.
             self.cluster.hosts[h].helper_until = None;
         }
-        let limit_ms = match step {
-            Step::Stage | Step::Guard => 800,
-            Step::Quiesce | Step::Stop => 2_500,
-            Step::Backup | Step::Upgrade => 1_200,
-            Step::Start | Step::Join => 900,
+        let limit_ms = match step.effect() {
+            Effect::ReadOnly if step.is_past_first_start() => 900,
+            Effect::Unpacks | Effect::ReadOnly => 800,
+            Effect::StopsDataNodes | Effect::StopsControllers => 2_500,
+            Effect::BacksUp | Effect::ReplacesSoftware => 1_200,
+            Effect::StartsNodes => 900,
         };
         let deadline_ms = self.now_ms + limit_ms;
         self.agents[h].call =

@@ -5,7 +5,7 @@ use grayfin_agent_core::{
     EntryBody, HostLock,
     entries::{Event, Task},
 };
-use grayfin_types::{Code, Token, host_sequence::Step};
+use grayfin_types::{Code, Token, step::Step};
 
 use crate::{cluster::Tree, world::World};
 

@@ -6,11 +6,8 @@ use grayfin_coordinator_core::{
     state::{CanaryPhase, LockStage},
 };
 use grayfin_types::{
-    Code, HostId, RolloutId,
-    cluster::ClusterFacts,
-    host_sequence::{SequenceState, Step},
-    ids::NodeRole,
-    rollout::RolloutState,
+    Code, HostId, RolloutId, cluster::ClusterFacts, host_sequence::SequenceState, ids::NodeRole,
+    rollout::RolloutState, step::Step,
 };
 
 use crate::{

@@ -29,7 +29,7 @@ use std::{
     str::FromStr,
 };
 
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 use crate::{
     agent::{StepFault, What},

@@ -2,7 +2,12 @@
 //! which the process can die.
 
 use grayfin_agent_core::host_sequence::{HostLock, PrecheckResult};
-use grayfin_types::{Code, Token, host_sequence::Step, ids::NodeRole, rule::check_rule};
+use grayfin_types::{
+    Code, Token,
+    ids::NodeRole,
+    rule::check_rule,
+    step::{Effect, Step},
+};
 use serde_json::Value;
 
 use crate::{
@@ -120,17 +125,19 @@ impl World {
     /// What the verification after a step looks at.
     fn verified(&self, h: usize, step: Step, undo: bool) -> bool {
         let host = &self.cluster.hosts[h];
-        match (step, undo) {
-            (Step::Stage, _) => host.staged,
-            (Step::Guard, _) | (Step::Backup, true) => true,
-            (Step::Join, _) => host.units_on == host.units_before && self.cluster.all_up(h),
-            (Step::Quiesce, false) => !self.running(h, |role| self.goes_first(role)),
-            (Step::Stop, false) => !self.cluster.runs(h),
-            (Step::Backup, false) => host.interlock && self.backed_up(h),
-            (Step::Upgrade, false) => host.tree == Tree::New,
-            (Step::Upgrade, true) => host.tree == Tree::Old,
-            (Step::Start, _) => self.cluster.all_up(h),
-            (Step::Quiesce | Step::Stop, true) => false,
+        match (step.effect(), undo) {
+            (Effect::Unpacks, _) => host.staged,
+            (Effect::ReadOnly, _) if step == Step::Join => {
+                host.units_on == host.units_before && self.cluster.all_up(h)
+            }
+            (Effect::ReadOnly, _) | (Effect::BacksUp, true) => true,
+            (Effect::StopsDataNodes, false) => !self.running(h, |role| self.goes_first(role)),
+            (Effect::StopsControllers, false) => !self.cluster.runs(h),
+            (Effect::BacksUp, false) => host.interlock && self.backed_up(h),
+            (Effect::ReplacesSoftware, false) => host.tree == Tree::New,
+            (Effect::ReplacesSoftware, true) => host.tree == Tree::Old,
+            (Effect::StartsNodes, _) => self.cluster.all_up(h),
+            (Effect::StopsDataNodes | Effect::StopsControllers, true) => false,
         }
     }
 
@@ -150,14 +157,14 @@ impl World {
     fn piece(&mut self, h: usize, call: &mut Call) -> Flow {
         call.at += 1;
         let is_turn = self.lock(h).is_some_and(HostLock::is_turn);
-        match (call.what, call.step) {
+        match (call.what, call.step.effect()) {
             (What::Check, _) if is_turn => FINE,
-            (What::Run, Step::Guard) if is_turn => {
+            (What::Run, _) if is_turn && call.step == Step::Guard => {
                 self.take_down(h, call, self.cluster.of_host(h).collect())
             }
             (What::Run, _) if is_turn && !self.cluster.all_up(h) => Flow::Wait(30),
-            (What::Check, step) => Flow::Done(self.check(h, step)),
-            (What::Stage, _) | (What::Run, Step::Stage) => self.stage(h, call),
+            (What::Check, _) => Flow::Done(self.check(h, call.step)),
+            (What::Stage, _) | (What::Run, Effect::Unpacks) => self.stage(h, call),
             (What::Run, _) if call.already => {
                 if call.step == Step::Guard {
                     self.tally.note("host that undoing had left down went on to the new version");
@@ -168,35 +175,37 @@ impl World {
                     fail(Code::StopFailed, "it is not done any more")
                 }
             }
-            (What::Run, Step::Guard) => match self.guard_all(h) {
+            (What::Run, _) if call.step == Step::Guard => match self.guard_all(h) {
                 Ok(()) => FINE,
                 Err((code, why)) => fail(code, &why),
             },
-            (What::Run, Step::Quiesce) => self.quiesce(h, call),
-            (What::Run, Step::Stop) => self.stop(h, call),
-            (What::Run, Step::Backup) => self.back_up(h, call),
-            (What::Run, Step::Upgrade) => self.upgrade(h, call),
-            (What::Run, Step::Start) => self.start(h, call),
-            (What::Run, Step::Join) => self.join(h),
-            (What::Undo, step) => self.undo(h, step, call),
+            (What::Run, Effect::StopsDataNodes) => self.quiesce(h, call),
+            (What::Run, Effect::StopsControllers) => self.stop(h, call),
+            (What::Run, Effect::BacksUp) => self.back_up(h, call),
+            (What::Run, Effect::ReplacesSoftware) => self.upgrade(h, call),
+            (What::Run, Effect::StartsNodes) => self.start(h, call),
+            (What::Run, _) if call.step == Step::Join => self.join(h),
+            (What::Run, Effect::ReadOnly) => FINE,
+            (What::Undo, _) => self.undo(h, call.step, call),
         }
     }
 
     fn check(&self, h: usize, step: Step) -> Result<PrecheckResult, (Code, String)> {
         let host = &self.cluster.hosts[h];
-        let done = match step {
-            Step::Stage => host.staged,
+        let done = match step.effect() {
+            Effect::Unpacks => host.staged,
             // Nothing is left that a guard could keep from being stopped.
-            Step::Guard => self.was_left_down(h) && !self.cluster.runs(h),
-            Step::Join => false,
-            Step::Quiesce => {
+            Effect::ReadOnly => {
+                step == Step::Guard && self.was_left_down(h) && !self.cluster.runs(h)
+            }
+            Effect::StopsDataNodes => {
                 self.captured_units(h).is_some()
                     && !host.units_on
                     && !self.running(h, |role| self.goes_first(role))
             }
-            Step::Stop => !self.cluster.runs(h),
-            Step::Backup => host.interlock && !self.cluster.runs(h) && self.backed_up(h),
-            Step::Upgrade => {
+            Effect::StopsControllers => !self.cluster.runs(h),
+            Effect::BacksUp => host.interlock && !self.cluster.runs(h) && self.backed_up(h),
+            Effect::ReplacesSoftware => {
                 if self.cluster.runs(h) {
                     let why = "processes run while none may".to_owned();
                     return Ok(PrecheckResult::Refused(
@@ -209,7 +218,7 @@ impl World {
                 }
                 host.tree == Tree::New
             }
-            Step::Start => host.tree == Tree::New && self.cluster.all_up(h),
+            Effect::StartsNodes => host.tree == Tree::New && self.cluster.all_up(h),
         };
         Ok(if done { PrecheckResult::AlreadyDone } else { PrecheckResult::Ready })
     }
@@ -375,8 +384,8 @@ impl World {
     }
 
     fn undo(&mut self, h: usize, step: Step, call: &mut Call) -> Flow {
-        match step {
-            Step::Upgrade => {
+        match step.effect() {
+            Effect::ReplacesSoftware => {
                 if self.cluster.runs(h) {
                     return fail(Code::ProcessAppeared, "processes run while none may");
                 }
@@ -394,11 +403,11 @@ impl World {
                 self.cluster.hosts[h].tree = Tree::Old;
                 FINE
             }
-            Step::Backup => {
+            Effect::BacksUp => {
                 self.cluster.hosts[h].interlock = false;
                 FINE
             }
-            Step::Stop => {
+            Effect::StopsControllers => {
                 if call.at == 1 {
                     if self.awaits_controller(h, call) {
                         return Flow::Wait(20);
@@ -408,7 +417,7 @@ impl World {
                 }
                 self.told_are_gone(h, call).unwrap_or(FINE)
             }
-            Step::Quiesce => {
+            Effect::StopsDataNodes => {
                 if let Some(units) = self.captured_units(h) {
                     self.cluster.hosts[h].units_on = units;
                 }
@@ -417,8 +426,8 @@ impl World {
                 }
                 self.told_are_gone(h, call).unwrap_or_else(|| self.wait_for_all(h))
             }
-            Step::Start => self.take_start_back(h),
-            Step::Stage | Step::Guard | Step::Join => FINE,
+            Effect::StartsNodes => self.take_start_back(h),
+            Effect::Unpacks | Effect::ReadOnly => FINE,
         }
     }
 

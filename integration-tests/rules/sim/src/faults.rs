@@ -23,7 +23,7 @@
 //! fails when it stops happening. `cargo sim run --pairs` shows with which other faults it met.
 
 use grayfin_coordinator_core::State;
-use grayfin_types::{host_sequence::Step, ids::NodeRole};
+use grayfin_types::{ids::NodeRole, step::Step};
 
 use crate::{
     agent::StepFault,

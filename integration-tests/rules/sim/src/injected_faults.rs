@@ -7,7 +7,7 @@ use grayfin_coordinator_core::{
     Response,
     state::{LockStage, commands::ControlAction},
 };
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 use crate::{
     agent::What,

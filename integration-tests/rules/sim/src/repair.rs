@@ -6,10 +6,7 @@ use grayfin_coordinator_core::{
     Response, lost_state, operator_actions,
     state::{LockStage, commands::ControlAction},
 };
-use grayfin_types::{
-    Code, HostId, RolloutId, Token,
-    host_sequence::{SequenceState, Step},
-};
+use grayfin_types::{Code, HostId, RolloutId, Token, host_sequence::SequenceState, step::Step};
 
 use crate::{agent::Trust, cluster::Tree, site::Starts, world::World};
 

@@ -1,8 +1,7 @@
 //! Steps that go wrong while a host is worked on. A step that is drawn for any host at any time is mostly
 //! over already, or never comes before the last fault clears.
 
-use grayfin_agent_core::host_sequence::UNDOABLE;
-use grayfin_types::host_sequence::Step;
+use grayfin_types::step::Step;
 
 use crate::{agent::StepFault, message::Happening, world::World};
 
@@ -37,7 +36,8 @@ impl World {
         let step = coming[dice.index(coming.len().min(3))];
         let faults = [StepFault::Fail, StepFault::Hang, StepFault::Lie];
         let fault = faults[dice.index(faults.len())];
-        let undo = dice.percent(30).then(|| UNDOABLE[dice.index(UNDOABLE.len())]);
+        let undoable: Vec<Step> = Step::rollback_order().collect();
+        let undo = dice.percent(30).then(|| undoable[dice.index(undoable.len())]);
         self.say(|w| {
             format!("FAULT {} {step} will {fault:?}, undo of {undo:?} too", w.agents[h].id)
         });

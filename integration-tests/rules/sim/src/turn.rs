@@ -8,7 +8,7 @@ use grayfin_agent_core::{
     state::CanaryTask,
 };
 use grayfin_coordinator_core::state::commands::CanaryReported;
-use grayfin_types::{OrderNumber, Token, host_sequence::Step};
+use grayfin_types::{OrderNumber, Token, step::Step};
 
 use crate::{
     agent::{Trust, What, Written},

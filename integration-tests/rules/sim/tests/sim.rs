@@ -25,7 +25,7 @@ use grayfin_sim::{
     temporary::PLAYED_FROM,
     tools::TOOLS_FROM,
 };
-use grayfin_types::{host_sequence::Step, rule::BREAKABLE};
+use grayfin_types::{rule::BREAKABLE, step::Step};
 
 /// Fresh seeds; as many again of each later range but the fleets.
 const FRESH: u64 = 200;

@@ -10,8 +10,9 @@ use grayfin_agent_core::{
 };
 use grayfin_types::{
     Code, Incarnation, OrderNumber, Term, Token,
-    host_sequence::{SequenceState, Step},
+    host_sequence::SequenceState,
     plan::{HostPlan, Plan, Policy},
+    step::Step,
 };
 
 pub(crate) const HOST: &str = "host43";

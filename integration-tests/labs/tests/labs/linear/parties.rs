@@ -19,8 +19,9 @@ use grayfin_proto::clock::wall_ms;
 use grayfin_types::{
     ClusterId, HostId, Incarnation, RolloutId, Seq, Token,
     events::Event,
-    host_sequence::{Report, ReportKind, SequenceState, Step},
+    host_sequence::{Report, ReportKind, SequenceState},
     rollout::{HostPhase, RolloutState},
+    step::Step,
 };
 use integration_tests::history::{History, Host, Op, Ret, Stage};
 use rand::RngExt;
