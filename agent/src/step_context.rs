@@ -25,6 +25,7 @@ use grayfin_types::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{sync::watch, time::Instant};
+use tracing::Span;
 
 use crate::{
     config::Installation,
@@ -268,6 +269,12 @@ impl Context {
         &self.work
     }
 
+    /// The tracing span of everything that this host does for the rollout. At `error` level, so that no filter hides it.
+    pub(crate) fn span(&self) -> Span {
+        let StepInput { rollout, installation, host, .. } = self.work();
+        tracing::error_span!("rollout", %rollout, cluster = %installation.cluster, %host)
+    }
+
     pub fn installation(&self) -> &Arc<Installation> {
         &self.work.installation
     }
@@ -378,9 +385,10 @@ impl Context {
     ) -> Result<T, StepError> {
         let ctx = self.clone();
         let busy = Busy::new(&self.busy);
+        let span = Span::current();
         let joined = tokio::task::spawn_blocking(move || {
             let _busy = busy;
-            work(&ctx)
+            span.in_scope(|| work(&ctx))
         });
         joined.await.unwrap_or_else(|e| {
             Err(StepError::new(Code::Internal, format!("step `{}` broke off: {e}", self.step)))

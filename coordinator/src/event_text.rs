@@ -18,6 +18,7 @@ use grayfin_types::{
     text::{duration, part, some},
 };
 use jiff::{Timestamp, tz::TimeZone};
+use tracing::field::display;
 
 use crate::raft::Store;
 
@@ -45,7 +46,7 @@ impl EventLogger {
             match store.events_from(&rollout.id, told.next(), usize::MAX) {
                 Ok(events) => {
                     for event in &events {
-                        log_event(event);
+                        log_event(event, &rollout.cluster);
                         *told = event.seq;
                     }
                 }
@@ -55,8 +56,13 @@ impl EventLogger {
     }
 }
 
-fn log_event(event: &Event) {
+fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
     let (rollout, seq, by) = (&event.rollout, event.seq.0, event.by.as_str());
+    let report = if let EventBody::Reported { report } = &event.body { Some(report) } else { None };
+    let host = report.map(|report| display(&report.host));
+    let _rollout = tracing::error_span!("rollout", %rollout, %cluster, host).entered();
+    let _step =
+        report.map(|it| tracing::error_span!("step", step = %it.step, undo = it.undo).entered());
     let passing = matches!(
         &event.body,
         EventBody::Canary { .. } | EventBody::Waiting { .. } | EventBody::Gates { .. }

@@ -17,6 +17,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout_at},
 };
+use tracing::field::display;
 
 use crate::{
     coordinator_client::{Connected, Link, packages},

@@ -8,6 +8,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until, timeout},
 };
+use tracing::Instrument;
 
 use crate::{
     io_tracker::{IoTracker, PendingIo},
@@ -77,7 +78,8 @@ async fn within_limit<T: Send + 'static>(
     // In a task of its own: a panic in a step is a failed step, not the end of the host agent.
     // In a set, so that it ends at its next wait when we return or are dropped.
     let mut tasks = JoinSet::new();
-    tasks.spawn(may_block_in(call));
+    let span = tracing::error_span!("step", step = %ctx.step(), undo = ctx.undoes());
+    tasks.spawn(may_block_in(call.instrument(span)));
     let mut give_up = ctx.deadline() + GRACE;
     let ended = loop {
         // An undo is not turned round again.

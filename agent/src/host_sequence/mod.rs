@@ -39,6 +39,7 @@ use tokio::{
     task::{JoinError, JoinSet},
     time::Instant,
 };
+use tracing::Instrument;
 
 use crate::{
     config::{AgentConfig, Installation},
@@ -228,7 +229,7 @@ impl<E: Executor> Runner<E> {
             };
             let turn = self.turn_of(&now.installation().cluster);
             let taken = turn.lock_owned().await;
-            match self.turn(now, outcome.take()).await? {
+            match self.turn(now, outcome.take()).instrument(now.span()).await? {
                 LoopOutcome::Went(next) => outcome = next,
                 LoopOutcome::Rests => {
                     drop(taken);

@@ -15,6 +15,7 @@ use grayfin_agent_core::{
 use grayfin_proto::failpoint;
 use grayfin_types::{Code, OrderNumber, Token, plan, step::Step};
 use tokio::sync::{Mutex, watch};
+use tracing::Instrument;
 
 use crate::{
     backup::remove_early,
@@ -55,11 +56,11 @@ impl<E: Executor> StagingLoop<E> {
             match action {
                 StagingAction::Rest => wait(&mut changed).await,
                 StagingAction::Write(event) => {
-                    self.write(now.number, event)?;
+                    self.write(&now, event)?;
                 }
                 StagingAction::Run { intent, attempt } => {
                     let _turn = self.turn.lock().await;
-                    if self.write(now.number, intent)? {
+                    if self.write(&now, intent)? {
                         done = Some((now.number, self.stage(&now, attempt).await?));
                     }
                 }
@@ -78,10 +79,12 @@ impl<E: Executor> StagingLoop<E> {
 
     fn write(
         &self,
-        number: OrderNumber,
+        staging: &state::Staging,
         event: grayfin_agent_core::entries::StagingEvent,
     ) -> Result<bool, FatalError> {
         let cluster = self.installation.cluster.clone();
+        let (number, rollout, host) = (staging.number, &staging.rollout, &self.parts.settings.host);
+        let _span = tracing::error_span!("rollout", %rollout, %cluster, %host).entered();
         tracing::info!(%cluster, %number, ?event, "staging");
         match self.parts.ledger.append(EntryBody::Staging { cluster, number, event }) {
             Ok(_) => Ok(true),
@@ -117,7 +120,8 @@ impl<E: Executor> StagingLoop<E> {
         let executor = Arc::clone(&self.parts.executor);
         let all = |ctx| async move { stage_all(&*executor, &ctx).await };
         failpoint::pass_fail_point(&["act.execute.stage.before"]);
-        let ended = call::run(&self.parts.ledger, &ctx, &stop, replaced, all).await;
+        let ended =
+            call::run(&self.parts.ledger, &ctx, &stop, replaced, all).instrument(ctx.span()).await;
         failpoint::pass_fail_point(&["act.execute.stage.after"]);
         Ok(match ended {
             Ok(words) => Ok(success(&[&words.0], begun)),

@@ -383,7 +383,8 @@ async fn while_wanted<T: Send + 'static>(
 ) -> Result<T, StepError> {
     let wanted = Arc::new(());
     let still = Arc::downgrade(&wanted);
-    let done = tokio::task::spawn_blocking(move || work(still)).await;
+    let span = tracing::Span::current();
+    let done = tokio::task::spawn_blocking(move || span.in_scope(|| work(still))).await;
     drop(wanted);
     done.unwrap_or_else(|e| {
         Err(StepError::new(Code::Internal, format!("copying the backup broke off: {e}")))

@@ -462,6 +462,9 @@ impl Link {
             if self.due(&key, now, RESEND_AFTER)
                 && let Some(order) = order(wanted, state, authority)
             {
+                let (rollout, cluster, host) =
+                    (&wanted.order.rollout, &wanted.cluster, &wanted.host);
+                let _span = tracing::error_span!("rollout", %rollout, %cluster, %host).entered();
                 tracing::info!(
                     host = %wanted.host,
                     cluster = %wanted.cluster,

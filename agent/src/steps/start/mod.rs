@@ -19,6 +19,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
 };
+use tracing::Instrument;
 
 use self::attempts::{RetrySchedule, who_has};
 use crate::{
@@ -282,7 +283,7 @@ pub(super) async fn start_working_nodes(host: &HostSteps, ctx: &Context) -> Resu
     for one in by_unit {
         let (this, ctx, one, marks) = (host.clone(), ctx.clone(), one.clone(), log_marks(ctx)?);
         let start = async move { start_until_it_answers(&this, &ctx, &one, &marks).await };
-        starting.spawn(may_block_in(start));
+        starting.spawn(may_block_in(start.in_current_span()));
     }
     let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
     start_through_leader(host, ctx, &specs).await?;
