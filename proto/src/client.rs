@@ -11,11 +11,12 @@ use std::{
     error::Error as StdError,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::net::sockopt::set_tcp_user_timeout;
 use rustls::{AlertDescription, Error as Tls, pki_types::ServerName};
 use tokio::{
@@ -415,7 +416,7 @@ const AGAIN_MAX: Duration = Duration::from_millis(500);
 static KNOWN: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
 fn known() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
-    KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
+    KNOWN.lock()
 }
 
 /// Returns where `host:port` leads. If that cannot be found out now, it is what it was before.

@@ -11,10 +11,10 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     ops::RangeInclusive,
-    sync::{PoisonError, RwLock},
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use tokio::{
     net::{TcpSocket, TcpStream, ToSocketAddrs, lookup_host},
     task::JoinSet,
@@ -34,11 +34,11 @@ static NODES: RwLock<BTreeSet<u16>> = RwLock::new(BTreeSet::new());
 /// Keeps all later connections of this process off these ports.
 pub fn keep_off(ports: impl IntoIterator<Item = u16>) {
     let new: Vec<u16> = {
-        let known = NODES.read().unwrap_or_else(PoisonError::into_inner);
+        let known = NODES.read();
         ports.into_iter().filter(|port| !known.contains(port)).collect()
     };
     if !new.is_empty() {
-        NODES.write().unwrap_or_else(PoisonError::into_inner).extend(new);
+        NODES.write().extend(new);
     }
 }
 
@@ -87,7 +87,7 @@ struct SourcePorts {
 impl SourcePorts {
     /// None where the kernel would give no node's port away.
     fn now() -> Option<Self> {
-        let nodes = NODES.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let nodes = NODES.read().clone();
         if nodes.is_empty() {
             return None;
         }

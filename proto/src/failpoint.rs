@@ -8,13 +8,14 @@
 
 use std::{
     sync::{
-        Mutex, OnceLock, PoisonError,
+        OnceLock,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
 use grayfin_types::rule::TestSwitch;
+use parking_lot::Mutex;
 
 /// The exit code of a process that reached its fail point.
 pub const EXIT_CODE: i32 = 77;
@@ -76,7 +77,7 @@ fn is_stop(parts: &[&str]) -> bool {
         let names = text.as_deref().unwrap_or_default().split(',').filter(|name| !name.is_empty());
         Mutex::new(names.map(str::to_owned).collect())
     });
-    let mut left = left.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut left = left.lock();
     let place = left.iter().position(|name| *name == parts.join("."));
     place.map(|place| left.remove(place)).is_some()
 }

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -19,6 +19,7 @@ use grayfin_types::{
     rollout::{CanaryStatus, EngineRows},
     text::millis,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::{
@@ -126,7 +127,7 @@ impl SharedWriterState {
     }
 
     fn state(&self) -> MutexGuard<'_, WriterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The time since the last acknowledgement, without the writer's own outages and rests.
@@ -559,9 +560,7 @@ impl Writer {
         let (at_ms, planned) = (wall_ms(), self.planned);
         let entry = JournalEntry::Group { at_ms, planned, acked, figures, ended };
         let journal = Arc::clone(&self.journal);
-        let written = tokio::task::spawn_blocking(move || {
-            journal.lock().unwrap_or_else(PoisonError::into_inner).append(&entry)
-        });
+        let written = tokio::task::spawn_blocking(move || journal.lock().append(&entry));
         self.last_group = Instant::now();
         match written.await {
             Ok(Ok(())) => {

@@ -1,9 +1,6 @@
 //! The canary's orders: what the ledger says is to be written, stopped and read back here.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_agent_core::{EntryBody, state::CanaryTask};
 use grayfin_proto::{documents, v1};
@@ -147,17 +144,17 @@ impl<C: Canary> CanaryLoop<C> {
 impl Link {
     /// Reports of canary orders, to be sent at the beginning of a session.
     pub(super) fn answered(&self) -> Vec<v1::CanaryReport> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.answers.lock();
         answers.values().cloned().collect()
     }
 
     fn has_answered(&self, cluster: &ClusterId, number: OrderNumber) -> bool {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.answers.lock();
         answers.contains_key(&(cluster.clone(), number.0))
     }
 
     fn forget_canary(&self, cluster: &ClusterId, number: OrderNumber) {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         answers.remove(&(cluster.clone(), number.0));
     }
 
@@ -176,7 +173,7 @@ impl Link {
             order: number.0,
         };
         {
-            let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut answers = self.answers.lock();
             answers.insert((cluster.clone(), number.0), report.clone());
         }
         // A full queue, or none to read it, is no loss: the next session begins with the answers.

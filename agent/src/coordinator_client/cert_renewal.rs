@@ -1,7 +1,7 @@
 //! This host agent's own certificate: renewed in time, and told of when it is not.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -11,6 +11,7 @@ use grayfin_proto::{
     v1::{Empty, host_agent_link_client::HostAgentLinkClient},
 };
 use grayfin_types::{Code, host::Problem};
+use parking_lot::Mutex;
 use tonic::{Request, transport::Channel};
 
 use super::Link;
@@ -62,7 +63,7 @@ pub(super) struct CertExpiryCache(Mutex<Option<(SystemTime, Validity)>>);
 impl CertExpiryCache {
     pub(super) fn lifetime(&self, tls: &certificate_files::TlsFiles) -> Option<Validity> {
         let changed = tls.cert.look_behind().and_then(|file| file.modified()).ok()?;
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.is_none_or(|(at, _)| at != changed) {
             *known = Some((changed, tls.lifetime().ok()?));
         }

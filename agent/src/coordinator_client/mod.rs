@@ -18,7 +18,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -32,6 +32,7 @@ use grayfin_types::{
     ClusterId, Code, Generation, RolloutId, host::Problem, host_sequence::Report,
     plan::CanaryOrder, rollout::CanaryStatus,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
@@ -224,17 +225,16 @@ impl Link {
     fn expect_go(&self) -> (u64, oneshot::Receiver<v1::GoAnswer>) {
         let (sender, receiver) = oneshot::channel();
         let request = self.number();
-        self.gos.lock().unwrap_or_else(PoisonError::into_inner).insert(request, sender);
+        self.gos.lock().insert(request, sender);
         (request, receiver)
     }
 
     fn forget_go(&self, request: u64) {
-        self.gos.lock().unwrap_or_else(PoisonError::into_inner).remove(&request);
+        self.gos.lock().remove(&request);
     }
 
     fn answer_go(&self, answer: v1::GoAnswer) {
-        let waiting =
-            self.gos.lock().unwrap_or_else(PoisonError::into_inner).remove(&answer.request);
+        let waiting = self.gos.lock().remove(&answer.request);
         if let Some(waiting) = waiting {
             // It gave up meanwhile: then nobody needs the answer.
             drop(waiting.send(answer));
@@ -452,12 +452,12 @@ struct DuplicateAgent(Mutex<Option<Instant>>);
 impl DuplicateAgent {
     /// The other one has just taken this one's place.
     fn notice(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 
     /// Says that there is one. `cert` is the certificate that both have.
     fn problem(&self, cert: &Path) -> Option<Problem> {
-        let noticed = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let noticed = *self.0.lock();
         noticed.filter(|at| at.elapsed() < TOLD_FOR).map(|_| Problem {
             code: Code::BadIdentity,
             subject: cert.display().to_string(),

@@ -5,7 +5,7 @@ mod calendars;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use grayfin_types::{
     host::HostFacts,
     reason::Observed,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 pub(crate) use self::calendars::tell_calendars;
@@ -129,7 +130,7 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     fn full_ms(&self) -> MutexGuard<'_, BTreeMap<ClusterId, u64>> {
-        self.full_ms.lock().unwrap_or_else(PoisonError::into_inner)
+        self.full_ms.lock()
     }
 
     /// Looks that begin from now on come after this request.
@@ -141,7 +142,7 @@ impl<L: FactSource> ProbeScheduler<L> {
     pub(super) fn ask(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
         let place = (cluster.clone(), ask.kind());
         {
-            let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut places = self.places.lock();
             if let Some(waiting) = places.get_mut(&place) {
                 *waiting = Some(ask.and(waiting.take()));
                 return;
@@ -154,7 +155,7 @@ impl<L: FactSource> ProbeScheduler<L> {
             let mut ask = Some(ask);
             while let Some(now) = ask.take() {
                 looks.one(&place.0, now).await;
-                let mut places = looks.places.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut places = looks.places.lock();
                 ask = places.get_mut(&place).and_then(Option::take);
                 if ask.is_none() {
                     places.remove(&place);
@@ -270,7 +271,7 @@ struct ProbeSlotGuard<'a, L> {
 impl<L> Drop for ProbeSlotGuard<'_, L> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let mut places = self.looks.places.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut places = self.looks.places.lock();
             places.remove(self.place);
         }
     }

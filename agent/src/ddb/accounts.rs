@@ -10,12 +10,13 @@ use std::{
     fmt,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use grayfin_proto::documents;
 use grayfin_types::{Code, host::Problem};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -141,7 +142,7 @@ impl Credentials {
     }
 
     fn state(&self) -> MutexGuard<'_, CredentialsState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Reads the file again if it has changed; forgets refusals then.

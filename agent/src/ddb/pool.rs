@@ -6,12 +6,13 @@
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{host::NodeSpec, ids::NodeRole};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::ddb::{
     CallOptions, Connection, Endpoint, Error, Tls, Value,
@@ -218,7 +219,7 @@ impl Pool {
     }
 
     fn shelf(&self) -> MutexGuard<'_, IdleConnections> {
-        self.shelf.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shelf.lock()
     }
 
     /// Returns the accounts.

@@ -12,10 +12,10 @@ use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Read},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use grayfin_proto::client::error_chain;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::digest::hash_open;
@@ -248,7 +248,7 @@ impl<'a> CompareOptions<'a> {
         in_parallel_with(&ordered, self.workers, WorkerBuffer::default, |hand, _, entry| {
             self.control.check()?;
             let (difference, bytes) = self.one(hand, root, entry, from_disk)?;
-            let mut all = result.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = result.lock();
             if matches!(entry.kind, FileKind::File { .. }) {
                 all.files += 1;
                 all.bytes += bytes;
@@ -256,7 +256,7 @@ impl<'a> CompareOptions<'a> {
             all.differences.extend(difference);
             Ok(())
         })?;
-        let mut compared = result.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut compared = result.into_inner();
         if let Some(skip) = self.extra {
             compared.differences.extend(surplus(root, entries, skip));
         }

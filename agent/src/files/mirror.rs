@@ -8,9 +8,9 @@ use std::{
     fs::{self, Metadata},
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::files::{
@@ -237,11 +237,11 @@ impl<'a> Mirror<'a> {
                     Err(error @ Error::SourceChanged { .. }) => Err(error),
                     Err(error) => return Err(error),
                 };
-                done.lock().unwrap_or_else(PoisonError::into_inner).insert(number, copied);
+                done.lock().insert(number, copied);
                 Ok(())
             },
         )?;
-        let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut done = done.into_inner();
         let mut changed = None;
         for (number, one) in std::mem::take(&mut self.files).into_iter().enumerate() {
             let content = match done.remove(&number) {
@@ -355,13 +355,13 @@ fn list(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
             return Ok(());
         };
         if let Some(list) = lists.get(at) {
-            *list.lock().unwrap_or_else(PoisonError::into_inner) = found;
+            *list.lock() = found;
         }
         Ok(())
     })?;
     let (mut sources, mut copies) = (Vec::new(), Vec::new());
     for (list, (_, is_source)) in lists.into_iter().zip(sides) {
-        let list = list.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let list = list.into_inner();
         if is_source { sources.push(list) } else { copies.push(list) }
     }
     Ok((sources, copies))
@@ -569,7 +569,7 @@ fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, E
     in_parallel_with(some, copier.workers, WorkerBuffer::default, |hand, at, one| {
         copier.control.check()?;
         match copier.copy_found(hand, &one.from, &one.to, &one.found.metadata) {
-            Ok(file) => copied.lock().unwrap_or_else(PoisonError::into_inner).push((at, file)),
+            Ok(file) => copied.lock().push((at, file)),
             Err(error) if is_about(&error, &one.from) => match disk.remove_file(&one.to) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 other => other.map_err(Error::at("remove", &one.to))?,
@@ -578,7 +578,7 @@ fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, E
         }
         Ok(())
     })?;
-    let copied = copied.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let copied = copied.into_inner();
     let copied: Vec<(&PrecopyJob, Content)> =
         copied.into_iter().filter_map(|(at, file)| Some((some.get(at)?, file))).collect();
     let names: Vec<PathBuf> = copied.iter().map(|(one, _)| one.to.clone()).collect();
@@ -593,7 +593,7 @@ fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, E
             return Ok(());
         }
         let found = fs::symlink_metadata(&one.to).map_err(Error::at("look at", &one.to))?;
-        proven.lock().unwrap_or_else(PoisonError::into_inner).push(Precopy {
+        proven.lock().push(Precopy {
             tree: one.tree,
             path: one.found.encoded(),
             copy: FileStamp::of(&found),
@@ -601,7 +601,7 @@ fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, E
         });
         Ok(())
     })?;
-    Ok(proven.into_inner().unwrap_or_else(PoisonError::into_inner))
+    Ok(proven.into_inner())
 }
 
 /// Tells whether whoever copies later meets the same error: rights that are missing, a bad disk, or a tree beyond all

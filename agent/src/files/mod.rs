@@ -26,13 +26,14 @@ use std::{
     io::{self, Read},
     path::{Path, PathBuf},
     sync::{
-        Arc, Condvar, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use grayfin_proto::documents::{DecodedText, decode};
+use parking_lot::{Condvar, Mutex};
 
 use self::folder::parent;
 
@@ -162,10 +163,8 @@ fn in_parallel_with<T: Sync, S, E: Send>(
     own: impl Fn() -> S + Sync,
     work: impl Fn(&mut S, usize, &T) -> Result<(), E> + Sync,
 ) -> Result<(), E> {
-    use std::sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    };
+    use parking_lot::Mutex;
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
     if workers <= 1 || items.len() <= 1 {
         let mut own = own();
         return items.iter().enumerate().try_for_each(|(at, item)| work(&mut own, at, item));
@@ -182,13 +181,13 @@ fn in_parallel_with<T: Sync, S, E: Send>(
                     let Some(item) = items.get(at) else { return };
                     if let Err(e) = work(&mut own, at, item) {
                         failed.store(true, Ordering::Relaxed);
-                        error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(e);
+                        error.lock().get_or_insert(e);
                     }
                 }
             });
         }
     });
-    error.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
+    error.into_inner().map_or(Ok(()), Err)
 }
 
 // ----
@@ -204,23 +203,19 @@ pub struct CancelFlag(Arc<(Mutex<bool>, Condvar)>);
 impl CancelFlag {
     /// Asks to stop. It cannot be taken back.
     pub fn request(&self) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.0.0.lock() = true;
         self.0.1.notify_all();
     }
 
     /// Tells whether somebody asked.
     pub fn is_requested(&self) -> bool {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.0.lock()
     }
 
     /// Waits for this long or until somebody asks; returns whether somebody did.
     pub fn wait(&self, time: Duration) -> bool {
-        let flag = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (flag, _) = self
-            .0
-            .1
-            .wait_timeout_while(flag, time, |asked| !*asked)
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut flag = self.0.0.lock();
+        self.0.1.wait_while_for(&mut flag, |asked| !*asked, time);
         *flag
     }
 }
@@ -315,7 +310,7 @@ impl IoControl {
 impl Throttle {
     fn wait_for(&self, bytes: u64) -> Duration {
         let now = Instant::now();
-        let mut paid = self.paid_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paid = self.paid_until.lock();
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         let from = paid.map_or(now, |until| until.max(now));

@@ -7,13 +7,13 @@ use std::{
     io::{Read, Seek, SeekFrom},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::SystemTime,
 };
 
 use grayfin_proto::documents;
 use grayfin_types::{NodeAlias, host::ProcessIdentity, reason::Observed};
 use jiff::{civil::DateTime, tz::TimeZone};
+use parking_lot::Mutex;
 
 use crate::{files::open_file, host::started_ms, process};
 
@@ -268,7 +268,7 @@ impl LogFollower {
     }
 
     fn is_found(&self, alias: &NodeAlias, process: &ProcessIdentity) -> bool {
-        let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let logs = self.logs.lock();
         logs.get(alias).is_some_and(|(_, follow)| follow.found && follow.is_of(process))
     }
 
@@ -285,7 +285,7 @@ impl LogFollower {
             return Observed::Known(true);
         }
         let started_ms = as_written(log, started_ms);
-        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logs = self.logs.lock();
         let before = logs.remove(alias).filter(|(path, _)| path == log).map(|(_, follow)| follow);
         match advance(before, process, started_ms, log) {
             Ok(follow) => {

@@ -8,13 +8,7 @@ mod call;
 pub(crate) mod lost_state;
 mod staging;
 
-use std::{
-    collections::BTreeMap,
-    io,
-    path::PathBuf,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use grayfin_agent_core::{
     EntryBody, HostLock, State,
@@ -540,7 +534,7 @@ struct ProgressReporter {
     token: Token,
     cluster: Option<ClusterId>,
     to: mpsc::Sender<Report>,
-    last: std::sync::Mutex<Option<(Step, Instant)>>,
+    last: parking_lot::Mutex<Option<(Step, Instant)>>,
 }
 
 impl ProgressReporter {
@@ -551,12 +545,12 @@ impl ProgressReporter {
         cluster: Option<ClusterId>,
         to: mpsc::Sender<Report>,
     ) -> Self {
-        Self { host, token, cluster, to, last: std::sync::Mutex::new(None) }
+        Self { host, token, cluster, to, last: parking_lot::Mutex::new(None) }
     }
 
     fn too_soon(&self, step: Step, happened: &ReportKind) -> bool {
         let ReportKind::Progress { done, total, .. } = happened else { return false };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let soon = last.is_some_and(|(of, at)| of == step && at.elapsed() < PROGRESS_INTERVAL);
         if soon && done != total {
             return true;

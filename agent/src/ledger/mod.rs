@@ -19,7 +19,6 @@ use std::{
     fs::File,
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use grayfin_agent_core::{EntryBody, IllegalTransition, LedgerEntry, State, entries};
@@ -28,6 +27,7 @@ use grayfin_types::{
     Code, Generation, HostId, LedgerId, host_sequence::Report, lost_state::LedgerMark,
     rule::mutant_active,
 };
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::FlockOperation;
 use tokio::sync::watch;
 
@@ -369,12 +369,12 @@ impl Ledger {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     fn written(&self) -> MutexGuard<'_, DurableState> {
         // Nothing panics while it is held; if something does, the state is still that of the disk.
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock()
     }
 }
 

@@ -4,7 +4,6 @@ use std::{
     collections::HashMap,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -16,6 +15,7 @@ use grayfin_types::{
     known_problems::{SettingValue, SettingsFacts, setting_names},
     reason::Observed,
 };
+use parking_lot::Mutex;
 
 use crate::{
     config::Installation,
@@ -214,7 +214,7 @@ impl Packages {
 
     /// What reading this very file through has shown. It is read now if that is asked for and was not done yet.
     fn read_through(&self, package: &PackageFile, now: bool) -> Option<PackageVerification> {
-        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.known.lock();
         let id = file_id(&package.path).ok()?;
         let same = |(of, _): &&(FileId, PackageVerification)| *of == id;
         let found = known().get(&package.path).filter(same).map(|(_, found)| found.clone());

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -17,6 +17,7 @@ use grayfin_types::{
     proofs::{FeaturesInUse, features},
     reason::Observed,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
@@ -128,7 +129,7 @@ fn is_canarys(path: &str) -> bool {
 
 impl UsageCache {
     fn known(&self) -> MutexGuard<'_, UsageState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fs,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -19,6 +19,7 @@ use grayfin_types::{
     plan::UpgradeMode,
     reason::Observed,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinError;
 
 use crate::{
@@ -90,7 +91,7 @@ pub(crate) struct HostCache {
 
 impl Cache {
     pub(crate) fn state(&self) -> MutexGuard<'_, HostCache> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Tells whether a node's `logLevel` leaves out what it writes when its start is complete.

@@ -29,7 +29,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -42,6 +42,7 @@ use grayfin_types::{
     reason::Observed,
     temporary_settings::TemporarySetting,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Semaphore,
     task::{JoinError, JoinSet},
@@ -385,7 +386,7 @@ impl Prober {
 
 impl Inner {
     fn memo(&self) -> MutexGuard<'_, ProbeCache> {
-        self.memo.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memo.lock()
     }
 
     /// Looks at processes and files.

@@ -4,7 +4,6 @@
 use std::{
     fs::File,
     path::{Path, PathBuf},
-    sync::PoisonError,
     time::Duration,
 };
 
@@ -130,13 +129,13 @@ impl HostStep for StageStep {
 
 fn cache_verification(host: &HostSteps, ctx: &Context, files: u64) {
     let (place, token, at) = (stage_dir(ctx), ctx.token(), ctx.now());
-    let mut last = host.proven.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = host.proven.lock();
     *last = Some(VerifiedStage { place, token, files, at });
 }
 
 /// Files that the precheck of this very sequence has just read through; once.
 fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
-    let mut last = host.proven.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = host.proven.lock();
     let proven = last.take()?;
     let same = proven.token == ctx.token() && proven.place == stage_dir(ctx);
     let fresh = ctx.now().duration_since(proven.at) <= PROVEN_MAX;

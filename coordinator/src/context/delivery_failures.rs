@@ -1,11 +1,9 @@
 //! The notifications that could not be delivered, for status output.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use grayfin_types::{RolloutId, notices::Notice};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::notifiers::DeliveryError;
 
@@ -20,7 +18,7 @@ impl DeliveryFailures {
     pub(super) fn all(
         &self,
     ) -> MutexGuard<'_, BTreeMap<RolloutId, BTreeMap<String, DeliveryError>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a notifier's delivery result; success clears its failure.

@@ -3,11 +3,12 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use grayfin_proto::{documents, v1::Document};
 use grayfin_types::{RolloutId, Seq};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{
@@ -91,7 +92,7 @@ impl Feeds {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RolloutId, Arc<Feed>>> {
-        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.feeds.lock()
     }
 }
 
@@ -121,7 +122,7 @@ impl Feed {
     }
 
     fn lock(&self) -> MutexGuard<'_, EventBuffer> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// Reads and encodes what is new. Returns whether there was anything to tell.

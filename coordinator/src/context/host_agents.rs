@@ -4,7 +4,7 @@ mod refusals;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -21,6 +21,7 @@ use grayfin_types::{
     ClusterId, HostId, OrderNumber, Token,
     plan::{Plan, Policy},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
 
@@ -313,7 +314,7 @@ impl AgentSessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -628,7 +629,7 @@ mod tests {
         };
         refusals.note_double(&host(), "there are two");
         assert_eq!(shown(), [], "it may have been started again just now");
-        refusals.doubles.lock().unwrap().get_mut(&host()).unwrap().since -= DOUBLE_MIN;
+        refusals.doubles.lock().get_mut(&host()).unwrap().since -= DOUBLE_MIN;
         refusals.note_double(&host(), "there are two");
         assert_eq!(shown()[0].detail, "there are two");
     }

@@ -13,7 +13,6 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -23,6 +22,7 @@ use grayfin_proto::{
     v1::PackageFile,
 };
 use grayfin_types::{Code, packages::parse_name, text};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::{self, Config};
 
@@ -377,7 +377,7 @@ fn open_part(path: &Path, bytes: u64) -> Result<PartialFile, Error> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 // ----
@@ -416,7 +416,7 @@ impl BandwidthLimiter {
         if self.bytes_per_second == 0 {
             return Ok(Duration::ZERO);
         }
-        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free_at = self.free_at.lock();
         let begins = free_at.map_or(now, |at| at.max(now));
         let line = begins.duration_since(now);
         if line > LINE_MAX {

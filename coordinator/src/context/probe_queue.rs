@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use grayfin_types::ClusterId;
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::raft::monotonic_ms;
@@ -43,7 +44,7 @@ impl ProbeQueue {
     }
 
     fn line(&self, cluster: &ClusterId, person: Option<&str>) -> Arc<FifoQueue> {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.lines.lock();
         // Nobody stands in these any more.
         lines.retain(|_, line| line.strong_count() > 0);
         let line = lines.entry((cluster.clone(), person.map(str::to_owned))).or_default();

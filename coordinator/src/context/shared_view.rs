@@ -1,8 +1,7 @@
 //! The volatile view behind a lock: sessions write observations into it, and the driver reads it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use grayfin_coordinator_core::View;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// Handle to the view.
@@ -46,6 +45,6 @@ impl SharedView {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, View> {
         // Whoever panicked in between left at worst an older observation behind.
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 }

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     io::Cursor,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -18,6 +18,7 @@ use openraft::{
     Snapshot, SnapshotMeta, Vote,
     raft::{AppendEntriesRequest, VoteRequest},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, task::JoinSet};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -364,7 +365,7 @@ impl UnknownPeers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, String), (PeerVerdict, Instant)>> {
-        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verdicts.lock()
     }
 }
 

@@ -8,13 +8,13 @@ use std::{
     fs,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use data_encoding::HEXLOWER;
 use grayfin_coordinator_core::FORM;
 use grayfin_proto::clock::system_ms;
+use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, backup::Backup, params};
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
@@ -308,7 +308,7 @@ pub fn open_seal(sealed: &[u8]) -> Result<&[u8], String> {
 
 fn guard(mutex: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
     // A panic in the middle of a transaction leaves it open; SQLite refuses the next `BEGIN` then.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[expect(clippy::disallowed_methods, reason = "before anything else runs in this process")]

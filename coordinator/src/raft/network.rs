@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,7 @@ use openraft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
     },
 };
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::JoinSet;
 use tonic::{Code, Status, transport::Channel};
@@ -105,7 +106,7 @@ impl Network {
     /// The connection to an address. A certificate file that cannot be read at the moment must not bring
     /// the coordinator down.
     fn connection(&self, address: &str) -> Result<CachedChannel, Status> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         let before = channels.kept.get(address);
         if let Some(kept) = before.filter(|kept| kept.since.elapsed() < CHANNEL_AGE_MAX) {
             return Ok(kept.clone());
@@ -156,7 +157,7 @@ impl Network {
 
     /// The connection failed: the next call makes a new one, unless somebody did so already.
     fn failed(&self, address: &str, number: u64) {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if channels.kept.get(address).is_some_and(|kept| kept.number == number) {
             channels.kept.remove(address);
         }

@@ -9,10 +9,7 @@
 
 mod repair;
 
-use std::{
-    io::Cursor,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard},
-};
+use std::{io::Cursor, sync::Arc};
 
 use grayfin_coordinator_core::{Applied, State, apply, apply::Violation};
 use grayfin_types::{RolloutId, Seq, events::Event};
@@ -20,6 +17,7 @@ use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError,
     storage::RaftStateMachine,
 };
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -320,16 +318,16 @@ impl StateMachine {
     }
 
     fn look(&self) -> RwLockReadGuard<'_, StoredState> {
-        self.shown.read().unwrap_or_else(PoisonError::into_inner)
+        self.shown.read()
     }
 
     fn change(&self) -> MutexGuard<'_, LiveState> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+        self.live.lock()
     }
 
     /// Ends a change that is written.
     fn show(&self, live: MutexGuard<'_, LiveState>) {
-        let mut shown = self.shown.write().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.write();
         let before = std::mem::replace(&mut *shown, live.as_stored());
         drop(shown);
         self.health.send_if_modified(|health| {

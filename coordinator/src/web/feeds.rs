@@ -1,15 +1,12 @@
 //! Pages that are being looked at. Each is drawn once for all of its viewers, and only the parts that have changed go
 //! out. A viewer who is slow misses pictures, and never holds anybody up.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::body::Bytes;
 use grayfin_language::Language;
 use grayfin_proto::{server::CallSlot, v1::PageWish};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},
@@ -62,7 +59,7 @@ impl Feeds {
         count: impl FnOnce() -> Option<CallSlot>,
     ) -> Option<Feed> {
         let key = (wish.path.clone(), wish.for_operator, wish.language.clone());
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(feed) = all.get(&key) {
             return Some(feed.subscribe());
         }
@@ -94,7 +91,7 @@ impl Feeds {
 
     /// Forgets one that nobody follows any more.
     fn is_followed(&self, key: &PageKey, out: &watch::Sender<Option<Arc<RenderedPage>>>) -> bool {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let is_followed = !out.is_closed();
         if !is_followed {
             all.remove(key);

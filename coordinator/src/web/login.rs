@@ -5,11 +5,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use data_encoding::BASE64URL_NOPAD;
 use grayfin_proto::server::KeyMaterial;
+use parking_lot::Mutex;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +66,7 @@ impl Logins {
     /// Makes the secret of a link.
     pub(super) fn link(&self, person: Principal, now_ms: u64) -> String {
         let secret = uuid::Uuid::new_v4().simple().to_string();
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         links.retain(|_, (_, made_ms)| now_ms.abs_diff(*made_ms) < LINK_MS);
         let own = links.iter().filter(|(_, (other, _))| other.name == person.name);
         if own.clone().count() >= LINKS_MAX
@@ -80,7 +81,7 @@ impl Logins {
 
     /// Uses a link up.
     pub(super) fn redeem(&self, secret: &str, now_ms: u64) -> Option<Principal> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         let (person, made_ms) = links.remove(&self.sign(secret))?;
         let until_ms = person.until_ms.min(now_ms.saturating_add(COOKIE_MS));
         (now_ms.abs_diff(made_ms) < LINK_MS).then_some(Principal { until_ms, ..person })

@@ -10,10 +10,7 @@ mod page;
 mod rollout;
 mod routes;
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::View;
 use grayfin_proto::{
@@ -27,6 +24,7 @@ use grayfin_proto::{
 };
 use grayfin_types::Code;
 use jiff::tz::TimeZone;
+use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, transport::Channel};
@@ -168,8 +166,7 @@ impl WebService {
             let mut leader =
                 WebClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_MAX);
             // Its certificate may have been renewed: the next call reads it again.
-            let forget =
-                |_: &Status| *self.0.leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            let forget = |_: &Status| *self.0.leader.lock() = None;
             auth::read("Page", Some(leader.draw(wish.clone()).await.inspect_err(forget)?.get_ref()))
         };
         auth::bounded(DRAW_MAX, page).await.map(Response::into_inner)
@@ -177,7 +174,7 @@ impl WebService {
 
     fn channel(&self, address: String) -> Result<Channel, Status> {
         let shared = &self.0.shared;
-        let mut known = self.0.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.leader.lock();
         if let Some((_, channel)) = known.as_ref().filter(|(last, _)| *last == address) {
             return Ok(channel.clone());
         }

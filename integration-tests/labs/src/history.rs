@@ -7,9 +7,10 @@
 //! shares no code with the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 /// The checker goes one level deeper for each operation, unoptimised in tests.
@@ -209,7 +210,7 @@ pub struct History {
 
 impl History {
     fn recorded(&self) -> MutexGuard<'_, Recorded> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recorded.lock()
     }
 
     /// Records the beginning of an operation, before anything of it is sent.

@@ -5,8 +5,10 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 /// The stored list of revoked serial numbers and host agents.
 #[derive(Debug)]
@@ -31,7 +33,7 @@ impl RevocationFile {
 
     /// Returns them. As long as the file cannot be read, nobody knows whom to trust.
     pub fn names(&self) -> io::Result<Arc<BTreeSet<String>>> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if let Some(known) = &*names {
             return Ok(Arc::clone(known));
         }
@@ -55,7 +57,7 @@ impl RevocationFile {
     /// Adds what a coordinator says. None is ever accepted again: a shorter list proves nothing. If the file
     /// cannot be written, they are known all the same, and the next call tries again.
     pub fn learn(&self, told: &[String]) -> io::Result<()> {
-        let mut unsaved = self.unsaved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unsaved = self.unsaved.lock();
         let known = self.names()?;
         *unsaved |= told.iter().any(|name| !known.contains(name));
         if !*unsaved {
@@ -63,7 +65,7 @@ impl RevocationFile {
         }
         let all: BTreeSet<String> = known.iter().chain(told).cloned().collect();
         let text: String = all.iter().map(|name| format!("{name}\n")).collect();
-        *self.names.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(all));
+        *self.names.lock() = Some(Arc::new(all));
         let new = self.file.with_extension("new");
         let mut file = File::create(&new)?;
         file.write_all(text.as_bytes())?;

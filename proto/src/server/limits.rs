@@ -1,9 +1,8 @@
 //! Concurrency limits per client.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
 
 /// Counts the slots in use per client.
 #[derive(Debug, Default)]
@@ -14,7 +13,7 @@ pub struct ConcurrencyLimits {
 impl ConcurrencyLimits {
     /// Takes one, unless this client has so many already.
     pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<CallSlot> {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.taken.lock();
         let count = taken.get(who).copied().unwrap_or_default();
         if count >= max {
             return None;
@@ -33,7 +32,7 @@ pub struct CallSlot {
 
 impl Drop for CallSlot {
     fn drop(&mut self) {
-        let mut taken = self.places.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.places.taken.lock();
         if let Some(count) = taken.get_mut(&self.who) {
             *count = count.saturating_sub(1);
             if *count == 0 {

@@ -10,12 +10,13 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustix::net::sockopt;
 use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore,
@@ -569,7 +570,7 @@ impl RecentRejections {
     fn note(&self, address: IpAddr, who: Option<Identity>, reason: RejectionReason) {
         let name = who.as_ref().map(ToString::to_string).unwrap_or_default();
         let now = Instant::now();
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         seen.retain(|_, (_, at)| now.duration_since(*at) < REMEMBERED);
         if let Some((known, at)) = seen.get_mut(&(address, name.clone())) {
             *known = RejectedClient { address, who, reason, times: known.times.saturating_add(1) };
@@ -580,7 +581,7 @@ impl RecentRejections {
     }
 
     pub(crate) fn all(&self) -> Vec<RejectedClient> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.lock();
         let lately = seen.values().filter(|(_, at)| at.elapsed() < REMEMBERED);
         lately.map(|(turned, _)| turned.clone()).collect()
     }
@@ -599,7 +600,7 @@ struct RejectionLog {
 impl RejectionLog {
     /// Tells whether a line is due, and how many were left out before it.
     fn due(&self, address: IpAddr, now: Instant) -> Option<u32> {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.said.lock();
         // Whoever comes back soon is told what was left out.
         said.retain(|_, (at, _)| now.duration_since(*at) < SAID_EVERY * 2);
         let own = Some(address).filter(|own| said.len() < KEPT || said.contains_key(&Some(*own)));

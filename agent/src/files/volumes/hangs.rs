@@ -2,12 +2,13 @@
 
 use std::{
     path::Path,
-    sync::{Arc, Condvar, Mutex, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
 use super::{DiskSpace, volume_root};
 use crate::threads::blocks;
+use parking_lot::{Condvar, Mutex};
 
 /// Does something on a thread of its own. None if that takes too long: it is not waited for any more.
 pub(super) fn in_time<T: Send + 'static>(
@@ -29,7 +30,7 @@ struct InFlightGuard(Arc<(Mutex<Option<Instant>>, Condvar)>);
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.0.lock() = None;
         self.0.1.notify_all();
     }
 }
@@ -46,10 +47,10 @@ impl HangGuard {
     ) -> Option<T> {
         blocks();
         let (since, ended) = &*self.0;
-        let mut since = since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = since.lock();
         while let Some(begun) = *since {
             let left = HANGS.checked_sub(begun.elapsed())?;
-            since = ended.wait_timeout(since, left).unwrap_or_else(PoisonError::into_inner).0;
+            ended.wait_for(&mut since, left);
         }
         *since = Some(Instant::now());
         drop(since);

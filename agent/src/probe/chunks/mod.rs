@@ -20,7 +20,7 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, HashMap},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -36,6 +36,7 @@ use grayfin_types::{
     reason::Observed,
     text::millis,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::ddb::{
@@ -110,7 +111,7 @@ pub(super) struct ScanInput {
 
 impl Scanner {
     fn last_scan(&self) -> MutexGuard<'_, LastScan> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 
     /// Returns the last scan with its age, without a new one.

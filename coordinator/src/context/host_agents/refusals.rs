@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
@@ -14,6 +14,7 @@ use grayfin_proto::{
     v1,
 };
 use grayfin_types::{Code, HostId, host::Problem, rollout::HostLine};
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::{config::Config, raft::running_ms};
@@ -61,7 +62,7 @@ impl Refusals {
 
     /// Notes why a host's agent has no session.
     pub(crate) fn note(&self, host: &HostId, code: Code, why: impl Into<String>) {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.said.lock();
         said.retain(|_, it| it.at.elapsed() < REMEMBERED);
         said.insert(host.clone(), LoggedRefusal { code, why: why.into(), at: Instant::now() });
     }
@@ -98,7 +99,7 @@ impl Refusals {
     /// Notes that another host agent than the one that is connected comes under a host's name.
     pub(crate) fn note_double(&self, host: &HostId, why: impl Into<String>) {
         let (now, why) = (Instant::now(), why.into());
-        let mut doubles = self.doubles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut doubles = self.doubles.lock();
         doubles.retain(|_, it| it.at.elapsed() < REMEMBERED);
         let since = doubles.get(host).map_or(now, |known| known.since);
         doubles.insert(host.clone(), DuplicateAgent { why, since, at: now });
@@ -106,7 +107,7 @@ impl Refusals {
 
     /// Says why a host's agent has no session.
     pub(crate) fn of(&self, host: &HostId) -> Option<(Code, String)> {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let said = self.said.lock();
         let lately = said.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
         lately.map(|it| (it.code, it.why.clone()))
     }
@@ -115,7 +116,7 @@ impl Refusals {
     pub(crate) fn add_to(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
         let mut found: Vec<(HostId, Code, String)> = Vec::new();
         {
-            let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+            let said = self.said.lock();
             let lately = said.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
             found.extend(lately.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
         }
@@ -140,7 +141,7 @@ impl Refusals {
 
     /// Adds to hosts whose agents are connected who else comes under their names.
     pub(super) fn add_doubles(&self, lines: &mut [HostLine]) {
-        let doubles = self.doubles.lock().unwrap_or_else(PoisonError::into_inner);
+        let doubles = self.doubles.lock();
         for line in lines.iter_mut().filter(|line| line.connected) {
             let lately = doubles.get(&line.host).filter(|it| it.at.elapsed() < REMEMBERED);
             if let Some(double) = lately.filter(|it| it.at.duration_since(it.since) >= DOUBLE_MIN) {

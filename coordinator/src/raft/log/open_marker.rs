@@ -17,10 +17,10 @@ use std::{
     fs,
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use crate::raft::{Error, database::FILE_NAME};
+use parking_lot::Mutex;
 
 /// The file's name in the state folder.
 pub const MARK_NAME: &str = "coordinator.mark";
@@ -128,7 +128,7 @@ impl OpenMarker {
     }
 
     fn change(&self, change: impl FnOnce(&mut DurableLogState)) -> std::io::Result<()> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         change(&mut known);
         self.file.write_all_at(&written(*known, self.instance), 0)
     }

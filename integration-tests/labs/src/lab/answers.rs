@@ -1,7 +1,6 @@
 //! What a lab asks its coordinators again and again: over connections that stay. A program started for each
 //! question would take the processor from what the lab waits for.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use grayfin_proto::{
@@ -102,7 +101,7 @@ impl Lab {
 
     /// The connections that stay, the one that answered last in front.
     fn kept_operators(&self) -> anyhow::Result<Vec<Operator>> {
-        let mut kept = self.operators.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.operators.lock();
         if kept.is_empty() {
             *kept = self.operators()?;
         }
@@ -110,7 +109,7 @@ impl Lab {
     }
 
     fn ask_first(&self, place: usize) {
-        let mut kept = self.operators.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.operators.lock();
         if place < kept.len() {
             kept.swap(0, place);
         }

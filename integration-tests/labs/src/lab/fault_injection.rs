@@ -1,11 +1,12 @@
 //! What must never happen in a lab, whatever else goes wrong there: hosts down together, rows lost.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use grayfin_types::rollout::RolloutStatus;
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use super::{Lab, Target};
@@ -31,20 +32,20 @@ pub(super) struct Memory {
 impl Memory {
     /// Keeps what an observer sees.
     pub(super) fn keep(&self, report: Arc<Mutex<Report>>) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).push(report);
+        self.reports.lock().push(report);
     }
 
     /// The test took nodes of this host down, or makes them fail.
     pub(super) fn disturbs(&self, host: &str) {
-        self.disturbed.lock().unwrap_or_else(PoisonError::into_inner).insert(host.to_owned());
+        self.disturbed.lock().insert(host.to_owned());
     }
 
     /// Hosts that were down together although the test disturbed neither.
     fn together(&self) -> Option<String> {
-        let disturbed = self.disturbed.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let disturbed = self.disturbed.lock().clone();
+        let reports = self.reports.lock().clone();
         reports.iter().find_map(|report| {
-            let report = report.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let report = report.lock().clone();
             let overlaps = report.overlaps();
             let ours = |host: &String| !disturbed.contains(host);
             let found = overlaps.iter().find(|it| ours(&it.first) && ours(&it.second))?;

@@ -1,11 +1,8 @@
 //! Each distinct value once, under a number: what the checker hashes and compares is the number.
 
-use std::{
-    collections::HashMap,
-    fmt::Debug,
-    hash::Hash,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::HashMap, fmt::Debug, hash::Hash, sync::Arc};
+
+use parking_lot::RwLock;
 
 /// Values by number, and numbers by the value's text.
 #[derive(Debug)]
@@ -29,13 +26,12 @@ impl<T> Interner<T> {
     /// Returns the number of a value; `text` must tell it from every other value. Most are known
     /// already, and are not made again.
     pub fn number(&self, text: String, make: impl FnOnce() -> T) -> u32 {
-        let known =
-            self.kept.read().unwrap_or_else(PoisonError::into_inner).numbers.get(&text).copied();
+        let known = self.kept.read().numbers.get(&text).copied();
         if let Some(known) = known {
             return known;
         }
         let value = make();
-        let mut kept = self.kept.write().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.write();
         // Another thread may have made it meanwhile.
         if let Some(known) = kept.numbers.get(&text) {
             return *known;
@@ -48,14 +44,14 @@ impl<T> Interner<T> {
 
     /// Returns the value of a number that [`Self::number`] gave.
     pub fn value(&self, number: u32) -> Arc<T> {
-        let kept = self.kept.read().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.kept.read();
         let index = usize::try_from(number).expect("a number of 32 bits is an index");
         Arc::clone(kept.values.get(index).expect("numbers are given by this interner alone"))
     }
 
     /// Returns how many distinct values there are.
     pub fn len(&self) -> usize {
-        self.kept.read().unwrap_or_else(PoisonError::into_inner).values.len()
+        self.kept.read().values.len()
     }
 
     /// Tells whether there is none.
@@ -79,10 +75,10 @@ impl<K, V> Default for Memo<K, V> {
 impl<K: Debug + Copy + Eq + Hash, V: Clone> Memo<K, V> {
     /// Returns the answer for a key, computing it the first time.
     pub fn get(&self, key: K, compute: impl FnOnce() -> V) -> V {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        let known = self.known.read().get(&key).cloned();
         known.unwrap_or_else(|| {
             let value = compute();
-            let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.known.write();
             known.entry(key).or_insert(value).clone()
         })
     }

@@ -3,8 +3,9 @@
 use std::{
     net::{Ipv4Addr, TcpListener, UdpSocket},
     ops::Range,
-    sync::{Mutex, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 /// Below the ports that a system gives to whoever asks for any: none of these is taken between the
 /// question and its use.
@@ -19,7 +20,7 @@ const PORTS: Range<u16> = 10_000..32_768;
 pub fn free_port() -> u16 {
     // A UDP socket of the same number marks a port as taken, and leaves it free to listen at.
     static MARKS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
-    let mut marks = MARKS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut marks = MARKS.lock();
     for port in PORTS {
         let Ok(mark) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else { continue };
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {

@@ -1,7 +1,7 @@
 //! Thousands of played host agents: when they call and look, how many are there, and how long an echo takes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -16,6 +16,7 @@ use grayfin_proto::{
     },
 };
 use grayfin_types::{ClusterId, Generation, HostId, cluster::ClusterFacts, host::HostFacts};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -87,7 +88,7 @@ impl std::ops::Deref for Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.0.tasks.lock().abort_all();
     }
 }
 
@@ -116,7 +117,7 @@ impl Fleet {
         let hosts = read(cluster).hosts.clone();
         for (at, host) in hosts.iter().enumerate() {
             let played = self.played(site, cluster, (at, host), measures && at == 0)?;
-            self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(played.live());
+            self.tasks.lock().spawn(played.live());
         }
         Ok(())
     }
@@ -194,15 +195,14 @@ impl Fleet {
 
     /// Returns how long the longest echo took since the last call.
     pub(super) fn longest_echo(&self) -> Figure {
-        let taken =
-            std::mem::take(&mut *self.echoes.lock().unwrap_or_else(PoisonError::into_inner));
+        let taken = std::mem::take(&mut *self.echoes.lock());
         let longest = taken.into_iter().max().unwrap_or_default();
         Figure::Ms(longest.as_secs_f64() * 1_000.0)
     }
 }
 
-fn read(cluster: &RwLock<Cluster>) -> std::sync::RwLockReadGuard<'_, Cluster> {
-    cluster.read().unwrap_or_else(PoisonError::into_inner)
+fn read(cluster: &RwLock<Cluster>) -> parking_lot::RwLockReadGuard<'_, Cluster> {
+    cluster.read()
 }
 
 /// Makes a host agent's certificate. Nobody needs it after a power loss: waiting for the disk would take longer, with
@@ -226,7 +226,7 @@ impl World for Host {
     }
 
     fn change<T>(&self, _: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
-        change(&mut self.machine.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.machine.lock())
     }
 
     fn looked(&self, host: &HostId) -> HostFacts {
@@ -302,7 +302,7 @@ impl Played {
             {
                 return;
             }
-            fleet.echoes.lock().unwrap_or_else(PoisonError::into_inner).push(asked.elapsed());
+            fleet.echoes.lock().push(asked.elapsed());
         }
     }
 }

@@ -1,10 +1,11 @@
 //! A plan for a cluster with many hosts and many places of its chunks, and what others notice of it.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use parking_lot::RwLock;
 
 use super::agents::Fleet;
 use super::facts::Cluster;
@@ -70,7 +71,7 @@ async fn plan(
     planned: &RwLock<Cluster>,
     change: impl FnOnce(&mut Cluster),
 ) -> anyhow::Result<Took> {
-    change(&mut planned.write().unwrap_or_else(PoisonError::into_inner));
+    change(&mut planned.write());
     let mut took = Vec::new();
     for _ in 0..PLANS {
         took.push(one_plan(site, NAME).await?);

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use grayfin_coordinator::{
@@ -20,6 +19,7 @@ use grayfin_proto::{
 use grayfin_types::Incarnation;
 use integration_tests::relay::{Mode, Relay};
 use integration_tests::wait;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
@@ -55,7 +55,7 @@ fn free() -> String {
 
 impl Member {
     fn store(&self) -> Option<ReplicatedStore> {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = self.running.lock();
         running.as_ref().map(|running| running.store.clone())
     }
 
@@ -95,12 +95,12 @@ impl Member {
                     .serve_with_incoming(incoming),
             );
         });
-        *self.running.lock().unwrap() = Some(Running { runtime, store });
+        *self.running.lock() = Some(Running { runtime, store });
     }
 
     /// Everything of it is gone, without a word, as after kill -9.
     fn end(&self) {
-        let running = self.running.lock().unwrap().take();
+        let running = self.running.lock().take();
         if let Some(Running { runtime, store }) = running {
             runtime.shutdown_timeout(ENDS_WITHIN);
             drop(store);
