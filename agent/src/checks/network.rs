@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{BufRead, BufReader, ErrorKind},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
+    net::{IpAddr, UdpSocket},
     ops::RangeInclusive,
 };
 
@@ -12,11 +12,12 @@ use grayfin_types::{
     Code,
     host::{NodeSpec, Problem},
 };
+use procfs_core::net::{TcpNetEntry, TcpState};
 
 pub(crate) use crate::host::ports::sockets_of;
 use crate::{
     checks::{ResolvedName, StartChecks},
-    host::RunningNode,
+    host::{RunningNode, ports::tcp_sockets},
     process::{self, installation::describe},
 };
 
@@ -26,10 +27,6 @@ use crate::{
 // A node that listens on its port proves that it can. One whose port was changed since it started, or whose
 // listener was closed, does not: by now the port may be another program's.
 
-/// The state of a socket that takes connections, in `/proc/net/tcp`.
-const LISTENS: &str = "0A";
-/// That of a connection which is being opened. Before Linux 4.4 they stand among the sockets that take them.
-const OPENS: &str = "03";
 /// A table is read line by line. To fill more, the kernel searches the place of every connection that it could have,
 /// which takes milliseconds on a machine with much memory.
 const LINE_BYTES: usize = 128;
@@ -86,34 +83,14 @@ pub(super) fn is_in_the_way(other: &Listener, spec: &NodeSpec) -> bool {
 /// Reads the listening sockets of `/proc/net/tcp` or `tcp6`. They come first: a busy server has a hundred
 /// thousand connections behind them, and the kernel makes each line when it is read.
 pub(super) fn listeners(table: impl BufRead) -> Vec<Listener> {
-    let opens = |line: &String| line.split_ascii_whitespace().nth(3) == Some(OPENS);
-    let one = |line: &str| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let (address, port) = fields.get(1)?.split_once(':')?;
-        let listener = Listener {
-            address: address_of(address)?,
-            port: u16::from_str_radix(port, 16).ok()?,
-            inode: fields.get(9)?.parse().ok()?,
-        };
-        (*fields.get(3)? == LISTENS).then_some(listener)
+    // Before Linux 4.4 half-open connections stand among them.
+    let sockets = tcp_sockets(table).filter(|it| it.state != TcpState::SynRecv);
+    let listener = |it: TcpNetEntry| Listener {
+        address: it.local_address.ip().to_canonical(),
+        port: it.local_address.port(),
+        inode: it.inode,
     };
-    let lines = table.lines().map_while(Result::ok).skip(1);
-    lines.filter(|line| !opens(line)).map_while(|line| one(&line)).collect()
-}
-
-/// The kernel writes addresses as numbers of 32 bits in the machine's own order.
-pub(crate) fn address_of(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| {
-        let number = u32::from_str_radix(hex.get(at..at + 8)?, 16).ok()?;
-        Some(number.to_ne_bytes())
-    };
-    if hex.len() == 8 {
-        return Some(Ipv4Addr::from(word(0)?).into());
-    }
-    let words = [word(0)?, word(8)?, word(16)?, word(24)?];
-    let bytes: [u8; 16] = words.concat().try_into().ok()?;
-    let address = Ipv6Addr::from(bytes);
-    Some(address.to_ipv4_mapped().map_or(IpAddr::V6(address), IpAddr::V4))
+    sockets.take_while(|it| it.state == TcpState::Listen).map(listener).collect()
 }
 
 // ----

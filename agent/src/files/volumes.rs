@@ -9,6 +9,7 @@ use std::{
 };
 
 use grayfin_types::text::bytes;
+use procfs_core::process::MountInfo;
 
 pub(crate) use self::hangs::HangGuard;
 pub use self::hangs::answers;
@@ -23,6 +24,8 @@ pub(crate) struct Mount {
     id: u64,
     pub(crate) place: PathBuf,
     pub(crate) kind: String,
+    /// The file system's own options, each `name` or `name=value`.
+    pub(crate) options: Vec<String>,
 }
 
 /// Returns the mounts at the point below which a place lies, the first one at the bottom.
@@ -34,15 +37,14 @@ pub(crate) fn above<'a>(place: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
 
 /// Returns the number of the mount that a place lies on, for kernels that do not say it of a file (before 5.8).
 pub fn mount_id(place: &Path) -> Option<u64> {
-    let mounts = mounted(&fs::read_to_string("/proc/self/mountinfo").ok()?);
-    above(place, &mounts).last().map(|it| it.id)
+    above(place, &own_mounts()).last().map(|it| it.id)
 }
 
 /// Lists where something is mounted below a folder, as paths in it. That may be another folder of the same file system:
 /// nothing but this list tells.
 pub fn mounts_below(folder: &Path) -> Vec<PathBuf> {
     let real = folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf());
-    let mounts = mounted(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
+    let mounts = own_mounts();
     let below = mounts.iter().filter_map(|it| it.place.strip_prefix(&real).ok());
     below.filter(|it| !it.as_os_str().is_empty()).map(Path::to_path_buf).collect()
 }
@@ -53,13 +55,23 @@ pub fn is_mounted(place: &Path) -> bool {
     mounts_below(above).iter().any(|mount| mount.as_os_str() == name)
 }
 
-/// Reads `/proc/PID/mountinfo`.
+/// The mounts of this process. A mount point that is not UTF-8 does not hide the others.
+pub(crate) fn own_mounts() -> Vec<Mount> {
+    mounted(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").unwrap_or_default()))
+}
+
+/// Parses `/proc/PID/mountinfo`, skipping lines that it cannot read.
 pub(crate) fn mounted(text: &str) -> Vec<Mount> {
     let one = |line: &str| {
-        let (left, right) = line.split_once(" - ")?;
-        let id = left.split(' ').next()?.parse().ok()?;
-        let place = unescaped(left.split(' ').nth(4)?);
-        Some(Mount { id, place, kind: right.split(' ').next()?.to_owned() })
+        let info = MountInfo::from_line(line).ok()?;
+        let option = |(name, value): (String, Option<String>)| match value {
+            Some(value) => [name, value].join("="),
+            None => name,
+        };
+        let mut options: Vec<String> = info.super_options.into_iter().map(option).collect();
+        options.sort();
+        let place = unescaped(&info.mount_point.to_string_lossy());
+        Some(Mount { id: info.mnt_id.try_into().ok()?, place, kind: info.fs_type, options })
     };
     text.lines().filter_map(one).collect()
 }
@@ -86,14 +98,9 @@ const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "fuse", "autofs", "cep
 
 /// Folders where other machines' file systems are mounted.
 pub(crate) fn remote() -> Vec<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let far = |line: &str| {
-        let mut fields = line.split(' ').skip(1);
-        let (place, kind) = (fields.next()?, fields.next()?);
-        let kind = kind.split('.').next().unwrap_or(kind);
-        REMOTE.contains(&kind).then(|| PathBuf::from(place.replace("\\040", " ")))
-    };
-    mounts.lines().filter_map(far).collect()
+    let is_remote =
+        |it: &Mount| it.kind.split('.').next().is_some_and(|kind| REMOTE.contains(&kind));
+    own_mounts().into_iter().filter(is_remote).map(|it| it.place).collect()
 }
 
 // ----

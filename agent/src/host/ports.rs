@@ -5,10 +5,29 @@ use std::{
     io::{BufRead, BufReader},
 };
 
+use procfs_core::{
+    ExplicitSystemInfo, FromBufReadSI,
+    net::{TcpNetEntries, TcpNetEntry, TcpState},
+};
+
 use crate::process;
 
-/// The state of a listening socket in `/proc/net/tcp`.
-const LISTEN: &str = "0A";
+/// Parses `/proc/net/tcp` or `tcp6` lazily: a busy server has a hundred thousand lines, which the kernel makes as they
+/// are read.
+pub(crate) fn tcp_sockets(table: impl BufRead) -> impl Iterator<Item = TcpNetEntry> {
+    // Only the byte order is used.
+    let system = ExplicitSystemInfo {
+        boot_time_secs: 0,
+        ticks_per_second: 0,
+        page_size: 0,
+        is_little_endian: cfg!(target_endian = "little"),
+    };
+    table.lines().map_while(Result::ok).skip(1).filter_map(move |line| {
+        // The parser skips a header.
+        let table = ["", &line].join("\n");
+        TcpNetEntries::from_buf_read(table.as_bytes(), &system).ok()?.0.pop()
+    })
+}
 
 /// The sockets that a process has open; none if it does not show them to us.
 pub(crate) fn sockets_of(pid: u32) -> Option<Vec<u64>> {
@@ -23,12 +42,8 @@ pub(crate) fn sockets_of(pid: u32) -> Option<Vec<u64>> {
 /// The TCP ports on which a process listens.
 pub(super) fn listening(pid: u32) -> Vec<u16> {
     let own = sockets_of(pid).unwrap_or_default();
-    let port = |line: String| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let is_own = *fields.get(3)? == LISTEN && own.contains(&fields.get(9)?.parse().ok()?);
-        u16::from_str_radix(fields.get(1)?.split_once(':')?.1, 16).ok().filter(|_| is_own)
-    };
     let tables = ["net/tcp", "net/tcp6"].map(|table| File::open(process::path_of(pid, table)));
-    let lines = |table| BufReader::new(table).lines().map_while(Result::ok);
-    tables.into_iter().flatten().flat_map(lines).filter_map(port).collect()
+    let sockets = tables.into_iter().flatten().map(BufReader::new).flat_map(tcp_sockets);
+    let listening = sockets.filter(|it| it.state == TcpState::Listen && own.contains(&it.inode));
+    listening.map(|it| it.local_address.port()).collect()
 }

@@ -7,6 +7,7 @@
 use std::{fs, io, path::PathBuf};
 
 use super::{path_of, scopes};
+use crate::files::volumes::{Mount, own_mounts};
 
 /// Where a process is, one line per hierarchy: `0::/system.slice/x.service`.
 pub(super) fn cgroups_of(pid: u32) -> io::Result<String> {
@@ -43,7 +44,7 @@ pub(super) fn ends_with_login(line: &str) -> bool {
 /// those that exist, outlast a login and their node, and where this process is not already.
 pub(super) fn joins(text: &str) -> Vec<PathBuf> {
     let own = cgroups_of(std::process::id()).unwrap_or_default();
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mounts = own_mounts();
     text.lines()
         .filter(|line| !own.lines().any(|mine| mine == *line) && !ends_with_login(line))
         .filter(|line| !line.contains(scopes::PREFIX))
@@ -58,19 +59,16 @@ pub(super) fn joins(text: &str) -> Vec<PathBuf> {
 }
 
 /// Finds where a hierarchy is mounted; empty controllers mean version 2.
-pub(super) fn mount_of(mounts: &str, controllers: &str) -> Option<PathBuf> {
-    mounts.lines().find_map(|line| {
-        let (left, right) = line.split_once(" - ")?;
-        let mut right = right.split(' ');
-        let (kind, options) = (right.next()?, right.nth(1)?);
-        let fits = if controllers.is_empty() {
-            kind == "cgroup2"
+pub(super) fn mount_of(mounts: &[Mount], controllers: &str) -> Option<PathBuf> {
+    let fits = |mount: &&Mount| {
+        let has = |controller: &str| mount.options.iter().any(|option| option == controller);
+        if controllers.is_empty() {
+            mount.kind == "cgroup2"
         } else {
-            kind == "cgroup"
-                && controllers.split(',').all(|c| options.split(',').any(|option| option == c))
-        };
-        fits.then(|| left.split(' ').nth(4).map(PathBuf::from)).flatten()
-    })
+            mount.kind == "cgroup" && controllers.split(',').all(has)
+        }
+    };
+    mounts.iter().find(fits).map(|mount| mount.place.clone())
 }
 
 /// A group of our own for helpers.
@@ -98,7 +96,7 @@ impl Group {
     fn place(name: &str) -> Option<Self> {
         let own = cgroups_of(std::process::id()).ok()?;
         let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
-        let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+        let mounts = own_mounts();
         let path = mount_of(&mounts, "")?.join(own.trim_start_matches('/')).join(name);
         Some(Self { path })
     }

@@ -32,6 +32,7 @@ use std::{
 };
 
 use grayfin_types::{Code, host::ProcessIdentity, text::duration};
+use procfs_core::FromRead;
 use rustix::{
     io::Errno,
     process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal},
@@ -228,19 +229,15 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 fn parse_stat(text: &str) -> Option<Stat> {
-    let (pid, rest) = text.split_once(' ')?;
-    // The name may hold spaces and brackets; the last bracket ends it.
-    let (_, rest) = rest.rsplit_once(')')?;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+    let stat = procfs_core::process::Stat::from_read(text.as_bytes()).ok()?;
     Some(Stat {
-        pid: pid.parse().ok()?,
-        state: fields.first()?.chars().next()?,
-        parent: fields.get(1)?.parse().ok()?,
+        pid: stat.pid.try_into().ok()?,
+        state: stat.state,
+        parent: stat.ppid.try_into().ok()?,
         // The kernel writes -1 for a process that it is just forgetting.
-        session: u32::try_from(fields.get(3)?.parse::<i32>().ok()?).unwrap_or(0),
-        // Field 22 counted from 1; the state is field 3.
-        start_ticks: fields.get(19)?.parse().ok()?,
-        threads: fields.get(17)?.parse().ok()?,
+        session: stat.session.try_into().unwrap_or(0),
+        start_ticks: stat.starttime,
+        threads: stat.num_threads.try_into().ok()?,
     })
 }
 
@@ -556,12 +553,14 @@ mod tests {
 
     #[test]
     fn stat_is_read_whatever_the_name_is() {
-        let text = "42 (a) (b) c) S 7 42 41 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 1 2 3";
-        let stat = parse_stat(text).unwrap();
+        // Fields 25 to 52, which Linux has had since 3.5.
+        let rest = "18446744073709551615 1 1 0 0 0 0 0 4096 0 18446744073709551615 0 0 17 0 0 0 0 0 0 0 0 0 0 0 0 0 0";
+        let text = "42 (a) (b) c) S 7 42 41 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 1 2";
+        let stat = parse_stat(&format!("{text} {rest}")).unwrap();
         assert_eq!((stat.pid, stat.state, stat.parent, stat.start_ticks), (42, 'S', 7, 98765));
         assert_eq!(stat.session, 41);
-        let leaving = "8 (node) X 0 -1 -1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 0 0 98765 0 0 3";
-        let leaving = parse_stat(leaving).unwrap();
+        let leaving = "8 (node) X 0 -1 -1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 0 0 98765 0 0";
+        let leaving = parse_stat(&format!("{leaving} {rest}")).unwrap();
         assert!(leaving.is_dead() && leaving.start_ticks == 98765);
         for bad in ["", "42", "42 (x", "42 (x) S", "42 (x) S 7 1 1"] {
             assert_eq!(parse_stat(bad), None, "{bad}");
@@ -665,7 +664,10 @@ mod tests {
     fn hierarchies_are_found_by_controller() {
         let mounts = "24 1 0:20 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
                       25 1 0:21 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
-                      26 1 0:22 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n";
+                      26 1 0:22 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n\
+                      27 1 0:23 / /my\\040groups rw shared:4 - cgroup cgroup rw,pids\n";
+        let mounts = &crate::files::volumes::mounted(mounts);
+        assert_eq!(mount_of(mounts, "pids").unwrap(), Path::new("/my groups"));
         let at = |controllers| mount_of(mounts, controllers).unwrap();
         assert_eq!(at(""), Path::new("/sys/fs/cgroup/unified"));
         assert_eq!(at("cpu,cpuacct"), Path::new("/sys/fs/cgroup/cpu"));

@@ -19,11 +19,12 @@ use grayfin_types::{
     reason::Observed,
     text::{duration, millis},
 };
+use procfs_core::net::TcpNetEntry;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
-    checks::network::{address_of, sockets_of},
+    host::ports::{sockets_of, tcp_sockets},
     probe::node_control::NodeSelfReport,
     process::{self, LaunchSpec, ProcessSession, installation::describe},
     step_context::{Context, StepError},
@@ -266,22 +267,18 @@ fn sockets_on(spec: &NodeSpec) -> Option<Vec<u64>> {
     let mut all = Vec::new();
     for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"] {
         let Ok(file) = File::open(table) else { continue };
-        let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1);
-        all.extend(lines.filter_map(|line| socket_on(&line, spec)));
+        all.extend(tcp_sockets(BufReader::new(file)).filter_map(|it| socket_on(&it, spec)));
     }
     (!all.is_empty()).then_some(all)
 }
 
-fn socket_on(line: &str, spec: &NodeSpec) -> Option<u64> {
-    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let (address, port) = fields.get(1)?.split_once(':')?;
-    if u16::from_str_radix(port, 16).ok()? != spec.port {
+fn socket_on(socket: &TcpNetEntry, spec: &NodeSpec) -> Option<u64> {
+    if socket.local_address.port() != spec.port {
         return None;
     }
-    let address = address_of(address)?;
+    let (address, inode) = (socket.local_address.ip().to_canonical(), socket.inode);
     // A name may mean any address of the host.
     let own = spec.address.parse::<IpAddr>().is_ok_and(|own| own != address);
-    let inode: u64 = fields.get(9)?.parse().ok()?;
     (inode != 0 && (address.is_unspecified() || !own)).then_some(inode)
 }
 

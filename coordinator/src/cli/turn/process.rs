@@ -11,6 +11,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::turns::ToolExit;
+use procfs_core::{FromRead, process::Stat};
 use rustix::{
     process::{Pid, Signal, getpgrp, kill_process, kill_process_group},
     termios::tcgetpgrp,
@@ -119,13 +120,8 @@ fn descendants_in_group(root: Pid, group: Pid) -> Vec<Pid> {
     let members: Vec<(Pid, Pid)> = entries
         .filter_map(|entry| {
             let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-            let stat = fs::read(entry.path().join("stat")).ok()?;
-            let stat = String::from_utf8_lossy(&stat);
-            // The name may hold anything. State, parent and group follow it.
-            let fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(1);
-            let mut pids = fields.map(|field| Pid::from_raw(field.parse().ok()?));
-            let parent = pids.next()??;
-            (pids.next()?? == group).then_some((pid, parent))
+            let stat = Stat::from_file(entry.path().join("stat")).ok()?;
+            (stat.pgrp == group.as_raw_pid()).then_some((pid, Pid::from_raw(stat.ppid)?))
         })
         .collect();
     let (mut found, mut next) = (vec![root], 0);
