@@ -640,18 +640,18 @@ const PART_AFTER_LINE: u32 = 100;
 /// Growing delays between polls, within the step's timeout. A write to a node's log ends a delay early, since a node
 /// that opens its port mostly logs it.
 #[derive(Debug)]
-pub(crate) struct Backoff {
+pub(crate) struct Poller {
     begun: Instant,
     logs: WriteWatcher,
 }
 
-impl Default for Backoff {
+impl Default for Poller {
     fn default() -> Self {
         Self { begun: Instant::now(), logs: WriteWatcher::default() }
     }
 }
 
-impl Backoff {
+impl Poller {
     /// Makes some that a line in one of these logs ends.
     pub(crate) fn until_lines_in<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
         Self { begun: Instant::now(), logs: WriteWatcher::to(logs) }

@@ -4,14 +4,14 @@ mod revocation;
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
-    io::{self, Write},
-    os::unix::fs::{MetadataExt, fchown},
+    fs::{self},
+    io::{self},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
+use crate::atomic_file::replace;
 use arc_swap::ArcSwap;
 use rustls::{
     CertificateError,
@@ -451,35 +451,9 @@ fn names(der: &[u8]) -> BTreeSet<String> {
     names.map(ToString::to_string).collect()
 }
 
-/// Replaces a file: afterwards it has the old content or the new one, never a part. Owner and mode
-/// stay, and so does a link that leads to it.
-fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let file = fs::canonicalize(file)?;
-    let old = fs::metadata(&file)?;
-    let mut beside = file.clone().into_os_string();
-    beside.push(".new");
-    match fs::remove_file(&beside) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-        Ok(()) | Err(_) => {}
-    }
-    let put = || {
-        let mut new = File::create_new(&beside)?;
-        new.write_all(bytes)?;
-        let made = new.metadata()?;
-        if (made.uid(), made.gid()) != (old.uid(), old.gid()) {
-            fchown(&new, Some(old.uid()), Some(old.gid()))?;
-        }
-        new.set_permissions(old.permissions())?;
-        new.sync_all()?;
-        fs::rename(&beside, &file)
-    };
-    put().inspect_err(|_| drop(fs::remove_file(&beside)))?;
-    File::open(file.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{PermissionsExt, chown, symlink};
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 
     use rcgen::{
         BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,

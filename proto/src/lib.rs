@@ -1,6 +1,8 @@
 //! The wire contract: generated messages and services, documents, and what else both ends share: the
 //! TLS set-up, the clock, logging, fail points and manual pages.
 
+pub mod atomic_file;
+pub mod backoff;
 pub mod boot;
 pub mod certificate_files;
 pub mod certificates;

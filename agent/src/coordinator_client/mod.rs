@@ -24,6 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use grayfin_proto::backoff::{Backoff, jitter};
 use grayfin_proto::{
     certificate_files::RevocationFile,
     v1::{self},
@@ -304,7 +305,7 @@ struct Dialler {
     hint: Option<String>,
     /// Redirects since the last session that worked; bounded, lest two send us round for ever.
     hops: u32,
-    pause: Duration,
+    backoff: Backoff,
     /// Refusals since anything else happened.
     refused: usize,
     /// Pauses are longer by any part of this: others have lost their sessions at the same moment.
@@ -326,7 +327,7 @@ impl Dialler {
             at: 0,
             hint: None,
             hops: 0,
-            pause: BACKOFF_MIN,
+            backoff: Backoff::starting_at(BACKOFF_MIN),
             refused: 0,
             spread: Duration::ZERO,
             redirected: false,
@@ -364,7 +365,7 @@ impl Dialler {
         match ended {
             SessionEnd::NotLeader { leader } if !leader.is_empty() && self.hops < 3 => {
                 self.hops += 1;
-                self.pause = BACKOFF_MIN;
+                self.backoff = Backoff::starting_at(BACKOFF_MIN);
                 self.redirected = true;
                 self.hint = Some(leader);
             }
@@ -372,7 +373,7 @@ impl Dialler {
                 tracing::warn!(address, why, "lost the connection to the coordinator");
                 self.told.clear();
                 self.hops = 0;
-                self.pause = BACKOFF_MIN;
+                self.backoff = Backoff::starting_at(BACKOFF_MIN);
                 self.hint = Some(address.to_owned());
             }
             SessionEnd::NotLeader { .. } => {
@@ -385,17 +386,17 @@ impl Dialler {
             }
             SessionEnd::Full { why } => {
                 self.log_once(address, why);
-                self.pause = FULL_PAUSE;
+                self.backoff = Backoff::starting_at(FULL_PAUSE);
             }
             SessionEnd::TooEager => {
-                self.pause = BACKOFF_MIN;
+                self.backoff = Backoff::starting_at(BACKOFF_MIN);
                 self.redirected = true;
                 self.hint = Some(address.to_owned());
             }
             SessionEnd::Displaced => {
                 self.log_once(address, WHY.to_owned());
                 self.hops = 0;
-                self.pause = REST;
+                self.backoff = Backoff::starting_at(REST);
                 self.hint = Some(address.to_owned());
             }
             SessionEnd::Ledger(_) => {}
@@ -411,22 +412,16 @@ impl Dialler {
 
     fn back_off(&mut self) {
         let by_all = self.refused >= self.addresses.len();
-        self.pause = (self.pause * 2).min(if by_all { REFUSED_MAX } else { BACKOFF_MAX });
+        self.backoff.advance(if by_all { REFUSED_MAX } else { BACKOFF_MAX });
     }
 
     /// The backoff with jitter, so that a fleet does not reconnect at once. A locked host needs a coordinator
     /// soon: its backoff stays short, and is not spread over the fleet.
     fn pause(&self, held: bool) -> Duration {
-        let pause = if held { self.pause.min(BACKOFF_MAX) } else { self.pause };
+        let pause = self.backoff.delay().min(if held { BACKOFF_MAX } else { Duration::MAX });
         let alone = held || self.redirected || self.has_promised;
         pause + jitter(if alone { pause } else { pause + self.spread })
     }
-}
-
-/// Returns a random time that is shorter than this one.
-fn jitter(time: Duration) -> Duration {
-    let random = u32::try_from(uuid::Uuid::new_v4().as_u128() >> 112).unwrap_or(0);
-    time * random / (1 << 16)
 }
 
 // ----

@@ -87,6 +87,9 @@ pub(super) fn order(
     boot_id: &str,
     wire: &v1::Order,
 ) -> Result<v1::OrderAnswer, ledger::Error> {
+    let host = ledger.state(|state| state.host.clone()).map(display);
+    let (rollout, cluster) = (wire.rollout.escape_debug(), wire.cluster.escape_debug());
+    let _span = tracing::error_span!("rollout", %rollout, %cluster, host).entered();
     let decided = if stale_ledger { Err(is_stale()) } else { decide(ledger, boot_id, wire)? };
     let answer = decided.unwrap_or_else(|refusal| OrderResponse::no(refusal.code, refusal.why));
     if answer.accepted {

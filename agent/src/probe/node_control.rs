@@ -28,7 +28,7 @@ use crate::{
     host::{logs, state_folders::NodeSource},
     packages::Inspection,
     probe::{CommandError, Prober, Topology, cluster::LiveSettings, off_thread},
-    step_context::{Backoff, Boxed, Context, StepError, StepSummary},
+    step_context::{Boxed, Context, Poller, StepError, StepSummary},
 };
 
 /// A node of this host, with its process if it runs.
@@ -294,7 +294,7 @@ impl ProbedNodes {
             Ok(before) => before,
             Err(why) => return Ok(Err(why)),
         };
-        let mut pauses = Backoff::default();
+        let mut poller = Poller::default();
         loop {
             match ctx.with_deadline(self.0.pending_transactions(node)).await? {
                 Ok(now) if now.is_past(&before) => return Ok(Ok(told(alias, &refused))),
@@ -303,7 +303,7 @@ impl ProbedNodes {
                     return Ok(Ok(format!("`{alias}` still has {left} transactions to write out")));
                 }
                 Ok(_) => {
-                    pauses.pause(ctx).await?;
+                    poller.pause(ctx).await?;
                 }
                 Err(why) => return Ok(Err(why)),
             }

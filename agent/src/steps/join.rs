@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     probe::node_control::{LocalNode, NodeSelfReport},
-    step_context::{Backoff, Context, Key, StepError, StepSummary},
+    step_context::{Context, Key, Poller, StepError, StepSummary},
     steps::{
         HostStep, join::hooks::put_into_service, node_identity::ensure_same_nodes,
         node_identity::unacknowledged, quiesce::memory_before, start::describe_waiting,
@@ -60,7 +60,7 @@ impl HostStep for JoinStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let mut pauses = host.backoff_on_logs(ctx).await?;
+        let mut poller = host.log_poller(ctx).await?;
         let mut still = StartProgress::new(ctx, ctx.remaining());
         let (mut ready, mut loaded) = (BTreeSet::new(), BTreeMap::new());
         let scopes = move_into_scopes(host, ctx).await;
@@ -97,7 +97,7 @@ impl HostStep for JoinStep {
                 ));
             }
             still.tell(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
-            if let Err(stop) = pauses.pause(ctx).await {
+            if let Err(stop) = poller.pause(ctx).await {
                 let missing = describe_waiting(host, ctx, &waiting).await;
                 let text = format!("{}; {missing}", stop.message);
                 let timed_out = stop.code == Code::StepTimeout;
@@ -210,7 +210,7 @@ pub(super) async fn memory_objects(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Option<Vec<MemoryObject>>, StepError> {
-    let (until, mut pauses) = (ctx.now() + TELLS_MEMORY, Backoff::default());
+    let (until, mut poller) = (ctx.now() + TELLS_MEMORY, Poller::default());
     loop {
         match ctx.with_deadline(host.nodes(ctx).memory(ctx)).await? {
             Err(unknown) if unknown.code == Code::FactUnknown => {
@@ -221,7 +221,7 @@ pub(super) async fn memory_objects(
                     let message = with_remedy(ctx, VouchedFact::Memory, &unknown.message);
                     return Err(StepError { message, ..unknown });
                 }
-                pauses.pause(ctx).await?;
+                poller.pause(ctx).await?;
             }
             told => return told.map(Some),
         }
@@ -236,7 +236,7 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), Step
     }
     let soon = || ctx.now() + STARTUP_SCRIPT.min(ctx.remaining() / 2);
     let (mut deadline, mut script_runs) = (soon(), false);
-    let (mut pauses, mut still) = (Backoff::default(), StartProgress::new(ctx, ctx.remaining()));
+    let (mut poller, mut still) = (Poller::default(), StartProgress::new(ctx, ctx.remaining()));
     loop {
         let accepted = &ctx.plan().accepted_losses;
         let now = memory_objects(host, ctx).await;
@@ -257,7 +257,7 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), Step
         if script_runs {
             ctx.with_deadline(tokio::time::sleep(SCRIPT_PAUSE)).await?;
         } else {
-            pauses.pause(ctx).await?;
+            poller.pause(ctx).await?;
         }
     }
 }

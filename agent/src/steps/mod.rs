@@ -56,7 +56,7 @@ mod upgrade;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -67,6 +67,7 @@ use grayfin_types::{
     rule::check_rule,
     step::{Rollback, Step},
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::{interlock::Interlock, start::with_accepted, stop::DOWN};
@@ -82,7 +83,7 @@ use crate::{
         launch::Launcher,
         units::Systemctl,
     },
-    step_context::{Backoff, Context, StepError, StepSummary, process_error},
+    step_context::{Context, Poller, StepError, StepSummary, process_error},
 };
 
 pub use guard::config_drift::snapshot_settings;
@@ -307,7 +308,7 @@ impl HostSteps {
     ) -> Result<Vec<LocalNode>, StepError> {
         let was_stopped = ctx.captured(&DOWN)?.is_some();
         let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
-        let mut pauses = Backoff::default();
+        let mut poller = Poller::default();
         loop {
             match ctx.with_deadline(self.nodes(ctx).here(ctx)).await? {
                 Ok(all) => {
@@ -315,7 +316,7 @@ impl HostSteps {
                 }
                 Err(e) if ctx.now() >= deadline => return Err(e),
                 Err(e) if matches!(e.code, Code::FactUnknown | Code::NodeUnclaimed) => {
-                    pauses.pause(ctx).await?;
+                    poller.pause(ctx).await?;
                 }
                 Err(e) => return Err(e),
             }
@@ -323,9 +324,9 @@ impl HostSteps {
     }
 
     /// Makes pauses that end when a node of this host writes to its log.
-    async fn backoff_on_logs(&self, ctx: &Context) -> Result<Backoff, StepError> {
+    async fn log_poller(&self, ctx: &Context) -> Result<Poller, StepError> {
         let here = self.local_nodes(ctx, |_| true).await?;
-        Ok(Backoff::until_lines_in(here.iter().filter_map(|node| node.log.as_deref())))
+        Ok(Poller::until_lines_in(here.iter().filter_map(|node| node.log.as_deref())))
     }
 
     /// Those of them that have a process.

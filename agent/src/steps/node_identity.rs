@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     files::{PathExt, decode_path, encode_path},
     host::state_folders::{BackupSource, CHUNKS, NodeSource, volumes},
-    step_context::{Backoff, Context, Key, StepError},
+    step_context::{Context, Key, Poller, StepError},
     steps::HostSteps,
     steps::{backup::is_backed_up, quiesce::backup_sources, stage::select_parts},
 };
@@ -118,7 +118,7 @@ pub(super) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
     parts.retain(|part| part.required && part.is_metadata());
     let (looked_for, token) = (Arc::new((before, parts)), ctx.token());
     let until = ctx.now() + ctx.remaining() / SHARE;
-    let mut pauses = Backoff::default();
+    let mut poller = Poller::default();
     loop {
         let all = Arc::clone(&looked_for);
         let looked = ctx.blocking(move |_| Ok(absent(&all.0, &all.1, token)));
@@ -132,7 +132,7 @@ pub(super) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
             );
             return Err(StepError::new(Code::StartFailed, text));
         }
-        pauses.pause(ctx).await?;
+        poller.pause(ctx).await?;
     }
 }
 
@@ -209,7 +209,7 @@ async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIden
 /// They were known before, so they must be known again.
 async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
     let until = ctx.now() + ctx.remaining() / SHARE;
-    let mut pauses = Backoff::default();
+    let mut poller = Poller::default();
     loop {
         match ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await? {
             Ok(live) => return Ok(live.groups),
@@ -218,7 +218,7 @@ async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGrou
                 return Err(StepError::new(Code::JoinFailed, text));
             }
             Err(_) => {
-                pauses.pause(ctx).await?;
+                poller.pause(ctx).await?;
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::{
     host::state_folders::BackupSource,
     probe::node_control::LocalNode,
     process::{LaunchSpec, boot_id, units::UnitState},
-    step_context::{Backoff, Context, Key, StepError, StepSummary, StopPermit, process_error},
+    step_context::{Context, Key, Poller, StepError, StepSummary, StopPermit, process_error},
     steps::{
         HostStep, backup::precopy, backup::remove_precopy, guard::acquire_permit,
         guard::ensure_all_running, join::hooks::back_into_service, join::hooks::is_out_of_service,
@@ -323,7 +323,7 @@ async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
 /// Waits for nodes that load: the machine may have been restarted since the guard looked.
 async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
-    let (begun, mut pauses) = (ctx.now(), Backoff::default());
+    let (begun, mut poller) = (ctx.now(), Poller::default());
     loop {
         let mut loading = Vec::new();
         for node in host.running_nodes(ctx, works_on_data).await? {
@@ -341,7 +341,7 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
             let text = format!("not ready, so nothing was stopped: {}", loading.join("; "));
             return Err(StepError::new(Code::FactUnknown, text));
         }
-        pauses.pause(ctx).await?;
+        poller.pause(ctx).await?;
     }
 }
 

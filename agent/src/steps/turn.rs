@@ -5,7 +5,7 @@ use grayfin_types::{Code, NodeAlias, reason::Observed, step::Step};
 use serde_json::Value;
 
 use crate::{
-    step_context::{Backoff, Context, StepError, StepSummary},
+    step_context::{Context, Poller, StepError, StepSummary},
     steps::guard::acquire_permit,
     steps::{HostSteps, guard::all_nodes},
 };
@@ -22,14 +22,14 @@ pub(super) async fn execute_step(
         }
         return acquire_permit(host, ctx, &all_nodes(ctx)).await.map(|(_permit, seen)| seen);
     }
-    let mut pauses = Backoff::default();
+    let mut poller = Poller::default();
     loop {
         // After a reboot volumes and names may come late.
         let why = match ensure_all_up(host, ctx).await {
             Ok(seen) => return Ok(seen),
             Err(error) => error.message,
         };
-        if pauses.pause(ctx).await.is_err() {
+        if poller.pause(ctx).await.is_err() {
             let text =
                 format!("{why}: start the nodes of this host, Grayfin starts none after a turn");
             return Err(StepError::new(Code::JoinFailed, text));

@@ -201,6 +201,11 @@ async fn run(scenario: Scenario, blows: Blows) -> Went {
     let host = site.host();
     assert_eq!(host.violations(), None, "{what} {:?}", host.acts());
     assert!(host.all_run(version), "{what} {:?}", host.acts());
+    for line in log_of(&site).lines().filter(|line| line.contains("step finished")) {
+        let has_span =
+            ["rollout{rollout=", " cluster=", " host=", " step="].map(|it| line.contains(it));
+        assert_eq!(has_span, [true; 4], "{line}");
+    }
     let cuts = cuts.lock().unwrap().clone();
     Went { places: passed(&log_of(&site)), deaths: deaths(), cuts }
 }

@@ -8,7 +8,6 @@ use grayfin_types::{
     ids::NodeRole,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
-    step::Step,
 };
 
 use crate::{

@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status, transport::Channel};
 
-pub(crate) use self::config::{ClientConfig, UnixAccount, certificates, write_whole};
+pub(crate) use self::config::{ClientConfig, UnixAccount, certificates};
 use self::config::{load, refresh};
 use crate::{
     auth::{CODE, LEADER, STALE},

@@ -12,6 +12,7 @@ use std::{
 
 use clap::Args;
 use grayfin_coordinator_core::{gates, status_view::waits, turns::ToolExit};
+use grayfin_proto::backoff::Backoff;
 use grayfin_proto::{
     boot::boot_id,
     documents,
@@ -177,7 +178,8 @@ impl TurnContext<'_> {
         request: &PlanRequest,
         signals: &mut Signals,
     ) -> Result<Option<RolloutId>, Error> {
-        let (mut pause, mut request_id) = (Duration::from_secs(1), new_id());
+        let (mut backoff, mut request_id) =
+            (Backoff::starting_at(Duration::from_secs(1)), new_id());
         loop {
             // A signal waits for the answer, so that a turn that has begun is withdrawn at once.
             let sent = plan::send(self.client, request, request_id.clone(), String::new()).await;
@@ -204,7 +206,7 @@ impl TurnContext<'_> {
                 return Err(Error { exit: Exit::Held, ..error });
             }
             tokio::select! {
-                () = sleep(pause.min(left)) => pause = (pause * 2).min(REQUEST_AGAIN_MAX),
+                () = sleep(backoff.advance(REQUEST_AGAIN_MAX).min(left)) => {}
                 _ = signals.next() => return Ok(None),
             }
         }

@@ -2,8 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
-    io::{self, Write},
+    fs::{self},
+    io::{self},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -66,13 +66,7 @@ impl RevocationFile {
         let all: BTreeSet<String> = known.iter().chain(told).cloned().collect();
         let text: String = all.iter().map(|name| format!("{name}\n")).collect();
         *self.names.lock() = Some(Arc::new(all));
-        let new = self.file.with_extension("new");
-        let mut file = File::create(&new)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(new, &self.file)?;
-        // Without this a power loss may bring the old list back.
-        File::open(self.file.with_file_name("."))?.sync_all()?;
+        crate::atomic_file::write(&self.file, text.as_bytes(), 0o644)?;
         *unsaved = false;
         Ok(())
     }

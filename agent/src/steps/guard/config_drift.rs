@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     checks::start_command::{file_of, read_settings, shown},
     files::{RealDisk, read_own, write_durably},
-    step_context::{Backoff, Context, StepError},
+    step_context::{Context, Poller, StepError},
     steps::{HostSteps, file_error},
 };
 
@@ -52,7 +52,7 @@ pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), St
 
 /// Waits for the live settings: the controllers may be choosing a leader.
 async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDigests, StepError> {
-    let (mut pauses, until) = (Backoff::default(), ctx.now() + PATIENCE);
+    let (mut poller, until) = (Poller::default(), ctx.now() + PATIENCE);
     loop {
         match read_digests(host, ctx).await? {
             (settings, None) => return Ok(settings),
@@ -61,7 +61,7 @@ async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDig
                 return Err(StepError::new(Code::FactUnknown, text));
             }
             (_, Some(_)) => {
-                pauses.pause(ctx).await?;
+                poller.pause(ctx).await?;
             }
         }
     }

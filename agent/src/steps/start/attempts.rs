@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use grayfin_proto::backoff::Backoff;
 use grayfin_types::{
     Code,
     host::{NodeSpec, ProcessIdentity},
@@ -66,13 +67,13 @@ fn has_started(look: &NodeSelfReport) -> bool {
 pub(crate) struct RetrySchedule {
     begun: Instant,
     limit: Duration,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl RetrySchedule {
     /// Begins now. `limit` is how long one start may take.
     pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
-        Self { begun: ctx.now(), limit, pause: limit / 300 }
+        Self { begun: ctx.now(), limit, backoff: Backoff::starting_at(limit / 300) }
     }
 
     /// Returns how long it is still tried, at least: as long as a port is taken, a later attempt may go well. What is in
@@ -84,9 +85,7 @@ impl RetrySchedule {
 
     /// Returns the next pause; each is longer than the one before.
     pub(crate) fn next(&mut self) -> Duration {
-        let now = self.pause;
-        self.pause = (now * 2).min(self.limit / 20);
-        now
+        self.backoff.advance(self.limit / 20)
     }
 }
 
@@ -182,8 +181,7 @@ async fn wait_for_answer(
     limit: Duration,
 ) -> Result<WaitOutcome, StepError> {
     let deadline = ctx.now() + limit;
-    let (mut pauses, mut still) =
-        (host.backoff_on_logs(ctx).await?, StartProgress::new(ctx, limit));
+    let (mut poller, mut still) = (host.log_poller(ctx).await?, StartProgress::new(ctx, limit));
     let mut seen: Option<ProcessIdentity> = None;
     let mut why = "it does not answer".to_owned();
     // When something of the start command was last seen, and whether its last words were passed on.
@@ -244,7 +242,7 @@ async fn wait_for_answer(
             });
         }
         still.tell(ctx, [(&node, why.as_str())]);
-        pauses.pause(ctx).await?;
+        poller.pause(ctx).await?;
     }
 }
 

@@ -34,7 +34,7 @@ use crate::{
         LaunchSpec, ProcessSession, installation, is_alive,
         launch::{Program, ended_badly},
     },
-    step_context::{Backoff, Context, Key, StepError, StepSummary, process_error},
+    step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
     steps::{
         HostStep, backup::engage_interlock, backup::open_manifest, installation_processes,
         interlock_of, node_identity::records_start_intent, node_identity::wait_for_volumes,
@@ -221,7 +221,7 @@ pub(super) async fn start_controlling_nodes(
 /// keeps the data nodes down for a while, and no longer: they are needed more.
 async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
     let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
-    let mut pauses = Backoff::default();
+    let mut poller = Poller::default();
     loop {
         let why = match ctx.with_deadline(timeout_at(until, ctx.set_again())).await? {
             Ok(Ok(())) => return Ok(()),
@@ -232,7 +232,7 @@ async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepEr
             ctx.node(alias, &format!("runs without its temporary settings: {why}"));
             return Ok(());
         }
-        pauses.pause(ctx).await?;
+        poller.pause(ctx).await?;
     }
 }
 
@@ -306,7 +306,7 @@ async fn start_through_leader(
     let (attempts, mut taken) = (ctx.plan().policy.start_attempts.max(1), 0);
     let mut pace = RetrySchedule::new(ctx, limit);
     let mut why = String::new();
-    let (mut pauses, mut up_since) = (host.backoff_on_logs(ctx).await?, None);
+    let (mut poller, mut up_since) = (host.log_poller(ctx).await?, None);
     loop {
         let (mut missing, mut up) = (Vec::new(), Vec::new());
         for spec in specs {
@@ -319,7 +319,7 @@ async fn start_through_leader(
                 specs.iter().for_each(|spec| ctx.node(&spec.alias, node_state::STARTED));
                 return Ok(());
             }
-            pauses.pause(ctx).await?;
+            poller.pause(ctx).await?;
             continue;
         }
         up_since = None;
@@ -365,10 +365,10 @@ async fn start_through_leader(
                     }
                 };
             asked_at = Some(ctx.now());
-            pauses.begin_anew();
+            poller.begin_anew();
         }
         still.tell(ctx, missing.iter().map(|node| (node, "it has no process yet")));
-        if pauses.pause(ctx).await? {
+        if poller.pause(ctx).await? {
             again = after_line;
         }
     }
@@ -454,7 +454,7 @@ pub(super) async fn wait_for_old_version(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<StepSummary, StepError> {
-    let mut pauses = host.backoff_on_logs(ctx).await?;
+    let mut poller = host.log_poller(ctx).await?;
     let mut still = StartProgress::new(ctx, ctx.remaining());
     loop {
         let mut waiting = Vec::new();
@@ -490,7 +490,7 @@ pub(super) async fn wait_for_old_version(
             let text = format!("not up again: {}", describe_waiting(host, ctx, &waiting).await);
             return Err(StepError::new(Code::UndoFailed, text));
         }
-        if let Err(stop) = pauses.pause(ctx).await {
+        if let Err(stop) = poller.pause(ctx).await {
             let missing = describe_waiting(host, ctx, &waiting).await;
             let text = format!("{}; not up again: {missing}", stop.message);
             return Err(StepError::new(stop.code, text));

@@ -14,7 +14,6 @@ use grayfin_types::{
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
-    step::Step,
     text::{count, duration, some, time},
     vouch::VouchedFact,
 };

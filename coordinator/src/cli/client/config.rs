@@ -5,7 +5,7 @@ use std::{
     env,
     fs::{self, File},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown},
+    os::unix::fs::{DirBuilderExt, MetadataExt, chown},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::{Duration, SystemTime},
@@ -156,7 +156,7 @@ impl ClientConfig {
             [("ca.pem", ca), ("operator.pem", cert), ("operator.key", key), (FILE, text.as_str())]
         {
             let file = folder.join(name);
-            write_whole(&file, text, 0o600)?;
+            grayfin_proto::atomic_file::write(&file, text.as_bytes(), 0o600)?;
             person.own(&file)?;
         }
         let file = |name: &str| folder.join(name);
@@ -202,24 +202,6 @@ pub(super) fn not_set_up(missing: &[&str]) -> Error {
     }
     Error::usage(format!("`grayfin` is not set up for this user yet; missing: {}", missing.join(", ")))
         .hint("run `sudo grayfin setup` on the coordinator's machine; to work from another machine, copy `~/.config/grayfin` there")
-}
-
-/// Writes a file whole, or leaves the old one. It has this mode whatever `umask` says: the coordinator's account reads
-/// a configuration that root has written.
-pub(crate) fn write_whole(file: &Path, text: &str, mode: u32) -> io::Result<()> {
-    use io::Write;
-    let mut beside = file.as_os_str().to_owned();
-    beside.push(".new");
-    match fs::remove_file(&beside) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-        Ok(()) | Err(_) => {}
-    }
-    let mut new = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
-    new.set_permissions(fs::Permissions::from_mode(mode))?;
-    new.write_all(text.as_bytes())?;
-    new.sync_all()?;
-    fs::rename(&beside, file)?;
-    File::open(file.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
 }
 
 // ----

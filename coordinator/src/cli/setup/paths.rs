@@ -18,7 +18,7 @@ use grayfin_types::{
 
 use crate::{
     cli::{
-        client::{SERVICE, UnixAccount, write_whole},
+        client::{SERVICE, UnixAccount},
         output::{Error, Exit, Output},
         setup::own_agent,
     },
@@ -149,7 +149,7 @@ impl SetupPaths {
         text: &str,
         owner: Option<&UnixAccount>,
     ) -> Result<(), Error> {
-        let made = write_whole(path, text, 0o600);
+        let made = grayfin_proto::atomic_file::write(path, text.as_bytes(), 0o600);
         let made = made.and_then(|()| owner.map_or(Ok(()), |owner| owner.own(path)));
         made.map_err(|e| at(path, &e))
     }
@@ -190,7 +190,7 @@ impl SetupPaths {
         for (key, path) in tls {
             lines.push_str(&format!("{key} = {}\n", text(&path)));
         }
-        let written = write_whole(&self.config, &lines, 0o644);
+        let written = grayfin_proto::atomic_file::write(&self.config, lines.as_bytes(), 0o644);
         written.map_err(|e| at(&self.config, &e))
     }
 

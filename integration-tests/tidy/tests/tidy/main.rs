@@ -2,6 +2,7 @@
 
 mod blocking;
 mod catalogue;
+mod dependencies;
 mod door;
 mod manual;
 mod order;

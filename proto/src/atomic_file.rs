@@ -1,0 +1,45 @@
+//! Atomic, durable replacement of a small file. A host agent's steps use its `files` module, where tests inject faults.
+
+use std::{
+    fs::{self, File, OpenOptions, Permissions},
+    io::{self, Write},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown},
+    path::Path,
+};
+
+/// Writes a file: after a crash it has the old content or the new one. It gets `mode` whatever `umask` says.
+pub fn write(file: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    write_as(file, bytes, mode, None)
+}
+
+/// Like [`write()`], for a file that exists. Owner and mode stay, and so does a symlink to it.
+pub fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = fs::canonicalize(file)?;
+    let old = fs::metadata(&file)?;
+    write_as(&file, bytes, old.mode(), Some((old.uid(), old.gid())))
+}
+
+fn write_as(file: &Path, bytes: &[u8], mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
+    // A fixed name, so that crashes leave one temporary file at most.
+    let mut temporary = file.as_os_str().to_owned();
+    temporary.push(".new");
+    match fs::remove_file(&temporary) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        Ok(()) | Err(_) => {}
+    }
+    let put = || {
+        let mut new =
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        new.write_all(bytes)?;
+        let made = new.metadata()?;
+        if let Some((uid, gid)) = owner.filter(|owner| *owner != (made.uid(), made.gid())) {
+            fchown(&new, Some(uid), Some(gid))?;
+        }
+        new.set_permissions(Permissions::from_mode(mode))?;
+        new.sync_all()?;
+        fs::rename(&temporary, file)
+    };
+    put().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    // Without this a power loss may bring the old file back.
+    File::open(file.with_file_name("."))?.sync_all()
+}
