@@ -24,9 +24,9 @@ const GROWTH_MAX: usize = 32_768;
 
 /// A small generator.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct Rng(u64);
 
-impl Dice {
+impl Rng {
     /// Begins with a seed.
     pub const fn new(seed: u64) -> Self {
         Self(seed)
@@ -44,7 +44,7 @@ impl Dice {
 }
 
 /// Changes the input in one to four places.
-pub fn mutated(input: &[u8], dice: &mut Dice) -> Vec<u8> {
+pub fn mutated(input: &[u8], dice: &mut Rng) -> Vec<u8> {
     let mut bytes = input.to_vec();
     for _ in 0..=dice.roll(4) {
         once(&mut bytes, dice);
@@ -52,7 +52,7 @@ pub fn mutated(input: &[u8], dice: &mut Dice) -> Vec<u8> {
     bytes
 }
 
-fn once(bytes: &mut Vec<u8>, dice: &mut Dice) {
+fn once(bytes: &mut Vec<u8>, dice: &mut Rng) {
     let at = dice.roll(bytes.len().saturating_add(1)).min(bytes.len());
     match dice.roll(9) {
         0 => bytes.truncate(at),

@@ -63,7 +63,7 @@ struct PendingPermit {
 
 /// Dereferences to its ledger's state, which tests read and tamper with.
 #[derive(Debug, Clone)]
-pub(crate) struct PlayedHostAgent {
+pub(crate) struct FakeHostAgent {
     pub(crate) host: HostId,
     pub(crate) ledger: String,
     pub(crate) generation: Generation,
@@ -99,7 +99,7 @@ pub(crate) struct PlayedHostAgent {
     pub(crate) out: Vec<Said>,
 }
 
-impl std::ops::Deref for PlayedHostAgent {
+impl std::ops::Deref for FakeHostAgent {
     type Target = State;
 
     fn deref(&self) -> &State {
@@ -107,13 +107,13 @@ impl std::ops::Deref for PlayedHostAgent {
     }
 }
 
-impl std::ops::DerefMut for PlayedHostAgent {
+impl std::ops::DerefMut for FakeHostAgent {
     fn deref_mut(&mut self) -> &mut State {
         &mut self.core.state
     }
 }
 
-impl PlayedHostAgent {
+impl FakeHostAgent {
     pub(crate) fn new(host: HostId) -> Self {
         Self {
             ledger: format!("ledger-{host}"),

@@ -15,7 +15,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    agent::{Fault, PlayedHostAgent},
+    agent::{FakeHostAgent, Fault},
     model::{alias, cluster, host},
     witness,
     world::{World, enrol},
@@ -186,7 +186,7 @@ fn of_a_held_host_that_is_enrolled_anew_the_break_is_named_and_leads_on() {
             world.agents.get_mut(&host(2)).unwrap().fault = fault;
             world.until(&when, |w| w.phase(2) == phase);
             world.disconnect(&host(2));
-            let mut anew = PlayedHostAgent::new(host(2));
+            let mut anew = FakeHostAgent::new(host(2));
             "anew".clone_into(&mut anew.ledger);
             anew.generation = Generation(2);
             world.agents.insert(host(2), anew);

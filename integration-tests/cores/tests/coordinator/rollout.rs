@@ -16,7 +16,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    agent::PlayedHostAgent,
+    agent::FakeHostAgent,
     model::{Model, NEW, OLD, alias, host, version},
     world::World,
 };
@@ -79,7 +79,7 @@ fn a_host_that_joins_meanwhile_with_the_old_version_is_named_at_the_end() {
     let late = host(4);
     let nodes = Model::new(4).nodes.into_iter().filter(|node| node.host == late);
     world.model.nodes.extend(nodes);
-    world.agents.insert(late.clone(), PlayedHostAgent::new(late.clone()));
+    world.agents.insert(late.clone(), FakeHostAgent::new(late.clone()));
     world.connect(&late);
     world.until_state(RolloutState::Verifying);
     world.until("it is waited for", |w| {

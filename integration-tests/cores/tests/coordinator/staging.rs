@@ -16,7 +16,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    agent::PlayedHostAgent,
+    agent::FakeHostAgent,
     model::{cluster, host},
     world::{World, policy},
 };
@@ -156,7 +156,7 @@ fn a_host_that_is_enrolled_anew_while_it_is_prepared_is_prepared_again() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_staging(&host(2));
     world.disconnect(&host(2));
-    let mut anew = PlayedHostAgent::new(host(2));
+    let mut anew = FakeHostAgent::new(host(2));
     (anew.ledger, anew.generation) = ("anew".to_owned(), Generation(2));
     world.agents.insert(host(2), anew);
     world.connect(&host(2));

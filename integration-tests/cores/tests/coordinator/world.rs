@@ -20,7 +20,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    agent::{PlayedHostAgent, Said},
+    agent::{FakeHostAgent, Said},
     lists::Lists,
     model::{Model, NEW, cluster, host, standing, version},
 };
@@ -86,7 +86,7 @@ pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) view: View,
     pub(crate) model: Model,
-    pub(crate) agents: BTreeMap<HostId, PlayedHostAgent>,
+    pub(crate) agents: BTreeMap<HostId, FakeHostAgent>,
     pub(crate) agent_sessions: BTreeSet<HostId>,
     pub(crate) events: Vec<Event>,
     /// Every command, as it is stored.
@@ -115,7 +115,7 @@ impl World {
             state: State::default(),
             view: View::default(),
             model: Model::new(hosts),
-            agents: (1..=hosts).map(|n| (host(n), PlayedHostAgent::new(host(n)))).collect(),
+            agents: (1..=hosts).map(|n| (host(n), FakeHostAgent::new(host(n)))).collect(),
             agent_sessions: BTreeSet::new(),
             events: Vec::new(),
             stored: Vec::new(),

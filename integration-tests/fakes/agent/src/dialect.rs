@@ -106,9 +106,9 @@ fn each_object(value: &mut Value, act: &dyn Fn(&mut Map<String, Value>)) {
 
 /// Writes a host agent's messages in its dialect.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Tongue(pub(crate) Dialect);
+pub(crate) struct DialectCodec(pub(crate) Dialect);
 
-impl Codec for Tongue {
+impl Codec for DialectCodec {
     type Encode = FromHost;
     type Decode = ToHost;
     type Encoder = Self;
@@ -123,7 +123,7 @@ impl Codec for Tongue {
     }
 }
 
-impl Encoder for Tongue {
+impl Encoder for DialectCodec {
     type Item = FromHost;
     type Error = Status;
 

@@ -42,7 +42,7 @@ use tonic::{
 };
 
 pub use self::dialect::Dialect;
-use self::dialect::Tongue;
+use self::dialect::DialectCodec;
 
 /// Names the node of a host: `ctl`, `agent` or `node`.
 pub fn alias(kind: &str, host: &HostId) -> NodeAlias {
@@ -265,7 +265,7 @@ impl<W: World> Agent<W> {
         let path = PathAndQuery::from_static("/grayfin.v1.HostAgentLink/Session");
         let request = ReceiverStream::new(outgoing).into_streaming_request();
         let mut incoming: Streaming<ToHost> =
-            client.streaming(request, path, Tongue(self.dialect())).await?.into_inner();
+            client.streaming(request, path, DialectCodec(self.dialect())).await?.into_inner();
         match incoming.message().await? {
             Some(ToHost { message: Some(to_host::Message::Welcome(welcome)) }) => {
                 Ok((out, incoming, welcome))

@@ -9,7 +9,7 @@ use grayfin_types::{events::Event, rollout::RolloutState, step::Step};
 use super::by_hand::{self, Taken};
 use super::idle;
 use super::table::{Aim, Row, Samples};
-use super::timeline::{self, Turn};
+use super::timeline::{self, HostTimeline};
 use super::{Arguments, DOCUMENTED, down, large, releases};
 use crate::demo::say;
 use crate::processes::ProcessId;
@@ -21,7 +21,7 @@ const ROLLOUT_LIMIT: Duration = Duration::from_secs(300);
 /// What was measured in some rollouts.
 #[derive(Debug, Default)]
 struct Measured {
-    turns: Vec<Turn>,
+    turns: Vec<HostTimeline>,
     /// How long hosts were down in them.
     down_ms: Vec<u64>,
     /// The script with `upgrade.sh`, and without it.
@@ -166,7 +166,7 @@ pub(super) async fn rollout(
     lab: &Lab,
     arguments: &Arguments,
     target: &str,
-) -> anyhow::Result<Vec<Turn>> {
+) -> anyhow::Result<Vec<HostTimeline>> {
     let more = [
         "--canary",
         arguments.canary.as_str(),
@@ -202,7 +202,7 @@ fn tell_steps(measured: &Measured) {
     say("| step | Grayfin | with `upgrade.sh` | only restarted |\n|---|---|---|---|");
     let by_hand = |it: &Taken| [it.stop_ms, it.copy_ms, it.upgrade_ms, it.start_ms];
     let all: [Vec<[u64; 4]>; 3] = [
-        measured.turns.iter().filter_map(Turn::down).collect(),
+        measured.turns.iter().filter_map(HostTimeline::down).collect(),
         measured.upgrading.taken.iter().map(by_hand).collect(),
         measured.restarting.taken.iter().map(by_hand).collect(),
     ];
@@ -217,8 +217,8 @@ fn tell_steps(measured: &Measured) {
 fn tell(arguments: &Arguments, measured: &Measured) {
     tell_steps(measured);
     let turns = &measured.turns;
-    let of = |part: fn(&Turn) -> u64| turns.iter().map(part).collect::<Samples>();
-    let lock = of(Turn::lock);
+    let of = |part: fn(&HostTimeline) -> u64| turns.iter().map(part).collect::<Samples>();
+    let lock = of(HostTimeline::lock);
     say(&format!(
         "  Per host, median of {} (least to most); look interval {} ms, canary {}:",
         lock.count(),
@@ -238,8 +238,11 @@ fn tell(arguments: &Arguments, measured: &Measured) {
         .upgrading
         .of(|taken| taken.whole_ms)
         .line("the script, until the cluster is whole"));
-    let later: Samples =
-        turns.iter().filter(|turn| turn.before_token > 0).map(Turn::between_hosts).collect();
+    let later: Samples = turns
+        .iter()
+        .filter(|turn| turn.before_token > 0)
+        .map(HostTimeline::between_hosts)
+        .collect();
     say(&later.line("between two hosts, from release to grant"));
     let agents: Samples = measured.agent_used_ms.iter().copied().collect();
     say(&agents.line("processor time of a host agent per rollout"));

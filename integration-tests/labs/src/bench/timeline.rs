@@ -12,7 +12,7 @@ use grayfin_types::{
 
 /// The parts of one host's turn, milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Turn {
+pub(super) struct HostTimeline {
     pub(super) host: String,
     /// From the release of the host before (or the first token) to the token for this one.
     pub(super) before_token: u64,
@@ -36,7 +36,7 @@ pub(super) struct Turn {
     ready_ms: Option<u64>,
 }
 
-impl Turn {
+impl HostTimeline {
     /// From the grant to the release.
     pub(super) fn lock(&self) -> u64 {
         self.order + self.steps.values().sum::<u64>() + self.between_steps + self.gates + self.close
@@ -70,7 +70,7 @@ impl Turn {
 /// A turn that is not over.
 #[derive(Debug, Default)]
 struct Open {
-    turn: Turn,
+    turn: HostTimeline,
     /// When the part that runs now began.
     since: u64,
     /// A step was started.
@@ -79,7 +79,7 @@ struct Open {
 
 /// Splits a rollout's events into the turns of its hosts, in order. Every millisecond between the grant
 /// and the release is in exactly one part.
-pub(super) fn turns(events: &[Event]) -> Vec<Turn> {
+pub(super) fn turns(events: &[Event]) -> Vec<HostTimeline> {
     let mut done = Vec::new();
     let mut open: Option<Open> = None;
     let mut released_ms: Option<u64> = None;
@@ -130,12 +130,12 @@ pub(super) fn turns(events: &[Event]) -> Vec<Turn> {
     done
 }
 
-fn is(host: &HostId, turn: &Turn) -> bool {
+fn is(host: &HostId, turn: &HostTimeline) -> bool {
     host.as_str() == turn.host
 }
 
 /// Ends the part that runs and begins the next one.
-fn advance(open: &mut Option<Open>, at: u64, part: impl FnOnce(&mut Turn) -> &mut u64) {
+fn advance(open: &mut Option<Open>, at: u64, part: impl FnOnce(&mut HostTimeline) -> &mut u64) {
     if let Some(open) = open {
         *part(&mut open.turn) += at.saturating_sub(open.since);
         open.since = open.since.max(at);
@@ -258,9 +258,9 @@ mod tests {
     fn the_time_without_nodes_is_told_as_a_script_spends_it() {
         let ended_ms =
             [(Step::Quiesce, 30), (Step::Stop, 40), (Step::Backup, 45), (Step::Upgrade, 65)].into();
-        let turn = Turn { ended_ms, told_ms: Some(10), ..Turn::default() };
+        let turn = HostTimeline { ended_ms, told_ms: Some(10), ..HostTimeline::default() };
         assert_eq!(turn.down(), None, "no node was ready");
-        assert_eq!(Turn { ready_ms: Some(100), ..turn }.down(), Some([30, 5, 20, 35]));
+        assert_eq!(HostTimeline { ready_ms: Some(100), ..turn }.down(), Some([30, 5, 20, 35]));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutStatus},
 };
 
-use super::{End, Passed, Victim, end, passed};
+use super::{CrashTarget, End, Passed, end, passed};
 use crate::Lab;
 use crate::suite;
 
@@ -41,8 +41,13 @@ impl Awaited {
     }
 
     /// The victim was killed at a place of a host.
-    pub(super) fn killed(&mut self, host: u8, place: &str, victim: Victim) -> anyhow::Result<()> {
-        if victim == Victim::Machine
+    pub(super) fn killed(
+        &mut self,
+        host: u8,
+        place: &str,
+        victim: CrashTarget,
+    ) -> anyhow::Result<()> {
+        if victim == CrashTarget::Machine
             && place.split('.').any(|part| ["stage", "guard"].contains(&part))
         {
             self.disturbed.insert(host);

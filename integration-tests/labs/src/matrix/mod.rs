@@ -17,7 +17,7 @@ pub use run::{Places, Run, drive};
 
 /// Who is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Victim {
+pub enum CrashTarget {
     /// The host agent that stands at the place.
     Agent,
     /// The coordinator; the host agent works on without it.
@@ -28,7 +28,7 @@ pub enum Victim {
     Machine,
 }
 
-impl Victim {
+impl CrashTarget {
     pub const ALL: [Self; 4] = [Self::Agent, Self::Coordinator, Self::Both, Self::Machine];
 }
 
@@ -128,18 +128,20 @@ impl End {
 ///
 /// # Errors
 /// If the place is of no known kind.
-pub fn end(place: &str, victim: Victim) -> anyhow::Result<Option<End>> {
+pub fn end(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
     let passed = passed(place)?;
     // In the middle of its own write only the host agent can be killed.
-    if is_torn(place) && victim == Victim::Coordinator {
+    if is_torn(place) && victim == CrashTarget::Coordinator {
         return Ok(None);
     }
     Ok(match (passed, victim) {
         (Passed::Elsewhere(_), _) => None,
-        (Passed::Boot, Victim::Machine) => Some(End::AsBefore),
-        (Passed::Boot, Victim::Agent | Victim::Coordinator | Victim::Both) => None,
+        (Passed::Boot, CrashTarget::Machine) => Some(End::AsBefore),
+        (Passed::Boot, CrashTarget::Agent | CrashTarget::Coordinator | CrashTarget::Both) => None,
         (Passed::Undo, _) => Some(End::Undone),
-        (Passed::Going, Victim::Machine) if down_without_backup(place)? => Some(End::TurnsBack),
+        (Passed::Going, CrashTarget::Machine) if down_without_backup(place)? => {
+            Some(End::TurnsBack)
+        }
         (Passed::Going | Passed::OneHost, _) => Some(End::Succeeds),
     })
 }
@@ -215,7 +217,7 @@ pub fn table(places: &[String]) -> anyhow::Result<String> {
             Passed::Elsewhere(why) => format!("not here: {why}"),
         };
         let mut cells = Vec::new();
-        for victim in Victim::ALL {
+        for victim in CrashTarget::ALL {
             cells.push(cell(stem, &sides, victim)?);
         }
         let cells = cells.join(" | ");
@@ -225,7 +227,7 @@ pub fn table(places: &[String]) -> anyhow::Result<String> {
 }
 
 /// One letter, or one for each side where they differ.
-fn cell(stem: &str, sides: &[&str], victim: Victim) -> anyhow::Result<String> {
+fn cell(stem: &str, sides: &[&str], victim: CrashTarget) -> anyhow::Result<String> {
     let mut letters = Vec::new();
     for side in sides {
         letters.extend(end(&format!("{stem}.{side}"), victim)?.map(End::letter));
@@ -253,10 +255,10 @@ mod tests {
     #[test]
     fn a_coordinator_cannot_be_killed_in_the_middle_of_the_agents_write() {
         let place = "ledger.promised.torn";
-        assert_eq!(end(place, Victim::Coordinator).unwrap(), None);
-        assert_eq!(end(place, Victim::Both).unwrap(), Some(End::Succeeds));
+        assert_eq!(end(place, CrashTarget::Coordinator).unwrap(), None);
+        assert_eq!(end(place, CrashTarget::Both).unwrap(), Some(End::Succeeds));
         let place = "ledger.promised.after";
-        assert_eq!(end(place, Victim::Coordinator).unwrap(), Some(End::Succeeds));
+        assert_eq!(end(place, CrashTarget::Coordinator).unwrap(), Some(End::Succeeds));
     }
 
     /// From the durable begin of `quiesce` to the durable end of `backup`.
@@ -276,8 +278,8 @@ mod tests {
             ("ledger.undone.upgrade.before", End::Undone),
             ("ledger.host_restarted.torn", End::AsBefore),
         ] {
-            assert_eq!(end(place, Victim::Machine).unwrap(), Some(expected), "{place}");
-            let agent = end(place, Victim::Agent).unwrap();
+            assert_eq!(end(place, CrashTarget::Machine).unwrap(), Some(expected), "{place}");
+            let agent = end(place, CrashTarget::Agent).unwrap();
             assert_ne!(agent, Some(End::TurnsBack), "{place}");
         }
     }

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use grayfin_types::rollout::{HostPhase, HostStatus, RolloutState, RolloutStatus};
 
 use super::awaited::Awaited;
-use super::{Passed, Victim, is_torn, passed};
+use super::{CrashTarget, Passed, is_torn, passed};
 use crate::lab::grayfin::FAILPOINT;
 use crate::processes::ProcessId;
 use crate::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT};
@@ -26,7 +26,7 @@ const STATUS_EVERY: Duration = Duration::from_millis(400);
 #[derive(Debug, Clone)]
 pub struct Places {
     /// Who is killed.
-    pub victim: Victim,
+    pub victim: CrashTarget,
     /// Places that are left.
     pub left: Vec<String>,
     /// Somebody changes the installed software here, once: the upgrade fails and is undone.
@@ -35,7 +35,7 @@ pub struct Places {
 
 impl Places {
     /// Kills the victim at each of these places.
-    pub fn of(victim: Victim, left: Vec<String>) -> Self {
+    pub fn of(victim: CrashTarget, left: Vec<String>) -> Self {
         Self { victim, left, sabotage: None }
     }
 
@@ -77,7 +77,7 @@ impl Run {
 
     /// Takes a place off the lists, and returns who is to be killed there; nobody is, but the software
     /// changed, if that was wanted.
-    fn take(&mut self, host: u8, place: &str) -> anyhow::Result<Option<Victim>> {
+    fn take(&mut self, host: u8, place: &str) -> anyhow::Result<Option<CrashTarget>> {
         let places = self.hosts.get_mut(&host).context("the host has places")?;
         if places.sabotage.as_deref() == Some(place) {
             places.sabotage = None;
@@ -99,24 +99,24 @@ impl Run {
         &self,
         lab: &'lab Lab,
         host: u8,
-        victim: Victim,
+        victim: CrashTarget,
         boots: &mut Boots<'lab>,
     ) -> anyhow::Result<()> {
         let coordinator = Target::Coordinator(1);
         match victim {
-            Victim::Agent => self.arm(lab, host).await,
-            Victim::Coordinator => {
+            CrashTarget::Agent => self.arm(lab, host).await,
+            CrashTarget::Coordinator => {
                 // The agent works on without a coordinator: that takes a second to come back.
                 lab.kill(&coordinator).await?;
                 lab.agent_goes_on(host).await?;
                 lab.restart(&coordinator).await
             }
-            Victim::Both => {
+            CrashTarget::Both => {
                 lab.kill(&coordinator).await?;
                 self.arm(lab, host).await?;
                 lab.restart(&coordinator).await
             }
-            Victim::Machine => {
+            CrashTarget::Machine => {
                 boots.others_are_up(lab, host).await?;
                 let places = self.hosts.get(&host).context("the host has places")?;
                 lab.lose_power(host, &places.variables(&self.shared)).await?;
@@ -241,7 +241,7 @@ async fn met(lab: &Lab, id: &str, run: &Run, awaited: &Awaited) -> anyhow::Resul
     wait::until(&what, ROLLOUT_LIMIT, || async {
         let stopped = stopped(lab, run).await.map_err(words)?;
         if let [(host, place), ..] = stopped.as_slice()
-            && run.hosts.get(host).is_none_or(|it| it.victim != Victim::Machine)
+            && run.hosts.get(host).is_none_or(|it| it.victim != CrashTarget::Machine)
         {
             return Ok(Ok(Met::At(*host, place.clone())));
         }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 pub use identify::Watched;
 pub(crate) use identify::processes_by_alias;
-pub use report::{LeaderChange, LeaderSeen, NodeRecord, Overlap, ProcessSeen, Report, Span};
+pub use report::{LeaderChange, LeaderSample, NodeRecord, Overlap, ProcessSample, Report, Span};
 
 use crate::topology::Cluster;
 use crate::wait::{self, PastDeadline};

@@ -33,7 +33,7 @@ impl Span {
 
 /// A process of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProcessSeen {
+pub struct ProcessSample {
     /// The first look at which it was there.
     pub at_ms: u64,
     pub process: ProcessId,
@@ -51,12 +51,12 @@ pub struct NodeRecord {
     /// When it was down: no process, or its port closed.
     pub down: Vec<Span>,
     /// Every process it had.
-    pub processes: Vec<ProcessSeen>,
+    pub processes: Vec<ProcessSample>,
 }
 
 /// A leader, when first seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderSeen {
+pub struct LeaderSample {
     /// Milliseconds since the observer started.
     pub at_ms: u64,
     /// Name of the cluster.
@@ -104,7 +104,7 @@ pub struct Report {
     /// The history of every node that was watched.
     pub nodes: Vec<NodeRecord>,
     /// Leaders, in the order in which they were seen.
-    pub leaders: Vec<LeaderSeen>,
+    pub leaders: Vec<LeaderSample>,
 }
 
 impl Report {
@@ -143,7 +143,7 @@ impl Report {
             let replaced = !node.processes.is_empty() && !seen.processes.iter().any(known);
             for process in &seen.processes {
                 if !node.processes.iter().any(|known| known.process == *process) {
-                    node.processes.push(ProcessSeen { at_ms, process: *process });
+                    node.processes.push(ProcessSample { at_ms, process: *process });
                 }
             }
             let up = seen.listening && !seen.processes.is_empty();
@@ -169,7 +169,7 @@ impl Report {
         let last = self.leaders.iter().rev().find(|seen| seen.cluster == cluster);
         if last.is_none_or(|last| last.leader != leader) {
             let (cluster, leader) = (cluster.to_owned(), leader.to_owned());
-            self.leaders.push(LeaderSeen { at_ms, cluster, leader });
+            self.leaders.push(LeaderSample { at_ms, cluster, leader });
         }
     }
 
@@ -216,7 +216,7 @@ impl Report {
 
     /// Changes of leader in a cluster; the first leader seen is no change.
     pub fn leader_changes(&self, cluster: &str) -> Vec<LeaderChange> {
-        let seen: Vec<&LeaderSeen> =
+        let seen: Vec<&LeaderSample> =
             self.leaders.iter().filter(|seen| seen.cluster == cluster).collect();
         seen.windows(2)
             .filter_map(|pair| {

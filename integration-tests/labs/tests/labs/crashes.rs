@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::ensure;
 use grayfin_types::rollout::{HostPhase, RolloutStatus};
 use integration_tests::binaries::Binaries;
-use integration_tests::matrix::{self, End, Passed, Places, Run, Victim};
+use integration_tests::matrix::{self, CrashTarget, End, Passed, Places, Run};
 use integration_tests::suite::{self, CANARY, FROM, RESTART_INTERVAL_S, ROLLOUT_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 
@@ -52,13 +52,13 @@ async fn start(lab: &Lab) -> anyhow::Result<String> {
 
 /// Drives a rollout through its cells; everything must end well. Where only processes were killed, nodes
 /// started once, and once more on the host that was undone.
-async fn end_well(lab: &Lab, run: Run, victim: Victim) -> anyhow::Result<()> {
+async fn end_well(lab: &Lab, run: Run, victim: CrashTarget) -> anyhow::Result<()> {
     let undone = run.hosts.iter().find(|(_, it)| it.sabotage.is_some()).map(|(host, _)| *host);
     let observer = lab.observer()?;
     let id = matrix::drive(lab, run, start).await?;
     let seen = lab.ensure_good_end(&id, TO, observer).await?;
     lab.ensure_nothing_owed(RESTART_INTERVAL_S).await?;
-    if victim == Victim::Machine {
+    if victim == CrashTarget::Machine {
         return Ok(());
     }
     let nodes = lab.cluster().nodes.iter().filter(|node| Some(node.host) == undone);
@@ -87,7 +87,7 @@ async fn the_documented_matrix_is_the_codes_own() {
 
 /// One rollout with these cells of a victim: each host has a part of them, for only so many attempts at
 /// a step are allowed.
-async fn pass(victim: Victim, places: Vec<String>) {
+async fn pass(victim: CrashTarget, places: Vec<String>) {
     suite::in_lab(&options(), async |lab| {
         let hosts = lab.order().await?;
         let mut run = Run::default();
@@ -127,26 +127,26 @@ async fn pass(victim: Victim, places: Vec<String>) {
 }
 
 /// Every place that a rollout on a lab passes, with one victim.
-async fn complete(victim: Victim) {
+async fn complete(victim: CrashTarget) {
     pass(victim, fail_points().await.expect("the host agent lists its places")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn agents_killed_at_every_place_are_started_again() {
-    complete(Victim::Agent).await;
+    complete(CrashTarget::Agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn the_coordinator_killed_at_every_place_comes_back() {
-    complete(Victim::Coordinator).await;
+    complete(CrashTarget::Coordinator).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn both_killed_at_every_place_come_back() {
-    complete(Victim::Both).await;
+    complete(CrashTarget::Both).await;
 }
 
 /// A boot takes seconds: every day the power goes before and after each step's action, and each undoing.
@@ -156,7 +156,7 @@ async fn machines_that_lose_their_power_at_every_step_come_back() {
     let places = fail_points().await.unwrap();
     let Ok(wanted) = std::env::var(EVERY_LOSS) else {
         let places = places.into_iter().filter(|place| matrix::is_action(place)).collect();
-        return pass(Victim::Machine, places).await;
+        return pass(CrashTarget::Machine, places).await;
     };
     let chosen = |number: &usize| wanted == "all" || wanted == number.to_string();
     let numbers: Vec<usize> = (1..=ROLLOUTS).filter(chosen).collect();
@@ -164,7 +164,7 @@ async fn machines_that_lose_their_power_at_every_step_come_back() {
     for number in numbers {
         suite::say(&format!("rollout {number} of {ROLLOUTS}"));
         let part = places.iter().skip(number - 1).step_by(ROLLOUTS);
-        pass(Victim::Machine, part.cloned().collect()).await;
+        pass(CrashTarget::Machine, part.cloned().collect()).await;
     }
 }
 

@@ -20,7 +20,7 @@ use crate::display::{CLUSTERS, GROUP, Told, cluster, host, rollout, rollout_of};
 
 /// A command, small. Of two numbers without names, the first is the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Deed {
+pub enum OperatorAction {
     /// A coordinator takes the lead, in the next term.
     Lead,
     /// An operator declares that the state was restored: the next incarnation.
@@ -129,18 +129,18 @@ pub enum Act {
 }
 
 /// Makes the real command.
-pub(crate) fn command(state: &State, deed: Deed) -> Option<Cmd> {
+pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
     let held = |of: u8| state.locks.get(&cluster(of));
     Some(match deed {
-        Deed::Lead => {
+        OperatorAction::Lead => {
             let term = state.lease.as_ref().map_or(Term(1), |lease| lease.term.next());
             Cmd::Lease { coordinator: 1, term }
         }
-        Deed::Raise => {
+        OperatorAction::Raise => {
             let incarnation = Incarnation(state.incarnation.0.saturating_add(1));
             Cmd::Found { group: GROUP.to_owned(), incarnation }
         }
-        Deed::Hello {
+        OperatorAction::Hello {
             host: of,
             serves,
             generation,
@@ -174,15 +174,15 @@ pub(crate) fn command(state: &State, deed: Deed) -> Option<Cmd> {
                 }),
             })
         }
-        Deed::Allot(of, to) => {
+        OperatorAction::Allot(of, to) => {
             let rollout = state.active(&cluster(of))?.id.clone();
             Cmd::AllotToken { rollout, host: host(to) }
         }
-        Deed::Abandon(of) => {
+        OperatorAction::Abandon(of) => {
             let held = held(of)?;
             Cmd::AbandonToken { rollout: held.rollout.clone(), token: held.token }
         }
-        Deed::Grant(of) => {
+        OperatorAction::Grant(of) => {
             let held = held(of)?;
             Cmd::Grant {
                 rollout: held.rollout.clone(),
@@ -193,17 +193,17 @@ pub(crate) fn command(state: &State, deed: Deed) -> Option<Cmd> {
                 skipped: Vec::new(),
             }
         }
-        Deed::Close(of) => {
+        OperatorAction::Close(of) => {
             let held = held(of)?;
             let (rollout, host) = (held.rollout.clone(), held.host.clone());
             Cmd::Close { rollout, host, token: held.token, soaked_ms: 1 }
         }
-        Deed::CloseBroken(of) => {
+        OperatorAction::CloseBroken(of) => {
             let mut broken = state.broken.iter().filter(|b| b.cluster == cluster(of));
             Cmd::CloseBroken { token: broken.find(|b| b.settled)?.token }
         }
-        Deed::Withdraw => Cmd::Turn { rollout: turn_id(), change: TurnChange::Withdraw },
-        Deed::EndTurn => {
+        OperatorAction::Withdraw => Cmd::Turn { rollout: turn_id(), change: TurnChange::Withdraw },
+        OperatorAction::EndTurn => {
             let rollout = turn_id();
             let now = state.rollouts.get(&rollout)?.state;
             if now == RolloutState::Aborting {
@@ -214,9 +214,11 @@ pub(crate) fn command(state: &State, deed: Deed) -> Option<Cmd> {
                 Cmd::Verify { rollout }
             }
         }
-        Deed::Operator(of, act) => Cmd::Control(control(state, of, act)?),
-        Deed::Promise { .. } | Deed::Answer { .. } | Deed::Report { .. } => heard(deed)?,
-        Deed::Go(of, by) => {
+        OperatorAction::Operator(of, act) => Cmd::Control(control(state, of, act)?),
+        OperatorAction::Promise { .. }
+        | OperatorAction::Answer { .. }
+        | OperatorAction::Report { .. } => heard(deed)?,
+        OperatorAction::Go(of, by) => {
             let held = held(of)?;
             Cmd::Go(PermitDecision {
                 rollout: held.rollout.clone(),
@@ -232,9 +234,9 @@ pub(crate) fn command(state: &State, deed: Deed) -> Option<Cmd> {
 }
 
 /// Makes the real command of what a host agent said.
-fn heard(deed: Deed) -> Option<Cmd> {
+fn heard(deed: OperatorAction) -> Option<Cmd> {
     Some(match deed {
-        Deed::Promise { host: by, of, token, yes, position } => {
+        OperatorAction::Promise { host: by, of, token, yes, position } => {
             Cmd::RecordPromise(PromiseAnswered {
                 host: host(by),
                 cluster: cluster(of),
@@ -246,7 +248,7 @@ fn heard(deed: Deed) -> Option<Cmd> {
                 chain: String::new(),
             })
         }
-        Deed::Answer { host: by, of, number, token, yes, told, position } => {
+        OperatorAction::Answer { host: by, of, number, token, yes, told, position } => {
             Cmd::OrderAnswered(OrderAnswered {
                 host: host(by),
                 cluster: cluster(of),
@@ -260,7 +262,7 @@ fn heard(deed: Deed) -> Option<Cmd> {
                 state: told.map(Told::state),
             })
         }
-        Deed::Report { host: of, token, told, position } => Cmd::Reported {
+        OperatorAction::Report { host: of, token, told, position } => Cmd::Reported {
             report: Report {
                 host: host(of),
                 token: Token(token.into()),
@@ -274,18 +276,18 @@ fn heard(deed: Deed) -> Option<Cmd> {
                 at_ms: 0,
             },
         },
-        Deed::Lead
-        | Deed::Raise
-        | Deed::Hello { .. }
-        | Deed::Allot(..)
-        | Deed::Abandon(_)
-        | Deed::Grant(_)
-        | Deed::Close(_)
-        | Deed::CloseBroken(_)
-        | Deed::Withdraw
-        | Deed::EndTurn
-        | Deed::Operator(..)
-        | Deed::Go(..) => return None,
+        OperatorAction::Lead
+        | OperatorAction::Raise
+        | OperatorAction::Hello { .. }
+        | OperatorAction::Allot(..)
+        | OperatorAction::Abandon(_)
+        | OperatorAction::Grant(_)
+        | OperatorAction::Close(_)
+        | OperatorAction::CloseBroken(_)
+        | OperatorAction::Withdraw
+        | OperatorAction::EndTurn
+        | OperatorAction::Operator(..)
+        | OperatorAction::Go(..) => return None,
     })
 }
 

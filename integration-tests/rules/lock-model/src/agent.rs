@@ -35,7 +35,7 @@ const TURNS_MAX: usize = 200;
 
 /// How a sequence goes on from where it stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Fate {
+pub enum SequenceOutcome {
     /// As well as it can.
     Well,
     /// The step that comes next fails, and what was done is undone.
@@ -60,7 +60,7 @@ pub enum Input {
     /// A go came and is obeyed: the intent is recorded, the nodes go down.
     Down,
     /// The sequence goes on to its end.
-    Finish(Fate),
+    Finish(SequenceOutcome),
     /// The ledger is lost: a new one with this number.
     Lose(u8),
     /// A new ledger takes the floor of the others over, as it came with a welcome.
@@ -86,7 +86,7 @@ pub struct Reported {
 
 /// A host agent's ledger, folded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Life {
+pub struct AgentProcess {
     pub host: u8,
     pub ledger: u8,
     /// The machine's boot, which changes with each restart.
@@ -115,7 +115,7 @@ pub enum Reply {
     },
 }
 
-impl Life {
+impl AgentProcess {
     /// Tokens up to this one are refused.
     pub fn floor(&self) -> u8 {
         small(self.state.floor.0)
@@ -194,7 +194,7 @@ impl Life {
 /// All host agents' ledgers that were met.
 #[derive(Debug)]
 pub struct Agents {
-    lives: Interner<Life>,
+    lives: Interner<AgentProcess>,
     done: Memo<(u32, Input), (u32, Reply)>,
     exact: bool,
     tool: bool,
@@ -213,7 +213,7 @@ impl Agents {
     }
 
     /// Returns a ledger that was met.
-    pub fn life(&self, number: u32) -> Arc<Life> {
+    pub fn life(&self, number: u32) -> Arc<AgentProcess> {
         self.lives.value(number)
     }
 
@@ -226,17 +226,17 @@ impl Agents {
     pub fn happen(&self, life: u32, input: Input) -> (u32, Reply) {
         self.done.get((life, input), || {
             let before = self.life(life);
-            let mut next = Life::clone(&before);
+            let mut next = AgentProcess::clone(&before);
             let reply = self.take(&mut next, input);
             (if next == *before { life } else { self.keep(next) }, reply)
         })
     }
 
-    fn keep(&self, life: Life) -> u32 {
+    fn keep(&self, life: AgentProcess) -> u32 {
         self.lives.number(format!("{life:?}"), || life)
     }
 
-    fn take(&self, life: &mut Life, input: Input) -> Reply {
+    fn take(&self, life: &mut AgentProcess, input: Input) -> Reply {
         match input {
             Input::Welcome { incarnation, term } => self.welcome(life, incarnation, term),
             Input::Message(message) => match message.asked {
@@ -246,7 +246,7 @@ impl Agents {
                 }
             },
             Input::Begin => {
-                self.go_on(life, Fate::Well, true);
+                self.go_on(life, SequenceOutcome::Well, true);
                 Reply::Nothing
             }
             Input::Down => {
@@ -255,7 +255,7 @@ impl Agents {
                 Reply::Nothing
             }
             Input::Finish(fate) => {
-                if fate == Fate::Restart {
+                if fate == SequenceOutcome::Restart {
                     life.boot = life.boot.saturating_add(1);
                 }
                 self.go_on(life, fate, false);
@@ -266,13 +266,13 @@ impl Agents {
                 Reply::Nothing
             }
             Input::Lose(ledger) => {
-                *life = Life { boot: life.boot, ..made(life.host, ledger) };
+                *life = AgentProcess { boot: life.boot, ..made(life.host, ledger) };
                 Reply::Nothing
             }
         }
     }
 
-    fn welcome(&self, life: &mut Life, incarnation: u8, term: u8) -> Reply {
+    fn welcome(&self, life: &mut AgentProcess, incarnation: u8, term: u8) -> Reply {
         let by = authority(incarnation, term);
         // A declared restore comes with an operator's signed act; a clone has nothing to show.
         let recovery_act = (incarnation > 1).then(|| RecoveryAct {
@@ -290,7 +290,7 @@ impl Agents {
         }
     }
 
-    fn take_floor(&self, life: &mut Life, floor: u8, generation: u8, by: &Authority) {
+    fn take_floor(&self, life: &mut AgentProcess, floor: u8, generation: u8, by: &Authority) {
         let readmit = Readmit {
             act: act(generation),
             floor: Token(floor.into()),
@@ -305,7 +305,7 @@ impl Agents {
         }
     }
 
-    fn promise(&self, life: &mut Life, message: Message, of: u8) -> bool {
+    fn promise(&self, life: &mut AgentProcess, message: Message, of: u8) -> bool {
         let by = authority(message.incarnation, message.term);
         let token = Token(message.token.into());
         match fence::promise(&life.state, &by, &cluster(of), token, None) {
@@ -320,7 +320,7 @@ impl Agents {
 
     fn order(
         &self,
-        life: &mut Life,
+        life: &mut AgentProcess,
         message: Message,
         number: u8,
         kind: OrderKind,
@@ -360,7 +360,7 @@ impl Agents {
     }
 
     /// Lets the real sequence run: until it needs a permit, or until it rests.
-    fn go_on(&self, life: &mut Life, fate: Fate, until_go: bool) {
+    fn go_on(&self, life: &mut AgentProcess, fate: SequenceOutcome, until_go: bool) {
         let mut outcome = None;
         for _ in 0..TURNS_MAX {
             let boot_id = life.boot_id();
@@ -375,7 +375,7 @@ impl Agents {
                     }
                 }
                 NextAction::Check(step) => {
-                    let fails = fate == Fate::Fails && step == Step::Guard;
+                    let fails = fate == SequenceOutcome::Fails && step == Step::Guard;
                     let checked = if fails {
                         PrecheckResult::Refused(failure(step))
                     } else {
@@ -392,11 +392,11 @@ impl Agents {
                         return;
                     }
                     let fails = match fate {
-                        Fate::Fails => down || needs_go,
-                        Fate::UndoFails => step == Step::Stop || needs_go,
-                        Fate::StartFails if is_turn => step == Step::Join,
-                        Fate::StartFails => step == Step::Start || needs_go,
-                        Fate::Well | Fate::Restart => needs_go,
+                        SequenceOutcome::Fails => down || needs_go,
+                        SequenceOutcome::UndoFails => step == Step::Stop || needs_go,
+                        SequenceOutcome::StartFails if is_turn => step == Step::Join,
+                        SequenceOutcome::StartFails => step == Step::Start || needs_go,
+                        SequenceOutcome::Well | SequenceOutcome::Restart => needs_go,
                     };
                     let ran = if fails { Err(failure(step)) } else { Ok(success()) };
                     outcome = Some(ActionOutcome::Ran(step, ran));
@@ -405,7 +405,7 @@ impl Agents {
                     if !life.event(intent, self.exact) {
                         return;
                     }
-                    let fails = fate == Fate::UndoFails;
+                    let fails = fate == SequenceOutcome::UndoFails;
                     let undid = if fails { Err(failure(step)) } else { Ok(success()) };
                     outcome = Some(ActionOutcome::Undid(step, undid));
                 }
@@ -414,9 +414,10 @@ impl Agents {
     }
 }
 
-fn made(of: u8, ledger: u8) -> Life {
+fn made(of: u8, ledger: u8) -> AgentProcess {
     let id = format!("ledger-{of}-{ledger}").parse().expect("a word is a ledger's id");
-    let mut life = Life { host: of, ledger, boot: 1, state: State::default(), reports: Vec::new() };
+    let mut life =
+        AgentProcess { host: of, ledger, boot: 1, state: State::default(), reports: Vec::new() };
     life.write(EntryBody::Made { ledger: id, host: host(of) }, true);
     life
 }

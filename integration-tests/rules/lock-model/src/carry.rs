@@ -3,23 +3,23 @@
 use grayfin_coordinator_core::state::LockStage;
 
 use crate::{
-    actions::{Act, Deed},
-    agent::{Fate, Input, Reply},
+    actions::{Act, OperatorAction},
+    agent::{Input, Reply, SequenceOutcome},
     display::{Told, cluster_number, host_number, small},
-    model::{Happening, Protocol},
+    model::{ModelEvent, Protocol},
     rules::Rule,
     world::World,
 };
 
 impl Protocol {
     /// Changes the world as the happening says.
-    pub(crate) fn carry_out(&self, world: &mut World, action: Happening) {
+    pub(crate) fn carry_out(&self, world: &mut World, action: ModelEvent) {
         match action {
-            Happening::Deed(group, deed) => {
+            ModelEvent::Deed(group, deed) => {
                 let Some(life) = world.group(group) else { return };
                 let done = self.coordinators.deed(life, deed);
                 world.set_group(group, done.life);
-                if let Deed::Operator(_, act) = deed {
+                if let OperatorAction::Operator(_, act) = deed {
                     world.left.acts = world.left.acts.saturating_sub(1);
                     if let Act::Attest(host) = act
                         && done.yes
@@ -28,22 +28,22 @@ impl Protocol {
                     }
                 }
             }
-            Happening::Tool(tool) => world.tool = tool,
-            Happening::ForTool(group, deed) => {
-                let withdrawn = u8::from(deed == Deed::Withdraw);
+            ModelEvent::Tool(tool) => world.tool = tool,
+            ModelEvent::ForTool(group, deed) => {
+                let withdrawn = u8::from(deed == OperatorAction::Withdraw);
                 world.left.withdrawals = world.left.withdrawals.saturating_sub(withdrawn);
                 let Some(life) = world.group(group) else { return };
                 world.set_group(group, self.coordinators.deed(life, deed).life);
             }
-            Happening::Lead(group) => {
+            ModelEvent::Lead(group) => {
                 world.left.leads = world.left.leads.saturating_sub(1);
                 self.lead(world, group);
             }
-            Happening::Hello(group, host) => {
+            ModelEvent::Hello(group, host) => {
                 let generation = world.host(host).generation;
                 self.hello(world, group, host, generation);
             }
-            Happening::Readmit(group, host) => {
+            ModelEvent::Readmit(group, host) => {
                 let generation = world.host(host).generation.saturating_add(1);
                 self.new_ledger(world, host, generation.saturating_add(10));
                 // Readmitted with the host's state proven: its nodes are up.
@@ -51,96 +51,96 @@ impl Protocol {
                 (known.generation, known.disturbed, known.opened_by) = (generation, false, 0);
                 self.hello(world, group, host, generation);
             }
-            Happening::Deliver(message, heard) => *world = self.delivered(world, message, heard),
-            Happening::Report(group, host) => self.report(world, group, host),
-            Happening::Go(group, host) => {
+            ModelEvent::Deliver(message, heard) => *world = self.delivered(world, message, heard),
+            ModelEvent::Report(group, host) => self.report(world, group, host),
+            ModelEvent::Go(group, host) => {
                 let Some(life) = world.group(group) else { return };
                 let Some(of) = self.agents.life(world.host(host).life).held_for() else { return };
-                let done = self.coordinators.deed(life, Deed::Go(of, host));
+                let done = self.coordinators.deed(life, OperatorAction::Go(of, host));
                 world.set_group(group, done.life);
                 world.host_mut(host).go = done.yes;
             }
-            Happening::Break(group) => {
+            ModelEvent::Break(group) => {
                 let Some(life) = world.group(group) else { return };
                 world.set_group(group, self.break_rule(life));
             }
-            Happening::CopyState => world.state_copy = world.group(0),
-            Happening::Restore | Happening::Clone => {
+            ModelEvent::CopyState => world.state_copy = world.group(0),
+            ModelEvent::Restore | ModelEvent::Clone => {
                 let Some(copy) = world.state_copy.take() else { return };
                 world.set_group(1, copy);
-                if action == Happening::Restore {
+                if action == ModelEvent::Restore {
                     world.left.restores = world.left.restores.saturating_sub(1);
-                    world.set_group(1, self.coordinators.deed(copy, Deed::Raise).life);
+                    world.set_group(1, self.coordinators.deed(copy, OperatorAction::Raise).life);
                 } else {
                     world.left.clones = world.left.clones.saturating_sub(1);
                 }
                 self.lead(world, 1);
             }
-            Happening::Down(_)
-            | Happening::Begin(_)
-            | Happening::Finish(..)
-            | Happening::Crash(_)
-            | Happening::CopyLedger(_)
-            | Happening::PutBackLedger(_)
-            | Happening::LoseLedger(_)
-            | Happening::PowerOff(_) => self.carry_out_at_host(world, action),
+            ModelEvent::Down(_)
+            | ModelEvent::Begin(_)
+            | ModelEvent::Finish(..)
+            | ModelEvent::Crash(_)
+            | ModelEvent::CopyLedger(_)
+            | ModelEvent::PutBackLedger(_)
+            | ModelEvent::LoseLedger(_)
+            | ModelEvent::PowerOff(_) => self.carry_out_at_host(world, action),
         }
     }
 
-    fn carry_out_at_host(&self, world: &mut World, action: Happening) {
+    fn carry_out_at_host(&self, world: &mut World, action: ModelEvent) {
         match action {
-            Happening::Down(number) => {
+            ModelEvent::Down(number) => {
                 let host = world.host_mut(number);
                 host.go = false;
                 let (life, _) = self.agents.happen(host.life, Input::Down);
                 host.disturbed |= life != host.life;
                 host.life = life;
             }
-            Happening::Begin(number) => {
+            ModelEvent::Begin(number) => {
                 let host = world.host_mut(number);
                 host.life = self.agents.happen(host.life, Input::Begin).0;
             }
-            Happening::Finish(number, fate) => {
-                if fate != Fate::Well {
+            ModelEvent::Finish(number, fate) => {
+                if fate != SequenceOutcome::Well {
                     world.left.faults = world.left.faults.saturating_sub(1);
                 }
                 let host = world.host_mut(number);
                 host.go = false;
                 host.life = self.agents.happen(host.life, Input::Finish(fate)).0;
             }
-            Happening::Crash(number) => world.host_mut(number).go = false,
-            Happening::CopyLedger(number) => {
+            ModelEvent::Crash(number) => world.host_mut(number).go = false,
+            ModelEvent::CopyLedger(number) => {
                 world.ledger_copy = Some((number, world.host(number).life));
             }
-            Happening::PutBackLedger(number) => {
+            ModelEvent::PutBackLedger(number) => {
                 world.left.ledgers = world.left.ledgers.saturating_sub(1);
                 if let Some((_, copy)) = world.ledger_copy.take() {
                     Self::end_sessions(world, number);
                     world.host_mut(number).life = copy;
                 }
             }
-            Happening::LoseLedger(number) => {
+            ModelEvent::LoseLedger(number) => {
                 world.left.ledgers = world.left.ledgers.saturating_sub(1);
                 self.new_ledger(world, number, 2);
             }
-            Happening::PowerOff(number) => {
+            ModelEvent::PowerOff(number) => {
                 world.left.power = world.left.power.saturating_sub(1);
                 Self::end_sessions(world, number);
                 world.host_mut(number).off = true;
             }
-            Happening::Deed(..)
-            | Happening::Tool(_)
-            | Happening::ForTool(..)
-            | Happening::Lead(_)
-            | Happening::Hello(..)
-            | Happening::Readmit(..)
-            | Happening::Deliver(..)
-            | Happening::Report(..)
-            | Happening::Go(..)
-            | Happening::Break(_)
-            | Happening::CopyState
-            | Happening::Restore
-            | Happening::Clone => {}
+            ModelEvent::Deed(..)
+            | ModelEvent::Tool(_)
+            | ModelEvent::ForTool(..)
+            | ModelEvent::Lead(_)
+            | ModelEvent::Hello(..)
+            | ModelEvent::Readmit(..)
+            | ModelEvent::Deliver(..)
+            | ModelEvent::Report(..)
+            | ModelEvent::Go(..)
+            | ModelEvent::Break(_)
+            | ModelEvent::CopyState
+            | ModelEvent::Restore
+            | ModelEvent::Clone => {}
         }
     }
 
@@ -159,7 +159,7 @@ impl Protocol {
 
     fn lead(&self, world: &mut World, group: u8) {
         let Some(life) = world.group(group) else { return };
-        world.set_group(group, self.coordinators.deed(life, Deed::Lead).life);
+        world.set_group(group, self.coordinators.deed(life, OperatorAction::Lead).life);
         for host in &mut world.hosts {
             host.sessions &= !(1 << group);
         }
@@ -172,7 +172,7 @@ impl Protocol {
         let next = agent.reports.iter().find(|report| report.position > committed);
         if let Some(report) = next {
             let (token, told, position) = (report.token, report.told, report.position);
-            let deed = Deed::Report { host: number, token, told, position };
+            let deed = OperatorAction::Report { host: number, token, told, position };
             world.set_group(group, self.coordinators.deed(life, deed).life);
         }
     }
@@ -185,7 +185,7 @@ impl Protocol {
         if self.rule == Some(Rule::Amnesia) && ledger > 1 {
             (ledger, position) = (1, u16::MAX);
         }
-        let deed = Deed::Hello {
+        let deed = OperatorAction::Hello {
             host: number,
             serves: host.serves,
             generation,
@@ -231,7 +231,7 @@ impl Protocol {
             if held.stage != LockStage::Asking {
                 if self.rule == Some(Rule::ReleaseByEvidence) {
                     let (host, told) = (host_number(&held.host), Told::Closed);
-                    deeds.push(Deed::Report { host, token, told, position: 0 });
+                    deeds.push(OperatorAction::Report { host, token, told, position: 0 });
                 }
                 continue;
             }
@@ -240,7 +240,7 @@ impl Protocol {
                 self.rule == Some(Rule::PromisesAsked)
                     || self.rule == Some(Rule::BreakClosesNothing) && broken(&promise.host)
             });
-            deeds.extend(taken_as_given.map(|promise| Deed::Promise {
+            deeds.extend(taken_as_given.map(|promise| OperatorAction::Promise {
                 host: host_number(&promise.host),
                 of: cluster_number(&promise.cluster),
                 token,

@@ -14,7 +14,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::{Incarnation, Seq, Term, Token, plan::Plan, rollout::RolloutState, rule};
 
 use crate::{
-    actions::{Act, Deed, command},
+    actions::{Act, OperatorAction, command},
     display::{
         self, Asked, CLUSTERS, GROUP, Told, cluster, cluster_number, cluster_of, host, host_number,
         rollout, rollout_number, rollout_of, small,
@@ -34,13 +34,13 @@ pub struct Want {
 
 /// A coordinators' state, and what follows from it.
 #[derive(Debug)]
-pub struct Life {
+pub struct CoordinatorProcess {
     pub state: State,
     /// What it wants to send.
     pub wants: BTreeSet<Want>,
 }
 
-impl Life {
+impl CoordinatorProcess {
     /// The incarnation and term of its orders.
     pub fn authority(&self) -> (u8, u8) {
         let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
@@ -107,8 +107,8 @@ pub struct Done {
 /// All coordinators' states that were met.
 #[derive(Debug)]
 pub struct Coordinators {
-    lives: Interner<Life>,
-    done: Memo<(u32, Deed), Done>,
+    lives: Interner<CoordinatorProcess>,
+    done: Memo<(u32, OperatorAction), Done>,
     /// Ledger positions are exact, because ledgers may be lost.
     exact: bool,
     /// The core's rules that are left out, by their names there.
@@ -129,7 +129,7 @@ impl Coordinators {
         take(Cmd::Found { group: GROUP.to_owned(), incarnation: Incarnation(1) });
         take(Cmd::Lease { coordinator: 1, term: Term(1) });
         for (number, serves) in (0..).zip(bounds.serves()) {
-            let hello = Deed::Hello {
+            let hello = OperatorAction::Hello {
                 host: number,
                 serves,
                 generation: 1,
@@ -150,7 +150,7 @@ impl Coordinators {
     }
 
     /// Returns a state that was met.
-    pub fn life(&self, number: u32) -> Arc<Life> {
+    pub fn life(&self, number: u32) -> Arc<CoordinatorProcess> {
         self.lives.value(number)
     }
 
@@ -166,12 +166,12 @@ impl Coordinators {
     }
 
     /// Does a deed.
-    pub fn deed(&self, life: u32, deed: Deed) -> Done {
+    pub fn deed(&self, life: u32, deed: OperatorAction) -> Done {
         self.done.get((life, deed), || {
             let before = self.life(life);
             let mut state = before.state.clone();
             rule::set(self.left_out);
-            let yes = if let Deed::Operator(of, Act::Start) = deed {
+            let yes = if let OperatorAction::Operator(of, Act::Start) = deed {
                 start(&mut state, rollout_of(of, true), false)
             } else {
                 match command(&state, deed).map(|cmd| run(&mut state, cmd)) {
@@ -199,7 +199,7 @@ impl Coordinators {
         let text = serde_json::to_string(&state).expect("a state has a JSON form");
         self.lives.number(text, || {
             let wants = wants(&state);
-            Life { state, wants }
+            CoordinatorProcess { state, wants }
         })
     }
 }
@@ -237,8 +237,9 @@ fn start(state: &mut State, number: u8, tool: bool) -> bool {
         .collect();
     for (host, number) in orders {
         let told = None;
-        let answer = Deed::Answer { host, of, number, token: 0, yes: true, told, position: 0 };
-        let staged = Deed::Report { host, token: 0, told: Told::Up, position: 0 };
+        let answer =
+            OperatorAction::Answer { host, of, number, token: 0, yes: true, told, position: 0 };
+        let staged = OperatorAction::Report { host, token: 0, told: Told::Up, position: 0 };
         for deed in [answer, staged] {
             let cmd = command(state, deed).expect("answers and reports always fit");
             drop(run(state, cmd));

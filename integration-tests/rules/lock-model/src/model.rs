@@ -6,8 +6,8 @@ use grayfin_types::step::Step;
 use stateright::{Model, Property};
 
 use crate::{
-    actions::{Act, Deed},
-    agent::{Agents, Fate, Input, Reply},
+    actions::{Act, OperatorAction},
+    agent::{Agents, Input, Reply, SequenceOutcome},
     coordinator::Coordinators,
     display::{Asked, HOSTS, Message, cluster_of, small},
     properties,
@@ -36,9 +36,9 @@ pub struct Protocol {
 
 /// One thing that can happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Happening {
+pub enum ModelEvent {
     /// A group's coordinator does a deed by itself, or its operator does.
-    Deed(u8, Deed),
+    Deed(u8, OperatorAction),
     /// Another coordinator of the group takes the lead; every session ends.
     Lead(u8),
     /// A host agent says hello to a group's leader.
@@ -56,7 +56,7 @@ pub enum Happening {
     /// The sequence goes on until it needs a permit.
     Begin(u8),
     /// The sequence goes on to its end.
-    Finish(u8, Fate),
+    Finish(u8, SequenceOutcome),
     /// The host agent is killed while it waits for a permit.
     Crash(u8),
     /// The ledger is copied, to be put back later.
@@ -76,7 +76,7 @@ pub enum Happening {
     /// The tool goes on to this state.
     Tool(Tool),
     /// A group takes a step that turns bring with them. It costs no operator's act.
-    ForTool(u8, Deed),
+    ForTool(u8, OperatorAction),
     /// A rule that is left out is broken at this group.
     Break(u8),
 }
@@ -106,61 +106,65 @@ impl Protocol {
     }
 
     /// What the group's coordinators decide by themselves, and what operators may do.
-    fn deeds(&self, world: &World, group: u8, life: u32, out: &mut Vec<Happening>) {
+    fn deeds(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
         let mut offer = |deed| {
             if self.coordinators.deed(life, deed).life != life {
-                out.push(Happening::Deed(group, deed));
+                out.push(ModelEvent::Deed(group, deed));
             }
         };
         let known = self.coordinators.life(life);
         if known.state.last_token.0 < self.bounds.tokens.into() {
             if self.untouched(world) {
                 let firsts = self.bounds.firsts().iter();
-                firsts.for_each(|(of, host)| offer(Deed::Allot(*of, *host)));
+                firsts.for_each(|(of, host)| offer(OperatorAction::Allot(*of, *host)));
             } else {
                 let all = self.clusters().flat_map(|of| Self::hosts().map(move |h| (of, h)));
-                all.for_each(|(of, host)| offer(Deed::Allot(of, host)));
+                all.for_each(|(of, host)| offer(OperatorAction::Allot(of, host)));
             }
         }
         for of in self.clusters() {
-            for deed in [Deed::Abandon(of), Deed::Grant(of), Deed::Close(of), Deed::CloseBroken(of)]
-            {
+            for deed in [
+                OperatorAction::Abandon(of),
+                OperatorAction::Grant(of),
+                OperatorAction::Close(of),
+                OperatorAction::CloseBroken(of),
+            ] {
                 offer(deed);
             }
             if world.left.acts > 0 {
-                Self::acts(world, |act| offer(Deed::Operator(of, act)));
+                Self::acts(world, |act| offer(OperatorAction::Operator(of, act)));
             }
         }
     }
 
     /// What the tool and its client do, and what follows its turn. Whether the client, an operator or a reboot of the
     /// tool's own machine gives the host back makes no difference here.
-    fn of_tool(&self, world: &World, group: u8, life: u32, out: &mut Vec<Happening>) {
+    fn of_tool(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
         let gives_back = match world.tool {
             Tool::Absent => return,
             Tool::Waits => {
-                out.push(Happening::Tool(Tool::Ended));
+                out.push(ModelEvent::Tool(Tool::Ended));
                 if self.coordinators.life(life).lends() {
-                    out.push(Happening::Tool(Tool::Lives));
+                    out.push(ModelEvent::Tool(Tool::Lives));
                 }
                 false
             }
             Tool::Lives => {
-                out.extend([Tool::Orphaned, Tool::Ended].map(Happening::Tool));
+                out.extend([Tool::Orphaned, Tool::Ended].map(ModelEvent::Tool));
                 false
             }
             Tool::Orphaned => {
-                out.push(Happening::Tool(Tool::Ended));
+                out.push(ModelEvent::Tool(Tool::Ended));
                 self.coordinators.trusts_signal()
             }
             Tool::Ended => true,
         };
-        let give_back = gives_back.then_some(Deed::Operator(0, Act::GiveBack));
-        let withdraw = (world.left.withdrawals > 0).then_some(Deed::Withdraw);
-        let deeds = [Deed::EndTurn, Deed::Operator(0, Act::Start)];
+        let give_back = gives_back.then_some(OperatorAction::Operator(0, Act::GiveBack));
+        let withdraw = (world.left.withdrawals > 0).then_some(OperatorAction::Withdraw);
+        let deeds = [OperatorAction::EndTurn, OperatorAction::Operator(0, Act::Start)];
         let deeds = deeds.into_iter().chain(withdraw).chain(give_back);
         let possible = deeds.filter(|deed| self.coordinators.deed(life, *deed).life != life);
-        out.extend(possible.map(|deed| Happening::ForTool(group, deed)));
+        out.extend(possible.map(|deed| ModelEvent::ForTool(group, deed)));
     }
 
     /// What operators may do about a cluster.
@@ -193,7 +197,7 @@ impl Protocol {
     }
 
     /// What happens at a host.
-    fn at_host(&self, world: &World, number: u8, out: &mut Vec<Happening>) {
+    fn at_host(&self, world: &World, number: u8, out: &mut Vec<ModelEvent>) {
         let host = world.host(number);
         if host.off {
             return;
@@ -202,37 +206,43 @@ impl Protocol {
         let works = life.open().is_some() && !host.stale_ledger;
         let changes = |input| self.agents.happen(host.life, input).0 != host.life;
         if host.go {
-            out.extend([Happening::Down(number), Happening::Crash(number)]);
+            out.extend([ModelEvent::Down(number), ModelEvent::Crash(number)]);
         }
         if works && changes(Input::Begin) {
-            out.push(Happening::Begin(number));
+            out.push(ModelEvent::Begin(number));
         }
-        for fate in [Fate::Well, Fate::Fails, Fate::UndoFails, Fate::StartFails, Fate::Restart] {
-            let may = fate == Fate::Well || world.left.faults > 0;
+        for fate in [
+            SequenceOutcome::Well,
+            SequenceOutcome::Fails,
+            SequenceOutcome::UndoFails,
+            SequenceOutcome::StartFails,
+            SequenceOutcome::Restart,
+        ] {
+            let may = fate == SequenceOutcome::Well || world.left.faults > 0;
             if works && may && changes(Input::Finish(fate)) {
-                out.push(Happening::Finish(number, fate));
+                out.push(ModelEvent::Finish(number, fate));
             }
         }
         if self.untouched(world) {
             return;
         }
         if world.left.ledgers > 0 {
-            out.push(Happening::LoseLedger(number));
+            out.push(ModelEvent::LoseLedger(number));
             match world.ledger_copy {
-                None => out.push(Happening::CopyLedger(number)),
+                None => out.push(ModelEvent::CopyLedger(number)),
                 Some((of, copy)) if of == number && copy != host.life => {
-                    out.push(Happening::PutBackLedger(number));
+                    out.push(ModelEvent::PutBackLedger(number));
                 }
                 Some(_) => {}
             }
         }
         if world.left.power > 0 {
-            out.push(Happening::PowerOff(number));
+            out.push(ModelEvent::PowerOff(number));
         }
     }
 
     /// What happens between a group and a host.
-    fn between(&self, world: &World, group: u8, life: u32, number: u8, out: &mut Vec<Happening>) {
+    fn between(&self, world: &World, group: u8, life: u32, number: u8, out: &mut Vec<ModelEvent>) {
         let host = world.host(number);
         if host.off {
             return;
@@ -240,18 +250,18 @@ impl Protocol {
         let state = self.coordinators.life(life);
         let agent = self.agents.life(host.life);
         if !host.in_session(group) {
-            out.push(Happening::Hello(group, number));
+            out.push(ModelEvent::Hello(group, number));
             return;
         }
         let enrolled = state.state.hosts.get(&crate::display::host(number));
         if enrolled.is_some_and(|e| e.stale_ledger.is_some()) {
-            out.push(Happening::Readmit(group, number));
+            out.push(ModelEvent::Readmit(group, number));
         }
         if host.stale_ledger {
             return;
         }
         if agent.reports.iter().any(|report| report.position > state.committed(number)) {
-            out.push(Happening::Report(group, number));
+            out.push(ModelEvent::Report(group, number));
         }
         let waits = agent.state.lock.as_ref().is_some_and(|lock| {
             lock.phase == Phase::Forward
@@ -260,12 +270,16 @@ impl Protocol {
         });
         let (Some(of), Some(token)) = (agent.held_for(), agent.open()) else { return };
         let known = state.lock(of) == Some((token, number, true));
-        if waits && !host.go && known && self.coordinators.deed(life, Deed::Go(of, number)).yes {
-            out.push(Happening::Go(group, number));
+        if waits
+            && !host.go
+            && known
+            && self.coordinators.deed(life, OperatorAction::Go(of, number)).yes
+        {
+            out.push(ModelEvent::Go(group, number));
         }
     }
 
-    fn messages(&self, world: &World, out: &mut Vec<Happening>) {
+    fn messages(&self, world: &World, out: &mut Vec<ModelEvent>) {
         for message in &world.net {
             let host = world.host(message.to);
             if host.stale_ledger {
@@ -273,11 +287,11 @@ impl Protocol {
             }
             let (life, reply) = self.agents.happen(host.life, Input::Message(*message));
             if life != host.life {
-                out.push(Happening::Deliver(*message, false));
+                out.push(ModelEvent::Deliver(*message, false));
             }
             let group = self.answered(world, *message, life, reply);
             if group.is_some() && group != world.group(message.from) {
-                out.push(Happening::Deliver(*message, true));
+                out.push(ModelEvent::Deliver(*message, true));
             }
         }
     }
@@ -292,10 +306,18 @@ impl Protocol {
         let position = self.agents.life(life).position();
         let deed = match (reply, message.asked) {
             (Reply::Promise(yes), Asked::Promise(of)) => {
-                Deed::Promise { of, host, token, yes, position }
+                OperatorAction::Promise { of, host, token, yes, position }
             }
             (Reply::Order { yes, told, .. }, Asked::Order { number, rollout, .. }) => {
-                Deed::Answer { of: cluster_of(rollout), host, number, token, yes, told, position }
+                OperatorAction::Answer {
+                    of: cluster_of(rollout),
+                    host,
+                    number,
+                    token,
+                    yes,
+                    told,
+                    position,
+                }
             }
             _ => return None,
         };
@@ -388,7 +410,7 @@ impl Protocol {
 
 impl Model for Protocol {
     type State = World;
-    type Action = Happening;
+    type Action = ModelEvent;
 
     fn init_states(&self) -> Vec<World> {
         let mut numbers = Self::hosts();
@@ -428,16 +450,16 @@ impl Model for Protocol {
         vec![self.settle(world)]
     }
 
-    fn actions(&self, world: &World, out: &mut Vec<Happening>) {
+    fn actions(&self, world: &World, out: &mut Vec<ModelEvent>) {
         for group in 0..2 {
             let Some(life) = world.group(group) else { continue };
             self.deeds(world, group, life, out);
             self.of_tool(world, group, life, out);
             if world.left.leads > 0 && self.coordinators.life(life).state.last_token.0 > 0 {
-                out.push(Happening::Lead(group));
+                out.push(ModelEvent::Lead(group));
             }
             if self.break_rule(life) != life {
-                out.push(Happening::Break(group));
+                out.push(ModelEvent::Break(group));
             }
             for number in Self::hosts() {
                 self.between(world, group, life, number, out);
@@ -450,20 +472,20 @@ impl Model for Protocol {
         let copies = world.left.restores > 0 || world.left.clones > 0;
         if copies && world.groups.get(1) == Some(&None) {
             match world.state_copy {
-                None => out.push(Happening::CopyState),
+                None => out.push(ModelEvent::CopyState),
                 Some(_) => {
                     if world.left.restores > 0 {
-                        out.push(Happening::Restore);
+                        out.push(ModelEvent::Restore);
                     }
                     if world.left.clones > 0 {
-                        out.push(Happening::Clone);
+                        out.push(ModelEvent::Clone);
                     }
                 }
             }
         }
     }
 
-    fn next_state(&self, last: &World, action: Happening) -> Option<World> {
+    fn next_state(&self, last: &World, action: ModelEvent) -> Option<World> {
         let mut world = last.clone();
         self.carry_out(&mut world, action);
         let world = self.settle(world);

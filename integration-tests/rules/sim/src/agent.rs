@@ -15,14 +15,14 @@ use grayfin_types::{
 use crate::{
     canary::Writer,
     deaths::Side,
-    facts::Blur,
-    message::{FromHost, Happening},
+    facts::ProbeFault,
+    message::{FromHost, SimEvent},
     world::World,
 };
 
 /// What the coordinators say about the ledger (S8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust {
+pub enum LedgerTrust {
     /// Nothing yet in this life.
     Unknown,
     /// It is the newest.
@@ -33,7 +33,7 @@ pub enum Trust {
 
 /// What kind of call of the executor runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum CallKind {
     /// A look before a step.
     Check,
     /// The step.
@@ -46,7 +46,7 @@ pub enum What {
 
 /// A go that is asked for.
 #[derive(Debug, Clone)]
-pub struct Asking {
+pub struct PendingPermit {
     /// Its number.
     pub request: u64,
     /// When it was sent last.
@@ -63,7 +63,7 @@ pub struct Asking {
 #[derive(Debug, Clone)]
 pub struct Call {
     /// What kind.
-    pub what: What,
+    pub what: CallKind,
     pub step: Step,
     /// Only verify.
     pub already: bool,
@@ -74,7 +74,7 @@ pub struct Call {
     /// Its next piece is due then.
     pub waits_ms: u64,
     /// The go that it waits for.
-    pub ask: Option<Asking>,
+    pub ask: Option<PendingPermit>,
     /// The order that staging belongs to.
     pub order: OrderNumber,
 }
@@ -95,7 +95,7 @@ pub struct Session {
 
 /// A mark outside the ledger's folder: how far the ledger reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mark {
+pub struct HighWaterMark {
     /// Its id.
     pub ledger: String,
     /// Its length.
@@ -138,12 +138,12 @@ pub struct HostAgent {
     /// differs from there on.
     pub chain: Vec<u64>,
     /// The mark outside the ledger's folder.
-    pub mark: Option<Mark>,
+    pub mark: Option<HighWaterMark>,
     /// It shows that the ledger is an old one.
     pub lost: bool,
     pub session: Option<Session>,
     /// What is known of the ledger.
-    pub trust: Trust,
+    pub trust: LedgerTrust,
     /// When this life began.
     pub began_ms: u64,
     /// Work was open when it began.
@@ -158,7 +158,7 @@ pub struct HostAgent {
     /// Looks so far.
     pub looks: u64,
     /// What is wrong with its looks.
-    pub blur: Blur,
+    pub blur: ProbeFault,
     /// Until when.
     pub blur_until: u64,
     /// Steps that are to go wrong.
@@ -171,7 +171,7 @@ pub struct HostAgent {
 
 /// What came of a write to the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteOutcome {
     /// It is durable.
     Yes,
     /// The state changed under us: it does not fit any more.
@@ -199,7 +199,7 @@ impl HostAgent {
             mark: None,
             lost: false,
             session: None,
-            trust: Trust::Unknown,
+            trust: LedgerTrust::Unknown,
             began_ms: 0,
             resumes: false,
             outcome: None,
@@ -207,7 +207,7 @@ impl HostAgent {
             call: None,
             requests: 0,
             looks: 0,
-            blur: Blur::Clear,
+            blur: ProbeFault::Clear,
             blur_until: 0,
             faults: Vec::new(),
             writer: Writer::default(),
@@ -258,29 +258,29 @@ impl World {
         if !agent.woken {
             agent.woken = true;
             let life = agent.life;
-            self.after(after_ms, Happening::Wake { host: h, life });
+            self.after(after_ms, SimEvent::Wake { host: h, life });
         }
     }
 
     /// Writes an entry, durably; the process may die before or after.
-    pub(crate) fn append(&mut self, h: usize, body: EntryBody) -> Written {
+    pub(crate) fn append(&mut self, h: usize, body: EntryBody) -> WriteOutcome {
         let place = self.dies_at_write(h);
         if let Some(place) = place.filter(|place| place.side == Side::Before) {
             self.tally.note("host agent killed before a write");
             self.strike_agent(h, place);
-            return Written::Died;
+            return WriteOutcome::Died;
         }
         let holds = self.agents[h].state.lock.is_some();
         let reserved = matches!(body, EntryBody::Sequence { .. }) && holds;
         if self.cluster.hosts[h].full && !reserved {
             self.tally.note("ledger full");
-            return Written::Full;
+            return WriteOutcome::Full;
         }
         let entry = LedgerEntry { at_ms: self.wall_ms(h), body };
         let before = self.agents[h].state.lock.clone();
         if self.agents[h].state.apply(&entry).is_err() {
             self.tally.note("write refused by the core: an order came between");
-            return Written::Illegal;
+            return WriteOutcome::Illegal;
         }
         self.say(|w| format!("{} writes {:?}", w.agents[h].id, brief(&entry.body)));
         self.agents[h].entries.push(entry.clone());
@@ -295,19 +295,19 @@ impl World {
             self.strike_agent(h, place);
             if !self.agents[h].up {
                 self.tally.note("host agent killed after a write");
-                return Written::Died;
+                return WriteOutcome::Died;
             }
         }
         self.send_reports(h);
         self.wake(h, 1);
-        Written::Yes
+        WriteOutcome::Yes
     }
 
     /// Sends what the ledger has to report beyond what was sent.
     pub(crate) fn send_reports(&mut self, h: usize) {
         let agent = &self.agents[h];
         let Some(session) = &agent.session else { return };
-        if agent.trust == Trust::StaleLedger {
+        if agent.trust == LedgerTrust::StaleLedger {
             return;
         }
         let from = usize::try_from(session.reported).unwrap_or(usize::MAX);
@@ -328,7 +328,7 @@ impl World {
     /// Tells whether a helper process of the host agent copies files.
     pub(crate) fn copies(&self, h: usize) -> bool {
         self.agents[h].call.as_ref().is_some_and(|call| {
-            call.what == What::Run
+            call.what == CallKind::Run
                 && matches!(call.step.effect(), Effect::BacksUp | Effect::ReplacesSoftware)
                 && call.at > 0
         })
@@ -355,7 +355,7 @@ impl World {
         agent.writer.stop();
         self.end_session(h);
         let after = self.dice.between(20, 900);
-        self.after(after, Happening::AgentStart { host: h });
+        self.after(after, SimEvent::AgentStart { host: h });
     }
 
     /// A new process reads the ledger.
@@ -372,7 +372,7 @@ impl World {
         agent.state = state.unwrap_or_default();
         agent.up = true;
         agent.compare_mark();
-        agent.trust = if agent.lost { Trust::StaleLedger } else { Trust::Unknown };
+        agent.trust = if agent.lost { LedgerTrust::StaleLedger } else { LedgerTrust::Unknown };
         agent.began_ms = now_ms;
         agent.resumes = agent.state.lock.is_some();
         agent.frozen_until = 0;
@@ -382,20 +382,20 @@ impl World {
         }
         self.say(|w| format!("{} agent starts", w.agents[h].id));
         let life = self.agents[h].life;
-        self.after(5, Happening::Connect { host: h, life });
-        self.after(10, Happening::Look { host: h, life });
+        self.after(5, SimEvent::Connect { host: h, life });
+        self.after(10, SimEvent::Look { host: h, life });
         self.wake(h, 5);
     }
 
     pub(crate) fn begin(
         &mut self,
         h: usize,
-        what: What,
+        what: CallKind,
         step: Step,
         already: bool,
         order: OrderNumber,
     ) {
-        if what != What::Run && what != What::Stage {
+        if what != CallKind::Run && what != CallKind::Stage {
             // Settle: what an earlier life started is ended before anything is judged.
             self.cluster.hosts[h].helper_until = None;
         }
@@ -421,19 +421,19 @@ impl World {
         let success = Success { seen: "done".to_owned(), took_ms: 1 };
         let agent = &mut self.agents[h];
         match call.what {
-            What::Check => {
+            CallKind::Check => {
                 let found = result.unwrap_or_else(|e| PrecheckResult::Refused(failed(e)));
                 agent.outcome = Some(ActionOutcome::Checked(step, found));
             }
-            What::Run => {
+            CallKind::Run => {
                 let ran = result.map(|_| success).map_err(failed);
                 agent.outcome = Some(ActionOutcome::Ran(step, ran));
             }
-            What::Undo => {
+            CallKind::Undo => {
                 let undid = result.map(|_| success).map_err(failed);
                 agent.outcome = Some(ActionOutcome::Undid(step, undid));
             }
-            What::Stage => {
+            CallKind::Stage => {
                 agent.staged = Some((call.order, result.map(|_| success).map_err(failed)));
             }
         }

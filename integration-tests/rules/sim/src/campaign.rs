@@ -26,7 +26,7 @@ use crate::{
     cluster::{NEW, version},
     group::hasher,
     operator::policy,
-    rng::Dice,
+    rng::Rng,
     world::World,
 };
 
@@ -44,7 +44,7 @@ const CAMPAIGN_MS: u64 = 60_000;
 
 /// What operators do with a fleet as a whole.
 #[derive(Debug, Clone)]
-pub struct Wishes {
+pub struct CampaignRequests {
     /// A campaign upgrades it, two clusters at a time. Without one each cluster has an operator who does.
     pub campaign: bool,
     /// When the first two clusters are declared to be partners.
@@ -61,9 +61,9 @@ struct Freeze {
     cluster: Option<ClusterId>,
 }
 
-impl Wishes {
+impl CampaignRequests {
     /// Draws them.
-    pub fn new(dice: &mut Dice, clusters: &[ClusterId]) -> Self {
+    pub fn new(dice: &mut Rng, clusters: &[ClusterId]) -> Self {
         let campaign = dice.percent(45);
         let (partners, early) = (dice.percent(50), dice.percent(20));
         let later_ms = dice.between(1_200, 3_000);

@@ -11,7 +11,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    check::SEEN_MS, cluster::Tree, facts::Blur, operator::policy, site::Starts, world::World,
+    check::SEEN_MS, cluster::Tree, facts::ProbeFault, operator::policy, site::Starts, world::World,
 };
 
 /// Gates that no operator can set aside (S9).
@@ -197,7 +197,8 @@ impl World {
     /// S9: no node goes down on a look that saw nothing.
     pub(crate) fn judge_known(&mut self, h: usize) {
         let blur = self.blur_of(h);
-        let blind = matches!(blur, Blur::NoLeader | Blur::NoChunks | Blur::NoAnswers);
+        let blind =
+            matches!(blur, ProbeFault::NoLeader | ProbeFault::NoChunks | ProbeFault::NoAnswers);
         self.truth.expect("S9", !blind, || format!("host {h} goes down, its looks are {blur:?}"));
     }
 

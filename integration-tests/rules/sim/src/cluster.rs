@@ -8,7 +8,7 @@ use grayfin_types::{
     ClusterId, DdbVersion, HostId, NodeAlias, Token, host::NodeSpec, ids::NodeRole,
 };
 
-use crate::{facts::FACTOR, lists::Kept, rng::Dice, site::Starts};
+use crate::{facts::FACTOR, lists::Kept, rng::Rng, site::Starts};
 
 /// What hosts run before.
 pub const OLD: &str = "2.00.8.10";
@@ -167,7 +167,7 @@ pub struct CameUp {
 
 impl Cluster {
     /// Hosts `db1` to `dbN` with a controller (the first three), a DolphinDB agent and a data node.
-    pub fn new(hosts: usize, dice: &mut Dice) -> Self {
+    pub fn new(hosts: usize, dice: &mut Rng) -> Self {
         let mut nodes = Vec::new();
         for host in 0..hosts {
             let mut add = |name: &str, role, port| {

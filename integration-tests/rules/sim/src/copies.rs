@@ -5,7 +5,7 @@ use grayfin_types::{Incarnation, lost_state::RecoveryAct};
 
 use crate::{
     group::{Group, hasher},
-    message::Happening,
+    message::SimEvent,
     session,
     world::World,
 };
@@ -16,7 +16,7 @@ impl World {
         let Some((state, _)) = self.chaos.backup.take() else {
             self.chaos.backup = Some(self.groups[0].folder());
             let after = self.dice.between(200, 4_000);
-            self.after(after, Happening::Fault);
+            self.after(after, SimEvent::Fault);
             return;
         };
         self.say(|_| "FAULT coordinators restored from a backup".to_owned());
@@ -73,7 +73,7 @@ impl World {
         }
         self.elect_soon(1);
         let after = self.dice.between(500, 4_000);
-        self.after(after, Happening::CloneEnds);
+        self.after(after, SimEvent::CloneEnds);
     }
 
     pub(crate) fn end_clone(&mut self) {

@@ -32,8 +32,8 @@ use std::{
 use grayfin_types::step::Step;
 
 use crate::{
-    agent::{StepFault, What},
-    injected_faults::Blow,
+    agent::{CallKind, StepFault},
+    injected_faults::InjectedFault,
     late::LATE_FROM,
     run::{Outcome, play},
     tally::Tally,
@@ -73,18 +73,22 @@ pub enum Side {
 
 /// Where something strikes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct CrashPoint {
     /// Who or what is struck.
-    pub blow: Blow,
+    pub blow: InjectedFault,
     /// At which write, commit or moment since the place before, from 1.
     pub nth: u64,
     pub side: Side,
 }
 
-impl Place {
+impl CrashPoint {
     /// The death of a host agent that was drawn from a seed.
     pub const fn drawn(before: bool) -> Self {
-        Self { blow: Blow::Agent, nth: 0, side: if before { Side::Before } else { Side::After } }
+        Self {
+            blow: InjectedFault::Agent,
+            nth: 0,
+            side: if before { Side::Before } else { Side::After },
+        }
     }
 
     fn count(&self) -> Count {
@@ -96,7 +100,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for CrashPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let side = match self.side {
             Side::Before => "before",
@@ -107,16 +111,16 @@ impl fmt::Display for Place {
     }
 }
 
-impl FromStr for Place {
+impl FromStr for CrashPoint {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let unclear = || anyhow::anyhow!("`{text}` is no place such as `agent:12:before`");
         let mut words = text.split(':');
-        let blow: Blow = words.next().ok_or_else(unclear)?.parse()?;
+        let blow: InjectedFault = words.next().ok_or_else(unclear)?.parse()?;
         let nth = words.next().ok_or_else(unclear)?.parse()?;
         let side = match words.next() {
-            Some("before") if blow != Blow::Stopped => Side::Before,
+            Some("before") if blow != InjectedFault::Stopped => Side::Before,
             Some("after") => Side::After,
             Some("within") if !blow.at_commits() => Side::Within,
             Some(_) | None => return Err(unclear()),
@@ -127,8 +131,8 @@ impl FromStr for Place {
 
 /// What is planned for a run, and what was counted.
 #[derive(Debug, Clone, Default)]
-pub struct Deaths {
-    plan: VecDeque<Place>,
+pub struct Crashes {
+    plan: VecDeque<CrashPoint>,
     /// Writes of all host agents since the last planned place.
     pub writes: u64,
     /// Commits since then.
@@ -138,13 +142,13 @@ pub struct Deaths {
     /// Planned places that were reached.
     pub died: usize,
     /// What each moment of the run belonged to.
-    pub(crate) within: Vec<(What, Step)>,
+    pub(crate) within: Vec<(CallKind, Step)>,
     /// A host agent that was stopped, and whose lock is to be broken.
     pub(crate) stopped: Option<usize>,
 }
 
-impl Deaths {
-    fn pass(&mut self, what: Count) -> Option<Place> {
+impl Crashes {
+    fn pass(&mut self, what: Count) -> Option<CrashPoint> {
         let count = match what {
             Count::Writes => &mut self.writes,
             Count::Commits => &mut self.commits,
@@ -152,7 +156,7 @@ impl Deaths {
         };
         *count += 1;
         let count = *count;
-        let reached = |place: &&Place| place.count() == what && place.nth == count;
+        let reached = |place: &&CrashPoint| place.count() == what && place.nth == count;
         let place = self.plan.front().filter(reached).copied()?;
         self.plan.pop_front();
         (self.writes, self.commits, self.moments) = (0, 0, 0);
@@ -163,7 +167,7 @@ impl Deaths {
 
 impl World {
     /// A write, a commit or a moment is due. Returns what is planned for it.
-    pub(crate) fn planned(&mut self, what: Count) -> Option<Place> {
+    pub(crate) fn planned(&mut self, what: Count) -> Option<CrashPoint> {
         let place = self.deaths.pass(what)?;
         self.say(|_| format!("PLANNED {place}"));
         Some(place)
@@ -172,7 +176,7 @@ impl World {
     /// A commit is due. Says whether whoever makes it dies there, and whether before it.
     pub(crate) fn planned_at_commit(&mut self) -> Option<bool> {
         let place = self.planned(Count::Commits)?;
-        if place.blow == Blow::CoordinatorAndAgent {
+        if place.blow == InjectedFault::CoordinatorAndAgent {
             let held = (0..self.agents.len()).find(|h| self.lock(*h).is_some());
             self.kill_agent(held.unwrap_or(UNDONE));
         }
@@ -229,7 +233,7 @@ impl Scenario {
     pub fn play(
         self,
         seed: u64,
-        places: &[Place],
+        places: &[CrashPoint],
         mutation: Option<&'static str>,
         traced: bool,
     ) -> Outcome {
@@ -248,7 +252,7 @@ impl Scenario {
     }
 
     /// Replays one run with everything that happens.
-    pub fn replay(self, places: &[Place], mutation: Option<&'static str>) -> Outcome {
+    pub fn replay(self, places: &[CrashPoint], mutation: Option<&'static str>) -> Outcome {
         self.play(self.seed(), places, mutation, true)
     }
 }
@@ -268,11 +272,11 @@ pub struct Explored {
     /// Runs that ended before the second place came.
     pub over_before: u64,
     /// What struck in the middle of which step.
-    pub struck: BTreeSet<(Blow, Step)>,
+    pub struck: BTreeSet<(InjectedFault, Step)>,
     /// Everything that happened.
     pub tally: Tally,
     /// Runs that broke a rule.
-    pub broken: Vec<(Vec<Place>, Outcome)>,
+    pub broken: Vec<(Vec<CrashPoint>, Outcome)>,
 }
 
 impl fmt::Display for Explored {
@@ -311,7 +315,7 @@ pub fn explore(scenario: Scenario, share: Share, mutation: Option<&'static str>)
         moments: calm.deaths.moments,
         ..Explored::default()
     };
-    let mut places: Vec<Place> =
+    let mut places: Vec<CrashPoint> =
         firsts(&calm.deaths).into_iter().step_by(share.first.max(1)).collect();
     for place in moments(&calm.deaths, share) {
         let at = usize::try_from(place.nth).unwrap_or(usize::MAX);
@@ -340,7 +344,7 @@ pub fn explore(scenario: Scenario, share: Share, mutation: Option<&'static str>)
 }
 
 impl Explored {
-    fn take(&mut self, places: Vec<Place>, outcome: Outcome) {
+    fn take(&mut self, places: Vec<CrashPoint>, outcome: Outcome) {
         self.tally.add(&outcome.tally);
         if !outcome.broken.is_empty() {
             self.broken.push((places, outcome));
@@ -349,14 +353,15 @@ impl Explored {
 }
 
 /// Before and after each write and commit. Who is stopped at a write makes it when he goes on.
-fn firsts(calm: &Deaths) -> Vec<Place> {
+fn firsts(calm: &Crashes) -> Vec<CrashPoint> {
     let mut all = Vec::new();
     for (commits, count) in [(false, calm.writes), (true, calm.commits)] {
         for nth in 1..=count {
-            for blow in Blow::ALL.into_iter().filter(|blow| blow.at_commits() == commits) {
+            for blow in InjectedFault::ALL.into_iter().filter(|blow| blow.at_commits() == commits) {
                 let sides = [Side::Before, Side::After].into_iter();
-                let sides = sides.filter(|side| blow != Blow::Stopped || *side == Side::After);
-                all.extend(sides.map(|side| Place { blow, nth, side }));
+                let sides =
+                    sides.filter(|side| blow != InjectedFault::Stopped || *side == Side::After);
+                all.extend(sides.map(|side| CrashPoint { blow, nth, side }));
             }
         }
     }
@@ -364,29 +369,31 @@ fn firsts(calm: &Deaths) -> Vec<Place> {
 }
 
 /// Each moment of each step; or one of each step, not the same one for everything that strikes.
-fn moments(calm: &Deaths, share: Share) -> Vec<Place> {
+fn moments(calm: &Crashes, share: Share) -> Vec<CrashPoint> {
     let mut of_step: BTreeMap<(bool, Step), Vec<u64>> = BTreeMap::new();
     for (nth, (what, step)) in (1..).zip(&calm.within) {
-        of_step.entry((*what == What::Undo, *step)).or_default().push(nth);
+        of_step.entry((*what == CallKind::Undo, *step)).or_default().push(nth);
     }
     let mut all = Vec::new();
-    for (number, blow) in Blow::ALL.into_iter().filter(|blow| !blow.at_commits()).enumerate() {
+    for (number, blow) in
+        InjectedFault::ALL.into_iter().filter(|blow| !blow.at_commits()).enumerate()
+    {
         for (at, nths) in of_step.values().enumerate() {
             let one = (number * 5 + at * 3) % nths.len();
             let some = if share.first <= 1 { &nths[..] } else { &nths[one..=one] };
-            all.extend(some.iter().map(|nth| Place { blow, nth: *nth, side: Side::Within }));
+            all.extend(some.iter().map(|nth| CrashPoint { blow, nth: *nth, side: Side::Within }));
         }
     }
     all
 }
 
 /// The next few writes and commits after a first place, and one of the later ones.
-fn seconds(number: u64) -> Vec<Place> {
+fn seconds(number: u64) -> Vec<CrashPoint> {
     let later = SOON + 1 + number * 7 % LATER;
     let mut all = Vec::new();
-    for blow in [Blow::Agent, Blow::Coordinator] {
+    for blow in [InjectedFault::Agent, InjectedFault::Coordinator] {
         for nth in (1..=SOON).chain([later]) {
-            all.extend([Side::Before, Side::After].map(|side| Place { blow, nth, side }));
+            all.extend([Side::Before, Side::After].map(|side| CrashPoint { blow, nth, side }));
         }
     }
     all

@@ -8,7 +8,7 @@ use grayfin_types::{Code, NodeAlias, ids::NodeRole};
 use serde_json::json;
 
 use crate::{
-    agent::{Asking, Call, Written},
+    agent::{Call, PendingPermit, WriteOutcome},
     executor::{FINE, Flow, fail},
     message::FromHost,
     site::SITES_FROM,
@@ -37,9 +37,11 @@ impl World {
         let value = json!(self.cluster.hosts[h].units_on);
         let event = Event::Captured { key: "units".to_owned(), value };
         match self.append(h, EntryBody::Sequence { token, event }) {
-            Written::Yes => None,
-            Written::Illegal | Written::Full => Some(fail(Code::Internal, "not recorded")),
-            Written::Died => Some(Flow::Died),
+            WriteOutcome::Yes => None,
+            WriteOutcome::Illegal | WriteOutcome::Full => {
+                Some(fail(Code::Internal, "not recorded"))
+            }
+            WriteOutcome::Died => Some(Flow::Died),
         }
     }
 
@@ -102,7 +104,7 @@ impl World {
             let request = self.agents[h].requests;
             let until_ms = self.now_ms + NO_GO_MS;
             let (sent_ms, answer, answered_ms) = (self.now_ms, None, 0);
-            let ask = Asking { request, sent_ms, until_ms, nodes, answer, answered_ms };
+            let ask = PendingPermit { request, sent_ms, until_ms, nodes, answer, answered_ms };
             self.send_go(h, &ask);
             call.ask = Some(ask);
             return Flow::Wait(10);
@@ -116,7 +118,7 @@ impl World {
                 if self.now_ms >= ask.sent_ms + ASK_AGAIN_MS {
                     self.agents[h].requests += 1;
                     let request = self.agents[h].requests;
-                    let ask = Asking { request, sent_ms: self.now_ms, ..ask };
+                    let ask = PendingPermit { request, sent_ms: self.now_ms, ..ask };
                     self.send_go(h, &ask);
                     call.ask = Some(ask);
                 }
@@ -149,9 +151,11 @@ impl World {
         let Some(token) = self.lock(h).map(|lock| lock.token) else { return Flow::Died };
         let event = Event::GoingDown { nodes: self.aliases(nodes), marks: Vec::new() };
         match self.append(h, EntryBody::Sequence { token, event }) {
-            Written::Yes => {}
-            Written::Illegal | Written::Full => return fail(Code::Aborted, "turned round"),
-            Written::Died => return Flow::Died,
+            WriteOutcome::Yes => {}
+            WriteOutcome::Illegal | WriteOutcome::Full => {
+                return fail(Code::Aborted, "turned round");
+            }
+            WriteOutcome::Died => return Flow::Died,
         }
         self.go_down(h, token, nodes.to_vec());
         Flow::Wait(20)
@@ -161,7 +165,7 @@ impl World {
         nodes.iter().map(|n| self.cluster.nodes[*n].spec.alias.clone()).collect()
     }
 
-    fn send_go(&mut self, h: usize, ask: &Asking) {
+    fn send_go(&mut self, h: usize, ask: &PendingPermit) {
         let Some(token) = self.lock(h).map(|lock| lock.token) else { return };
         let ask = Request {
             cluster: self.cluster.id.clone(),

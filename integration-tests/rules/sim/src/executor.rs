@@ -11,9 +11,9 @@ use grayfin_types::{
 use serde_json::Value;
 
 use crate::{
-    agent::{Call, StepFault, What},
+    agent::{Call, CallKind, StepFault},
     cluster::{Backup, Tree},
-    facts::{Blur, guard},
+    facts::{ProbeFault, guard},
     world::World,
 };
 
@@ -57,11 +57,11 @@ impl World {
             return;
         }
         let turned = self.lock(h).is_some_and(HostLock::must_turn_round);
-        let gone = call.what != What::Stage && self.lock(h).is_none();
+        let gone = call.what != CallKind::Stage && self.lock(h).is_none();
         let life = self.agents[h].life;
         let flow = if gone {
             fail(Code::Aborted, "the lock is gone")
-        } else if turned && matches!(call.what, What::Check | What::Run) {
+        } else if turned && matches!(call.what, CallKind::Check | CallKind::Run) {
             self.tally.note("step ended early by an operator");
             fail(Code::Aborted, "an operator turned the sequence")
         } else if self.now_ms > call.deadline_ms {
@@ -92,10 +92,10 @@ impl World {
     }
 
     fn faulty(&mut self, h: usize, call: &Call) -> Option<Flow> {
-        if call.what == What::Check || call.already {
+        if call.what == CallKind::Check || call.already {
             return None;
         }
-        let undo = call.what == What::Undo;
+        let undo = call.what == CallKind::Undo;
         let faults = &mut self.agents[h].faults;
         let at = faults.iter().position(|(s, u, _)| *s == call.step && *u == undo)?;
         let (_, _, fault) = faults[at];
@@ -158,14 +158,14 @@ impl World {
         call.at += 1;
         let is_turn = self.lock(h).is_some_and(HostLock::is_turn);
         match (call.what, call.step.effect()) {
-            (What::Check, _) if is_turn => FINE,
-            (What::Run, _) if is_turn && call.step == Step::Guard => {
+            (CallKind::Check, _) if is_turn => FINE,
+            (CallKind::Run, _) if is_turn && call.step == Step::Guard => {
                 self.take_down(h, call, self.cluster.of_host(h).collect())
             }
-            (What::Run, _) if is_turn && !self.cluster.all_up(h) => Flow::Wait(30),
-            (What::Check, _) => Flow::Done(self.check(h, call.step)),
-            (What::Stage, _) | (What::Run, Effect::Unpacks) => self.stage(h, call),
-            (What::Run, _) if call.already => {
+            (CallKind::Run, _) if is_turn && !self.cluster.all_up(h) => Flow::Wait(30),
+            (CallKind::Check, _) => Flow::Done(self.check(h, call.step)),
+            (CallKind::Stage, _) | (CallKind::Run, Effect::Unpacks) => self.stage(h, call),
+            (CallKind::Run, _) if call.already => {
                 if call.step == Step::Guard {
                     self.tally.note("host that undoing had left down went on to the new version");
                 }
@@ -175,18 +175,18 @@ impl World {
                     fail(Code::StopFailed, "it is not done any more")
                 }
             }
-            (What::Run, _) if call.step == Step::Guard => match self.guard_all(h) {
+            (CallKind::Run, _) if call.step == Step::Guard => match self.guard_all(h) {
                 Ok(()) => FINE,
                 Err((code, why)) => fail(code, &why),
             },
-            (What::Run, Effect::StopsDataNodes) => self.quiesce(h, call),
-            (What::Run, Effect::StopsControllers) => self.stop(h, call),
-            (What::Run, Effect::BacksUp) => self.back_up(h, call),
-            (What::Run, Effect::ReplacesSoftware) => self.upgrade(h, call),
-            (What::Run, Effect::StartsNodes) => self.start(h, call),
-            (What::Run, _) if call.step == Step::Join => self.join(h),
-            (What::Run, Effect::ReadOnly) => FINE,
-            (What::Undo, _) => self.undo(h, call.step, call),
+            (CallKind::Run, Effect::StopsDataNodes) => self.quiesce(h, call),
+            (CallKind::Run, Effect::StopsControllers) => self.stop(h, call),
+            (CallKind::Run, Effect::BacksUp) => self.back_up(h, call),
+            (CallKind::Run, Effect::ReplacesSoftware) => self.upgrade(h, call),
+            (CallKind::Run, Effect::StartsNodes) => self.start(h, call),
+            (CallKind::Run, _) if call.step == Step::Join => self.join(h),
+            (CallKind::Run, Effect::ReadOnly) => FINE,
+            (CallKind::Undo, _) => self.undo(h, call.step, call),
         }
     }
 
@@ -232,7 +232,7 @@ impl World {
             return fail(Code::DiskTooSmall, "no room for the package");
         }
         let news = !std::mem::replace(&mut self.cluster.hosts[h].staged, true);
-        if news && call.what == What::Stage {
+        if news && call.what == CallKind::Stage {
             self.unpacked_beside(h);
         }
         FINE
@@ -256,7 +256,8 @@ impl World {
         let blur = self.blur_of(h);
         let judged = guard(&self.cluster, h, blur);
         if judged.is_err() {
-            let what = if blur == Blur::Clear { "guard refused" } else { "guard saw nothing" };
+            let what =
+                if blur == ProbeFault::Clear { "guard refused" } else { "guard saw nothing" };
             self.tally.note(what);
         }
         judged.map(drop)

@@ -23,7 +23,7 @@ pub const FACTOR: u32 = 2;
 
 /// What is wrong with looking itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Blur {
+pub enum ProbeFault {
     /// Everything can be seen.
     Clear,
     /// The leading controller cannot be asked.
@@ -52,20 +52,25 @@ impl Cluster {
 }
 
 /// What is seen of the cluster as a whole.
-pub fn cluster_facts(cluster: &Cluster, from: &HostId, look: u64, blur: Blur) -> ClusterFacts {
+pub fn cluster_facts(
+    cluster: &Cluster,
+    from: &HostId,
+    look: u64,
+    blur: ProbeFault,
+) -> ClusterFacts {
     let unknown = || UNKNOWN.to_owned();
-    let leader = cluster.leader.filter(|_| blur != Blur::NoLeader);
+    let leader = cluster.leader.filter(|_| blur != ProbeFault::NoLeader);
     let named = leader.map(|n| cluster.nodes[n].spec.alias.clone());
     let last = cluster.controllers().filter(|n| Some(*n) != leader).last();
     let votes = cluster.controllers().filter(|n| cluster.nodes[*n].up).filter_map(|n| {
-        let dissents = blur == Blur::AllDissent && Some(n) != leader
-            || blur == Blur::OneDissents && Some(n) == last;
+        let dissents = blur == ProbeFault::AllDissent && Some(n) != leader
+            || blur == ProbeFault::OneDissents && Some(n) == last;
         let own = cluster.nodes[n].spec.alias.clone();
         let vote = if dissents { own.clone() } else { named.clone()? };
         Some((own, vote))
     });
     let nodes = leader.map(|_| cluster.nodes.iter().map(|n| cluster_node(n, blur)).collect());
-    let chunks = leader.filter(|_| blur != Blur::NoChunks).map(|_| chunk_facts(cluster));
+    let chunks = leader.filter(|_| blur != ProbeFault::NoChunks).map(|_| chunk_facts(cluster));
     ClusterFacts {
         look,
         leader: named.clone().map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
@@ -90,19 +95,19 @@ pub fn cluster_facts(cluster: &Cluster, from: &HostId, look: u64, blur: Blur) ->
     }
 }
 
-fn cluster_node(node: &Node, blur: Blur) -> ClusterNode {
+fn cluster_node(node: &Node, blur: ProbeFault) -> ClusterNode {
     let known = |value| match blur {
-        Blur::NoAnswers => Observed::Unknown(UNKNOWN.to_owned()),
-        Blur::Clear
-        | Blur::NoLeader
-        | Blur::NoChunks
-        | Blur::OneDissents
-        | Blur::AllDissent
-        | Blur::Ghosts => Observed::Known(value),
+        ProbeFault::NoAnswers => Observed::Unknown(UNKNOWN.to_owned()),
+        ProbeFault::Clear
+        | ProbeFault::NoLeader
+        | ProbeFault::NoChunks
+        | ProbeFault::OneDissents
+        | ProbeFault::AllDissent
+        | ProbeFault::Ghosts => Observed::Known(value),
     };
     ClusterNode {
         spec: node.spec.clone(),
-        up: node.up || blur == Blur::Ghosts,
+        up: node.up || blur == ProbeFault::Ghosts,
         answers: known(node.up),
         version: if node.up {
             Observed::Known(node.version.clone())
@@ -264,7 +269,7 @@ fn node_facts(cluster: &Cluster, node: usize) -> NodeFacts {
 pub fn guard(
     cluster: &Cluster,
     host: usize,
-    blur: Blur,
+    blur: ProbeFault,
 ) -> Result<String, (grayfin_types::Code, String)> {
     let facts = cluster_facts(cluster, &cluster.hosts[host].id, 1, blur);
     let gone: BTreeSet<NodeAlias> =

@@ -28,12 +28,12 @@ use grayfin_types::{ids::NodeRole, step::Step};
 use crate::{
     agent::StepFault,
     cluster::{NEW, OLD, Tree, version},
-    deaths::{Count, Place},
-    facts::Blur,
+    deaths::{Count, CrashPoint},
+    facts::ProbeFault,
     late::LATE_FROM,
     membership::Before,
-    message::Happening,
-    rng::Dice,
+    message::SimEvent,
+    rng::Rng,
     world::World,
 };
 
@@ -96,11 +96,11 @@ pub struct Chaos {
     /// Nothing is wrong by itself any more.
     pub over: bool,
     /// Chance of its own for what was added later, so that older seeds stay what they were.
-    pub(crate) side: Dice,
+    pub(crate) side: Rng,
     /// The same for changes of the coordinators' group.
-    pub(crate) members: Dice,
+    pub(crate) members: Rng,
     /// The same for steps that go wrong on purpose.
-    pub(crate) steps: Dice,
+    pub(crate) steps: Rng,
     /// Steps take the time that they say. Elsewhere whatever wakes a host agent hurries its step on, and
     /// hardly anybody dies in the middle of a copy.
     pub(crate) steady: bool,
@@ -112,7 +112,7 @@ pub struct Chaos {
 
 impl Chaos {
     /// Draws how bad it will be.
-    pub fn new(seed: u64, dice: &mut Dice) -> Self {
+    pub fn new(seed: u64, dice: &mut Rng) -> Self {
         // One run in ten is undisturbed, most have a few faults, some have many.
         let faults = match dice.roll(10) {
             0 => 0,
@@ -136,9 +136,9 @@ impl Chaos {
             old_version_ms: 0,
             rows_lost_ms: 0,
             over: faults == 0,
-            side: Dice::new(seed ^ SIDE),
-            members: Dice::new(seed ^ MEMBERS),
-            steps: Dice::new(seed ^ STEPS),
+            side: Rng::new(seed ^ SIDE),
+            members: Rng::new(seed ^ MEMBERS),
+            steps: Rng::new(seed ^ STEPS),
             steady: is_steady(seed),
             as_before: faults == 0 || is_older(seed),
             before: None,
@@ -173,17 +173,17 @@ impl Chaos {
     }
 
     /// Draws how long a message takes.
-    pub fn delay(&self, dice: &mut Dice, now_ms: u64) -> u64 {
+    pub fn delay(&self, dice: &mut Rng, now_ms: u64) -> u64 {
         if self.is_slow(now_ms) { dice.between(5, 300) } else { dice.between(1, 4) }
     }
 
     /// Draws whether one is lost, and the connection with it.
-    pub fn loses(&self, dice: &mut Dice, now_ms: u64) -> bool {
+    pub fn loses(&self, dice: &mut Rng, now_ms: u64) -> bool {
         now_ms < self.lossy_until && dice.percent(4)
     }
 
     /// Draws whether one comes twice.
-    pub fn doubles(&self, dice: &mut Dice, now_ms: u64) -> bool {
+    pub fn doubles(&self, dice: &mut Rng, now_ms: u64) -> bool {
         now_ms < self.doubling_until && dice.percent(30)
     }
 }
@@ -192,13 +192,13 @@ impl World {
     pub(crate) fn plan_faults(&mut self) {
         for _ in 0..self.chaos.faults {
             let at = self.dice.between(400, self.chaos.until_ms);
-            self.after(at, Happening::Fault);
+            self.after(at, SimEvent::Fault);
         }
     }
 
-    pub(crate) fn dies_at_write(&mut self, h: usize) -> Option<Place> {
+    pub(crate) fn dies_at_write(&mut self, h: usize) -> Option<CrashPoint> {
         let drawn = counts_down(&mut self.chaos.deaths[h]);
-        drawn.map(Place::drawn).or_else(|| self.planned(Count::Writes))
+        drawn.map(CrashPoint::drawn).or_else(|| self.planned(Count::Writes))
     }
 
     pub(crate) fn dies_at_commit(&mut self) -> Option<bool> {
@@ -321,7 +321,7 @@ impl World {
         self.cluster.power_off(h, self.now_ms);
         self.tally.note("machine restarted");
         let after = self.dice.between(100, 1_500);
-        self.after(after, Happening::PowerOn { host: h });
+        self.after(after, SimEvent::PowerOn { host: h });
     }
 
     fn fault_stopped_by_hand(&mut self) {
@@ -374,15 +374,15 @@ impl World {
 
     fn fault_blur(&mut self) {
         let blur = match self.dice.roll(3) {
-            0 => Blur::NoLeader,
-            1 => Blur::NoChunks,
-            _ => Blur::NoAnswers,
+            0 => ProbeFault::NoLeader,
+            1 => ProbeFault::NoChunks,
+            _ => ProbeFault::NoAnswers,
         };
         let until = self.now_ms + self.dice.between(200, 3_000);
         let blur = match self.chaos.side.roll(6) {
-            0 => Blur::OneDissents,
-            1 => Blur::AllDissent,
-            2 => Blur::Ghosts,
+            0 => ProbeFault::OneDissents,
+            1 => ProbeFault::AllDissent,
+            2 => ProbeFault::Ghosts,
             _ => blur,
         };
         if self.chaos.side.percent(30) {
@@ -458,7 +458,7 @@ impl World {
         };
         let Some(h) = (0..self.agents.len()).find(up) else {
             // Its time comes.
-            self.after(150, Happening::Fault);
+            self.after(150, SimEvent::Fault);
             return;
         };
         let first = self.cluster.of_host(h).next();

@@ -14,13 +14,13 @@ use std::mem::take;
 use grayfin_types::{ClusterId, HostId};
 
 use crate::{
-    campaign::Wishes,
+    campaign::CampaignRequests,
     cluster::Cluster,
-    deaths::Deaths,
-    rng::Dice,
+    deaths::Crashes,
+    rng::Rng,
     run::{LIVENESS_MS, Outcome, no_end},
     tally::Tally,
-    truth::Broken,
+    truth::Violation,
     world::World,
 };
 
@@ -47,7 +47,7 @@ pub struct Among {
     /// How many hosts they have together.
     pub hosts: usize,
     /// What operators do with the fleet as a whole.
-    pub wishes: Wishes,
+    pub wishes: CampaignRequests,
     /// Since when a campaign has wanted to know whether the cluster is ready.
     pub asked_ms: Option<u64>,
     /// Group and number of each coordinator that has just ended its sessions: the others' end, too.
@@ -79,7 +79,7 @@ pub struct Fleet {
 impl Fleet {
     /// Makes one from a seed.
     pub fn new(seed: u64, traced: bool) -> Self {
-        let mut dice = Dice::new(seed ^ SIDE);
+        let mut dice = Rng::new(seed ^ SIDE);
         let undisturbed = dice.percent(25);
         let count = if dice.percent(35) { 3 } else { 2 };
         let first = dice.index(HOSTS.len());
@@ -91,7 +91,7 @@ impl Fleet {
         }
         let clusters: Vec<ClusterId> = worlds.iter().map(|it| it.cluster.id.clone()).collect();
         let hosts: usize = worlds.iter().map(|it| it.agents.len()).sum();
-        let wishes = Wishes::new(&mut dice, &clusters);
+        let wishes = CampaignRequests::new(&mut dice, &clusters);
         let last_ms = worlds.iter().map(|it| it.chaos.until_ms).max().unwrap_or(0);
         let until_ms = if undisturbed { 0 } else { last_ms };
         for (number, world) in worlds.iter_mut().enumerate() {
@@ -217,15 +217,15 @@ impl Fleet {
             tally: Tally::default(),
             virtual_ms: last.now_ms,
             happenings: 0,
-            deaths: Deaths::default(),
+            deaths: Crashes::default(),
             trace: last.trace.take().unwrap_or_default(),
         };
         for mut world in self.worlds {
             world.tally.pairs.end();
             all.tally.add(&world.tally);
             all.happenings += world.happenings;
-            for Broken { rule, what } in world.truth.broken {
-                all.broken.push(Broken { rule, what: format!("{}: {what}", world.cluster.id) });
+            for Violation { rule, what } in world.truth.broken {
+                all.broken.push(Violation { rule, what: format!("{}: {what}", world.cluster.id) });
             }
         }
         all

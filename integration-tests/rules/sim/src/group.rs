@@ -17,7 +17,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::{HostId, Incarnation, Term};
 
 use crate::{
-    message::{Happening, ToHost},
+    message::{SimEvent, ToHost},
     world::World,
 };
 
@@ -163,7 +163,7 @@ impl World {
         let one = &mut self.groups[group].replicas[replica];
         if one.up && !one.deciding {
             one.deciding = true;
-            self.after(2, Happening::Decide { group, replica });
+            self.after(2, SimEvent::Decide { group, replica });
         }
     }
 
@@ -179,7 +179,7 @@ impl World {
             self.groups[g].leader = None;
         }
         let after = self.dice.between(50, 1_500);
-        self.after(after, Happening::ReplicaStart { group: g, replica: r });
+        self.after(after, SimEvent::ReplicaStart { group: g, replica: r });
         self.elect_soon(g);
     }
 
@@ -187,7 +187,7 @@ impl World {
         if !self.groups[group].electing {
             self.groups[group].electing = true;
             let after = self.dice.between(30, 300);
-            self.after(after, Happening::Elect { group });
+            self.after(after, SimEvent::Elect { group });
         }
     }
 

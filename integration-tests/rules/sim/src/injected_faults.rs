@@ -10,8 +10,8 @@ use grayfin_coordinator_core::{
 use grayfin_types::step::Step;
 
 use crate::{
-    agent::What,
-    deaths::{Count, Place, Side},
+    agent::CallKind,
+    deaths::{Count, CrashPoint, Side},
     world::World,
 };
 
@@ -24,7 +24,7 @@ const HELPER_MS: u64 = 1_500;
 
 /// Who or what is struck.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Blow {
+pub enum InjectedFault {
     /// The host agent dies. In the middle of a step, what it had started lives on.
     Agent,
     /// The coordinator that leads dies with it.
@@ -43,7 +43,7 @@ pub enum Blow {
     CoordinatorAndAgent,
 }
 
-impl Blow {
+impl InjectedFault {
     pub const ALL: [Self; 8] = [
         Self::Agent,
         Self::AgentAndCoordinator,
@@ -74,13 +74,13 @@ impl Blow {
     }
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for InjectedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.word())
     }
 }
 
-impl FromStr for Blow {
+impl FromStr for InjectedFault {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
@@ -91,8 +91,8 @@ impl FromStr for Blow {
 
 impl World {
     /// A host agent is about to go on with a step. True if it cannot.
-    pub(crate) fn struck_within(&mut self, h: usize, what: What, step: Step) -> bool {
-        if what == What::Check {
+    pub(crate) fn struck_within(&mut self, h: usize, what: CallKind, step: Step) -> bool {
+        if what == CallKind::Check {
             // It only looks.
             return false;
         }
@@ -103,23 +103,25 @@ impl World {
     }
 
     /// What is planned for a host agent strikes.
-    pub(crate) fn strike_agent(&mut self, h: usize, place: Place) {
+    pub(crate) fn strike_agent(&mut self, h: usize, place: CrashPoint) {
         let copies = place.side == Side::Within && self.copies(h);
         match place.blow {
-            Blow::Agent | Blow::Coordinator | Blow::CoordinatorAndAgent => {}
-            Blow::AgentAndCoordinator => {
+            InjectedFault::Agent
+            | InjectedFault::Coordinator
+            | InjectedFault::CoordinatorAndAgent => {}
+            InjectedFault::AgentAndCoordinator => {
                 if let Some(leader) = self.groups[0].leader {
                     self.kill_replica(0, leader);
                 }
             }
-            Blow::Machine => self.fault_reboot(h),
-            Blow::Stopped => {
+            InjectedFault::Machine => self.fault_reboot(h),
+            InjectedFault::Stopped => {
                 self.stand_still(h, self.now_ms + STOPPED_MS);
                 self.deaths.stopped = Some(h);
                 return;
             }
-            Blow::Wiped => self.lose_ledger(h, true),
-            Blow::PutBack => self.lose_ledger(h, false),
+            InjectedFault::Wiped => self.lose_ledger(h, true),
+            InjectedFault::PutBack => self.lose_ledger(h, false),
         }
         self.kill_agent(h);
         if copies && self.cluster.hosts[h].on {

@@ -3,7 +3,7 @@
 
 use grayfin_types::{Token, temporary_settings::TemporarySetting};
 
-use crate::{message::Happening, world::World};
+use crate::{message::SimEvent, world::World};
 
 /// The first seed of a range that is played apart: see [`crate::run::everywhere`].
 pub const LATE_FROM: u64 = 1_100_000_000_000;
@@ -42,7 +42,7 @@ impl World {
         let thaws = self.thaws_in(host);
         if thaws > 0 {
             let life = self.agents[host].life;
-            self.after(thaws, Happening::Late(Coming::Down { host, life, token, nodes }));
+            self.after(thaws, SimEvent::Late(Coming::Down { host, life, token, nodes }));
             return;
         }
         self.judge_down(host, token, &nodes);

@@ -4,7 +4,7 @@
 use grayfin_coordinator_core::State;
 use grayfin_types::HostId;
 
-use crate::{agent::Mark, world::World};
+use crate::{agent::HighWaterMark, world::World};
 
 impl World {
     /// A ledger is lost, or put back to less than the coordinators know of it. What nobody has heard of
@@ -84,7 +84,7 @@ impl World {
             let agent = &self.agents[h];
             let known = self.groups[g].state.hosts.get(&agent.id);
             let stale_ledger = known.is_some_and(|e| e.stale_ledger.is_some());
-            let works = agent.trust == crate::agent::Trust::Confirmed
+            let works = agent.trust == crate::agent::LedgerTrust::Confirmed
                 && agent.session.as_ref().is_some_and(|s| s.group == g);
             if stale_ledger && works {
                 self.tally.note("another host's promise showed that a ledger is old");
@@ -112,9 +112,9 @@ impl World {
 
 impl crate::agent::HostAgent {
     /// Returns how far the ledger reaches, as a mark says it.
-    pub fn reached(&self) -> Mark {
+    pub fn reached(&self) -> HighWaterMark {
         let position = self.state.position;
-        Mark {
+        HighWaterMark {
             ledger: self.ledger(),
             position,
             chain: self.chain_at(position),

@@ -4,7 +4,7 @@ use std::{io::Write, ops::Range, process::ExitCode, time::Instant};
 
 use clap::{Parser, Subcommand};
 use grayfin_sim::{
-    deaths::{Place, SCENARIOS, Scenario, Share, explore},
+    deaths::{CrashPoint, SCENARIOS, Scenario, Share, explore},
     fixed, mutations,
     run::{Outcome, everywhere, replay_command, run},
     tally::Tally,
@@ -57,7 +57,7 @@ enum Command {
         /// Replay one run of a scenario and print everything that happens: `agent:12:before` or
         /// `machine:40:within`, one for each place; `agent+` takes the coordinator with it.
         #[arg(long, requires = "scenario")]
-        at: Vec<Place>,
+        at: Vec<CrashPoint>,
         /// Break a rule in the cores on purpose (debug builds only).
         #[arg(long)]
         mutation: Option<String>,

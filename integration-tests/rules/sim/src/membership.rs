@@ -13,7 +13,7 @@ use grayfin_coordinator_core::{
 
 use crate::{
     group::{Group, Replica},
-    message::Happening,
+    message::SimEvent,
     world::World,
 };
 
@@ -37,7 +37,7 @@ impl World {
         }
         for _ in 0..self.chaos.members.between(2, 5) {
             let at = self.chaos.members.between(300, self.chaos.until_ms);
-            self.after(at, Happening::Members);
+            self.after(at, SimEvent::Members);
         }
     }
 
@@ -125,6 +125,6 @@ impl World {
         self.groups.push(Group { membership, ..Group::new(voters, before.state) });
         self.elect_soon(1);
         let after = self.chaos.members.between(500, 4_000);
-        self.after(after, Happening::CloneEnds);
+        self.after(after, SimEvent::CloneEnds);
     }
 }

@@ -51,7 +51,7 @@ pub enum FromHost {
 
 /// What can happen next.
 #[derive(Debug)]
-pub enum Happening {
+pub enum SimEvent {
     /// The cluster's own time passes.
     Tick,
     /// The coordinators' own time passes.

@@ -5,8 +5,8 @@ use grayfin_coordinator_core::Cmd;
 use grayfin_types::Token;
 
 use crate::{
-    message::{FromHost, Happening, ToHost},
-    truth::Go,
+    message::{FromHost, SimEvent, ToHost},
+    truth::Permit,
     world::World,
 };
 
@@ -29,10 +29,10 @@ impl World {
             let late = self.dice.between(1, 4_000);
             self.tally.note("order or request doubled, the second one late");
             let message = message.clone();
-            self.after(late, Happening::ToHost { host: h, line, session, bound, message });
+            self.after(late, SimEvent::ToHost { host: h, line, session, bound, message });
         }
         let delay = self.chaos.delay(&mut self.dice, self.now_ms);
-        self.after(delay, Happening::ToHost { host: h, line, session, bound, message });
+        self.after(delay, SimEvent::ToHost { host: h, line, session, bound, message });
     }
 
     /// Sends to the coordinator, in order, as long as the session lasts.
@@ -56,9 +56,9 @@ impl World {
             self.tally.note("answer or report doubled");
             let message = message.clone();
             let late = after + self.dice.between(1, 1_500);
-            self.after(late, Happening::FromHost { host: h, session, message });
+            self.after(late, SimEvent::FromHost { host: h, session, message });
         }
-        self.after(after, Happening::FromHost { host: h, session, message });
+        self.after(after, SimEvent::FromHost { host: h, session, message });
     }
 
     /// A message reaches a host agent, if that is still the one that it was meant for.
@@ -77,7 +77,7 @@ impl World {
         }
         let thaws = self.thaws_in(h);
         if thaws > 0 {
-            self.after(thaws, Happening::ToHost { host: h, line, session, bound, message });
+            self.after(thaws, SimEvent::ToHost { host: h, line, session, bound, message });
             return;
         }
         match message {
@@ -187,7 +187,7 @@ impl World {
         let Some(ask) = ask.filter(|ask| ask.request == request) else { return };
         (ask.answer, ask.answered_ms) = (Some(allowed), now_ms);
         if allowed {
-            let go = Go { at_ms: now_ms, token, confirmed, used: false };
+            let go = Permit { at_ms: now_ms, token, confirmed, used: false };
             self.truth.hosts[h].go = Some(go);
         }
     }

@@ -20,8 +20,8 @@ use grayfin_types::{
 use crate::{
     cluster::{NEW, OLD, version},
     group::hasher,
-    message::Happening,
-    rng::Dice,
+    message::SimEvent,
+    rng::Rng,
     world::World,
 };
 
@@ -69,7 +69,7 @@ pub fn policy() -> Policy {
 
 impl Operator {
     /// Draws one.
-    pub fn new(dice: &mut Dice) -> Self {
+    pub fn new(dice: &mut Rng) -> Self {
         Self {
             canary: dice.percent(60),
             pause_after: match dice.roll(10) {
@@ -103,7 +103,7 @@ impl Operator {
 impl World {
     /// The operator looks and acts.
     pub(crate) fn operate(&mut self) {
-        self.after(LOOK_MS, Happening::Operator);
+        self.after(LOOK_MS, SimEvent::Operator);
         self.calm();
         self.break_stopped();
         if self.groups[0].leader.is_none() {

@@ -9,7 +9,7 @@ use grayfin_coordinator_core::state::commands::{OrderAnswered, PromiseAnswered};
 use grayfin_types::{Code, HostId, Token};
 
 use crate::{
-    agent::{Trust, Written},
+    agent::{LedgerTrust, WriteOutcome},
     message::FromHost,
     world::World,
 };
@@ -23,17 +23,17 @@ impl World {
         token: Token,
         held: &HostId,
     ) {
-        let stale_ledger = self.agents[h].trust == Trust::StaleLedger;
+        let stale_ledger = self.agents[h].trust == LedgerTrust::StaleLedger;
         let cluster = self.cluster.id.clone();
         let decided = if stale_ledger {
             Err((Code::StaleLedger, "an old copy".to_owned()))
         } else {
             match fence::promise(&self.agents[h].state, by, &cluster, token, Some(held)) {
                 PromiseVerdict::Record(body) => match self.append(h, body) {
-                    Written::Yes => Ok(()),
-                    Written::Full => Err((Code::DiskTooSmall, "no room".to_owned())),
-                    Written::Illegal => Err((Code::Internal, "it does not fit".to_owned())),
-                    Written::Died => return,
+                    WriteOutcome::Yes => Ok(()),
+                    WriteOutcome::Full => Err((Code::DiskTooSmall, "no room".to_owned())),
+                    WriteOutcome::Illegal => Err((Code::Internal, "it does not fit".to_owned())),
+                    WriteOutcome::Died => return,
                 },
                 PromiseVerdict::Already => Ok(()),
                 PromiseVerdict::Refuse(refusal) => Err((refusal.code, refusal.why)),
@@ -82,16 +82,18 @@ impl World {
     /// Judges an order and writes it down. None if the host agent dies of it.
     pub(crate) fn decide_order(&mut self, h: usize, order: &Order) -> Option<OrderResponse> {
         let no = |code, why: String| OrderResponse::no(code, why);
-        Some(if self.agents[h].trust == Trust::StaleLedger {
+        Some(if self.agents[h].trust == LedgerTrust::StaleLedger {
             no(Code::StaleLedger, "an old copy".to_owned())
         } else {
             let boot = self.boot(h);
             match fence::order(&self.agents[h].state, order, &boot) {
                 OrderVerdict::Record(body, answer) => match self.append(h, *body) {
-                    Written::Yes => answer,
-                    Written::Full => no(Code::DiskTooSmall, "no room for the ledger".to_owned()),
-                    Written::Illegal => no(Code::Internal, "it does not fit".to_owned()),
-                    Written::Died => return None,
+                    WriteOutcome::Yes => answer,
+                    WriteOutcome::Full => {
+                        no(Code::DiskTooSmall, "no room for the ledger".to_owned())
+                    }
+                    WriteOutcome::Illegal => no(Code::Internal, "it does not fit".to_owned()),
+                    WriteOutcome::Died => return None,
                 },
                 OrderVerdict::Repeat(answer) => {
                     self.tally.note("order came twice");

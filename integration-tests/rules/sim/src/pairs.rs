@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use grayfin_coordinator_core::Cmd;
 
-use crate::{facts::Blur, world::World};
+use crate::{facts::ProbeFault, world::World};
 
 /// Kinds of faults, and the words under which the tally knows that one really happened. What was only
 /// drawn, and never came to anything, does not count.
@@ -167,7 +167,7 @@ impl World {
             (any(&|h| self.chaos.is_cut(h, self.now_ms)), "link cut"),
             (any(&|h| self.agents[h].frozen_until > self.now_ms), "host agent stood still"),
             (any(&|h| self.cluster.hosts[h].full), "disk full"),
-            (any(&|h| self.blur_of(h) != Blur::Clear), "facts unknown"),
+            (any(&|h| self.blur_of(h) != ProbeFault::Clear), "facts unknown"),
             (self.chaos.is_slow(self.now_ms), "network slow"),
             (self.groups.get(1).is_some_and(|clone| clone.alive), "coordinators cloned"),
         ];

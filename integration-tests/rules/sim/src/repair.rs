@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{Code, HostId, RolloutId, Token, host_sequence::SequenceState, step::Step};
 
-use crate::{agent::Trust, cluster::Tree, site::Starts, world::World};
+use crate::{agent::LedgerTrust, cluster::Tree, site::Starts, world::World};
 
 impl World {
     /// People start what they stopped, attest what is dead, readmit what has a stale ledger.
@@ -183,7 +183,7 @@ impl World {
             }
             return;
         }
-        if self.agents[h].trust == Trust::Confirmed
+        if self.agents[h].trust == LedgerTrust::Confirmed
             && self.lock(h).is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_)))
         {
             // Its ledger is whole: the host agent finishes the host, or takes it back, by itself.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    deaths::Deaths,
+    deaths::Crashes,
     down::VENDOR_ORDER,
     executor::AGENT_FIRST_FROM,
     fleet::{FLEETS_FROM, Fleet},
@@ -16,7 +16,7 @@ use crate::{
     tally::Tally,
     temporary::PLAYED_FROM,
     tools::TOOLS_FROM,
-    truth::Broken,
+    truth::Violation,
     world::World,
 };
 
@@ -29,7 +29,7 @@ pub(crate) const LIVENESS_MS: u64 = 180_000;
 pub struct Outcome {
     pub seed: u64,
     /// The first rules that were broken; empty is good.
-    pub broken: Vec<Broken>,
+    pub broken: Vec<Violation>,
     /// What happened how often.
     pub tally: Tally,
     /// Virtual milliseconds.
@@ -37,7 +37,7 @@ pub struct Outcome {
     /// How many happenings the run had.
     pub happenings: u64,
     /// Deaths that were planned, and what was counted for them.
-    pub deaths: Deaths,
+    pub deaths: Crashes,
     /// What happened, if it was asked for.
     pub trace: Vec<String>,
 }
@@ -106,11 +106,11 @@ fn caught(seed: u64, mutation: Option<&'static str>, run: impl FnOnce() -> Outco
             .unwrap_or_default();
         Outcome {
             seed,
-            broken: vec![Broken { rule: "panic", what: words }],
+            broken: vec![Violation { rule: "panic", what: words }],
             tally: Tally::default(),
             virtual_ms: 0,
             happenings: 0,
-            deaths: Deaths::default(),
+            deaths: Crashes::default(),
             trace: Vec::new(),
         }
     })

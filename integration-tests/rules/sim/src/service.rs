@@ -3,7 +3,7 @@
 //!
 //! Only seeds from [`AGENT_FIRST_FROM`] on have one, and few of them: the others stay what they were.
 
-use crate::{executor::AGENT_FIRST_FROM, rng::Dice, world::World};
+use crate::{executor::AGENT_FIRST_FROM, rng::Rng, world::World};
 
 /// Makes another stream of chance of the same seed.
 const SIDE: u64 = 0x05e2_71ce;
@@ -11,7 +11,7 @@ const SIDE: u64 = 0x05e2_71ce;
 /// The service, and what it did.
 #[derive(Debug)]
 pub struct Service {
-    dice: Dice,
+    dice: Rng,
     there: bool,
     /// Hosts whose nodes it has ended and that are not all up since.
     restarts: Vec<usize>,
@@ -20,7 +20,7 @@ pub struct Service {
 impl Service {
     /// Draws whether there is one.
     pub fn new(seed: u64) -> Self {
-        let mut dice = Dice::new(seed ^ SIDE);
+        let mut dice = Rng::new(seed ^ SIDE);
         let there = seed >= AGENT_FIRST_FROM && dice.percent(12);
         Self { dice, there, restarts: Vec::new() }
     }

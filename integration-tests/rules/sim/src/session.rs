@@ -11,7 +11,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::lost_state::{LedgerMark, Readmit, RecoveryAct, SignedRecoveryAct};
 
 use crate::{
-    agent::{Session, Trust, Written},
+    agent::{LedgerTrust, Session, WriteOutcome},
     group::Group,
     message::FromHost,
     world::World,
@@ -84,8 +84,8 @@ impl World {
             // The session ends, and it says hello again.
             return;
         }
-        let trust = if old { Trust::StaleLedger } else { Trust::Confirmed };
-        if trust == Trust::StaleLedger {
+        let trust = if old { LedgerTrust::StaleLedger } else { LedgerTrust::Confirmed };
+        if trust == LedgerTrust::StaleLedger {
             self.tally.note("host agent told that its ledger is old");
         }
         self.agents[h].trust = trust;
@@ -174,7 +174,7 @@ impl World {
             }
             // Written before the session exists, so that nothing is reported into the void.
             Ok(Some(body)) => {
-                let written = self.append(h, body) == Written::Yes;
+                let written = self.append(h, body) == WriteOutcome::Yes;
                 if written {
                     self.judge_membership(h, asked);
                 }

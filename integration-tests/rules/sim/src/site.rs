@@ -7,7 +7,7 @@
 use grayfin_agent_core::HostLock;
 use grayfin_types::{Code, Token, host::Problem, plan::RecoveryPolicy};
 
-use crate::{cluster::Tree, rng::Dice, world::World};
+use crate::{cluster::Tree, rng::Rng, world::World};
 
 /// The first seed of a range that is played apart: see [`crate::run::everywhere`].
 pub const SITES_FROM: u64 = 10_000_000_000_000;
@@ -46,7 +46,7 @@ impl Starts {
 /// What is to go wrong at the site.
 #[derive(Debug)]
 pub struct Site {
-    dice: Dice,
+    dice: Rng,
     there: bool,
     /// The other hosts have no room for copies of one that stays away, and DolphinDB would make some.
     pub crowded: bool,
@@ -65,13 +65,13 @@ pub struct Site {
 impl Site {
     /// Draws what will be.
     pub fn new(seed: u64) -> Self {
-        let mut dice = Dice::new(seed ^ SIDE);
+        let mut dice = Rng::new(seed ^ SIDE);
         let there = seed >= SITES_FROM;
         let mut draw = |chance| there && dice.percent(chance);
         let (crowded, unfit, dies, saves) = (draw(40), draw(35), draw(50), draw(40));
         let unfit = unfit.then(|| (dice.index(3), dice.between(300, 6_000)));
         // From another chance again: these came later, and the others stay what they were.
-        let mut late = Dice::new(seed ^ SIDE ^ 1);
+        let mut late = Rng::new(seed ^ SIDE ^ 1);
         let raised = there && late.percent(60);
         Self { dice, there, crowded, raised, unfit, dies, saves, saved: None }
     }

@@ -3,7 +3,7 @@
 
 use grayfin_types::step::Step;
 
-use crate::{agent::StepFault, message::Happening, world::World};
+use crate::{agent::StepFault, message::SimEvent, world::World};
 
 /// No host is worked on: looked at again after this.
 const AGAIN_MS: u64 = 150;
@@ -16,7 +16,7 @@ impl World {
         }
         for _ in 0..self.chaos.steps.between(1, 3) {
             let at = self.chaos.steps.between(300, self.chaos.until_ms);
-            self.after(at, Happening::Step);
+            self.after(at, SimEvent::Step);
         }
     }
 
@@ -28,7 +28,7 @@ impl World {
         let held = (0..self.agents.len())
             .find_map(|h| self.lock(h).and_then(|lock| Some((h, lock.current()?))));
         let Some((h, now)) = held else {
-            self.after(AGAIN_MS, Happening::Step);
+            self.after(AGAIN_MS, SimEvent::Step);
             return;
         };
         let dice = &mut self.chaos.steps;

@@ -26,11 +26,11 @@ use grayfin_types::{
 };
 
 use crate::{
-    agent::{Trust, Written},
+    agent::{LedgerTrust, WriteOutcome},
     check::SEEN_MS,
     late::Coming,
-    message::Happening,
-    rng::Dice,
+    message::SimEvent,
+    rng::Rng,
     world::World,
 };
 
@@ -80,7 +80,7 @@ pub struct Settings {
     /// The site's own `datanodeRestartInterval`.
     site_s: u64,
     suspends: bool,
-    pub(crate) dice: Dice,
+    pub(crate) dice: Rng,
     memory: BTreeMap<usize, Memory>,
     keepers: BTreeMap<usize, Keeper>,
     /// Since when each controller's process runs.
@@ -94,7 +94,7 @@ pub struct Settings {
 impl Settings {
     /// Draws the site's setting and the plan's policy. Where others have no room for copies, it is no choice.
     pub fn new(seed: u64, crowded: bool) -> Self {
-        let mut dice = Dice::new(seed ^ SIDE);
+        let mut dice = Rng::new(seed ^ SIDE);
         let played = seed >= PLAYED_FROM;
         Self {
             site_s: if played && dice.percent(65) { 60 } else { 0 },
@@ -191,7 +191,7 @@ impl World {
     /// A coordinator asks for settings.
     pub(crate) fn settings_asked(&mut self, h: usize, by: &Authority, asked: TemporarySettings) {
         let counts = fence::authority(&self.agents[h].state, by).is_ok();
-        if !counts || self.agents[h].trust == Trust::StaleLedger {
+        if !counts || self.agents[h].trust == LedgerTrust::StaleLedger {
             return;
         }
         if asked.version > self.keeper(h).asked.version {
@@ -204,7 +204,7 @@ impl World {
     pub(crate) fn keep(&mut self, h: usize) {
         if self.settings.played() && !replace(&mut self.keeper(h).busy, true) {
             let life = self.agents[h].life;
-            self.after(1, Happening::Settings { host: h, life });
+            self.after(1, SimEvent::Settings { host: h, life });
         }
     }
 
@@ -218,7 +218,7 @@ impl World {
             thaws => Some(thaws),
         };
         match next {
-            Some(after) => self.after(after, Happening::Settings { host: h, life }),
+            Some(after) => self.after(after, SimEvent::Settings { host: h, life }),
             None if self.lives(h, life) => {
                 self.keeper(h).busy = false;
                 self.look(h);
@@ -252,7 +252,7 @@ impl World {
         let process = self.set(node).map(|memory| memory.ticks);
         let agent = &self.agents[h];
         let known = agent.state.temporary(&cluster).asked;
-        let (trusted, began_ms) = (agent.trust == Trust::Confirmed, agent.began_ms);
+        let (trusted, began_ms) = (agent.trust == LedgerTrust::Confirmed, agent.began_ms);
         let keeper = self.keeper(h);
         let asked = if keeper.asked.version > known.version { keeper.asked.clone() } else { known };
         keeper.problem = None;
@@ -292,10 +292,10 @@ impl World {
             return true;
         }
         let written = self.append(h, EntryBody::Temporary { cluster, asked, changed });
-        if matches!(written, Written::Full | Written::Illegal) {
+        if matches!(written, WriteOutcome::Full | WriteOutcome::Illegal) {
             self.keeper(h).problem = Some("the ledger takes nothing".to_owned());
         }
-        written == Written::Yes
+        written == WriteOutcome::Yes
     }
 
     /// The controller does not answer: returns when the host agent tries again.
@@ -316,7 +316,7 @@ impl World {
             // It stands still with the call, and carries it out when nobody waits for it any more.
             let after = self.settings.dice.between(1, CALL_LIVES_MS);
             let call = Coming::Call { node, ticks: memory.ticks, effect, undo };
-            self.after(after, Happening::Late(call));
+            self.after(after, SimEvent::Late(call));
             if self.settings.dice.percent(40) {
                 self.kill_agent(h);
                 self.tally.note("host agent killed while a controller had its call");

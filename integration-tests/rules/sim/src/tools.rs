@@ -21,7 +21,7 @@ use grayfin_types::{
     rollout::RolloutState,
 };
 
-use crate::{group::hasher, operator::policy, rng::Dice, world::World};
+use crate::{group::hasher, operator::policy, rng::Rng, world::World};
 
 /// The first seed with tools: see [`crate::run::everywhere`].
 pub const TOOLS_FROM: u64 = 30_000_000_000_000;
@@ -40,7 +40,7 @@ const NAME: &str = "ssh";
 /// The tools of a run.
 #[derive(Debug)]
 pub struct Tools {
-    dice: Dice,
+    dice: Rng,
     all: Vec<Tool>,
     next_poll_ms: u64,
 }
@@ -75,7 +75,7 @@ struct Tool {
 impl Tools {
     /// Draws the tools of a cluster with so many hosts.
     pub(crate) fn new(seed: u64, hosts: usize) -> Self {
-        let mut dice = Dice::new(seed ^ STREAM);
+        let mut dice = Rng::new(seed ^ STREAM);
         let count = if seed >= TOOLS_FROM { dice.between(2, 3) } else { 0 };
         let tool = |_| Tool {
             host: dice.index(hosts),

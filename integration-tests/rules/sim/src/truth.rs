@@ -6,7 +6,7 @@ use grayfin_types::Token;
 
 /// A rule that was broken.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// Which: `S1` to `S15`, `Commitment`, `Liveness`, or an invariant of a core.
     pub rule: &'static str,
     /// What was seen.
@@ -15,7 +15,7 @@ pub struct Broken {
 
 /// A go that a coordinator gave.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Go {
+pub struct Permit {
     /// When it reached the host agent.
     pub at_ms: u64,
     /// Under which lock.
@@ -58,7 +58,7 @@ pub struct HostTruth {
     /// The newest membership of the coordinators that it has seen, and in which incarnation.
     pub membership: (u64, u64),
     /// The last go, not more than one can be awaited.
-    pub go: Option<Go>,
+    pub go: Option<Permit>,
     /// All its nodes run, since then.
     pub up_since_ms: Option<u64>,
     /// Not all of them run, since then.
@@ -84,14 +84,14 @@ pub struct Truth {
     /// Terms that were confirmed, by group.
     pub confirmed: BTreeMap<usize, u64>,
     /// Rules that were broken.
-    pub broken: Vec<Broken>,
+    pub broken: Vec<Violation>,
 }
 
 impl Truth {
     /// Records that a rule is broken unless `holds`.
     pub fn expect(&mut self, rule: &'static str, holds: bool, what: impl FnOnce() -> String) {
         if !holds {
-            self.broken.push(Broken { rule, what: what() });
+            self.broken.push(Violation { rule, what: what() });
         }
     }
 }

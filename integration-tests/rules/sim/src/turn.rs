@@ -11,7 +11,7 @@ use grayfin_coordinator_core::state::commands::CanaryReported;
 use grayfin_types::{OrderNumber, Token, step::Step};
 
 use crate::{
-    agent::{Trust, What, Written},
+    agent::{CallKind, LedgerTrust, WriteOutcome},
     message::FromHost,
     world::World,
 };
@@ -23,7 +23,7 @@ impl World {
     /// One turn of the runner.
     pub(crate) fn turn(&mut self, h: usize) {
         self.agents[h].woken = false;
-        if self.agents[h].trust == Trust::StaleLedger {
+        if self.agents[h].trust == LedgerTrust::StaleLedger {
             return;
         }
         if self.agents[h].call.is_some() {
@@ -32,7 +32,7 @@ impl World {
         }
         let agent = &self.agents[h];
         let since = self.now_ms.saturating_sub(agent.began_ms);
-        if agent.resumes && agent.trust == Trust::Unknown && since < RESUME_WAIT_MS {
+        if agent.resumes && agent.trust == LedgerTrust::Unknown && since < RESUME_WAIT_MS {
             self.wake(h, 50);
             return;
         }
@@ -103,10 +103,12 @@ impl World {
             }
             staging::StagingAction::Run { intent, .. } => {
                 match self.append(h, write(intent)) {
-                    Written::Yes => self.begin(h, What::Stage, Step::Stage, false, now.number),
+                    WriteOutcome::Yes => {
+                        self.begin(h, CallKind::Stage, Step::Stage, false, now.number)
+                    }
                     // No room: looked at again when there is.
-                    Written::Full => self.wake(h, 100),
-                    Written::Illegal | Written::Died => {}
+                    WriteOutcome::Full => self.wake(h, 100),
+                    WriteOutcome::Illegal | WriteOutcome::Died => {}
                 }
                 true
             }
@@ -123,19 +125,19 @@ impl World {
         match action {
             NextAction::Rest => {}
             NextAction::Write(event) => {
-                if self.append(h, EntryBody::Sequence { token, event }) == Written::Illegal {
+                if self.append(h, EntryBody::Sequence { token, event }) == WriteOutcome::Illegal {
                     self.wake(h, 1);
                 }
             }
-            NextAction::Check(step) => self.begin(h, What::Check, step, false, OrderNumber(0)),
+            NextAction::Check(step) => self.begin(h, CallKind::Check, step, false, OrderNumber(0)),
             NextAction::Run { intents, step, already, .. } => {
                 if self.intents(h, token, intents) {
-                    self.begin(h, What::Run, step, already, OrderNumber(0));
+                    self.begin(h, CallKind::Run, step, already, OrderNumber(0));
                 }
             }
             NextAction::Undo { intent, step, .. } => {
                 if self.intents(h, token, vec![intent]) {
-                    self.begin(h, What::Undo, step, false, OrderNumber(0));
+                    self.begin(h, CallKind::Undo, step, false, OrderNumber(0));
                 }
             }
         }
@@ -144,12 +146,12 @@ impl World {
     fn intents(&mut self, h: usize, token: Token, intents: Vec<Event>) -> bool {
         for event in intents {
             match self.append(h, EntryBody::Sequence { token, event }) {
-                Written::Yes => {}
-                Written::Illegal | Written::Full => {
+                WriteOutcome::Yes => {}
+                WriteOutcome::Illegal | WriteOutcome::Full => {
                     self.wake(h, 1);
                     return false;
                 }
-                Written::Died => return false,
+                WriteOutcome::Died => return false,
             }
         }
         true

@@ -8,16 +8,16 @@ use grayfin_types::{HostId, host::AgentStatus, ids::NodeRole};
 use crate::{
     agent::HostAgent,
     cluster::{CameUp, Cluster, Tree},
-    deaths::Deaths,
+    deaths::Crashes,
     down::VENDOR_ORDER,
     executor::AGENT_FIRST_FROM,
-    facts::{Blur, cluster_facts, host_facts},
+    facts::{ProbeFault, cluster_facts, host_facts},
     faults::Chaos,
     fleet::Among,
     group::Group,
-    message::{FromHost, Happening},
+    message::{FromHost, SimEvent},
     operator::Operator,
-    rng::Dice,
+    rng::Rng,
     service::Service,
     site::Site,
     tally::Tally,
@@ -41,7 +41,7 @@ pub struct World {
     /// Now, in milliseconds of virtual time.
     pub now_ms: u64,
     /// The source of chance.
-    pub dice: Dice,
+    pub dice: Rng,
     /// DolphinDB and the machines.
     pub cluster: Cluster,
     pub agents: Vec<HostAgent>,
@@ -54,7 +54,7 @@ pub struct World {
     /// What goes wrong.
     pub chaos: Chaos,
     /// Who dies where, on purpose.
-    pub deaths: Deaths,
+    pub deaths: Crashes,
     /// Who steers.
     pub operator: Operator,
     /// What DolphinDB's controllers have set.
@@ -75,7 +75,7 @@ pub struct World {
     pub trace: Option<Vec<String>>,
     /// Happenings so far.
     pub happenings: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     queued: u64,
     /// Sessions so far.
     pub(crate) sessions: u64,
@@ -89,7 +89,7 @@ impl World {
 
     /// The same for a cluster of a fleet, with its number and so many hosts.
     pub(crate) fn in_fleet(seed: u64, traced: bool, place: Option<(usize, usize)>) -> Self {
-        let mut dice = Dice::new(seed);
+        let mut dice = Rng::new(seed);
         let hosts = if dice.percent(25) { 4 } else { 3 };
         let hosts = place.map_or(hosts, |(_, hosts)| hosts);
         let coordinators = if dice.percent(50) { 3 } else { 1 };
@@ -118,7 +118,7 @@ impl World {
             truth,
             tally: Tally::default(),
             chaos,
-            deaths: Deaths::default(),
+            deaths: Crashes::default(),
             operator,
             settings: Settings::new(seed, site.crowded),
             service: Service::new(seed),
@@ -140,15 +140,15 @@ impl World {
 
     fn set_going(&mut self) {
         self.elect_soon(0);
-        self.after(TICK_MS, Happening::Tick);
-        self.after(50, Happening::CoordinatorTick);
+        self.after(TICK_MS, SimEvent::Tick);
+        self.after(50, SimEvent::CoordinatorTick);
         for host in 0..self.agents.len() {
             let life = self.agents[host].life;
             let at = self.dice.between(1, 100);
-            self.after(at, Happening::Connect { host, life });
-            self.after(at + 20, Happening::Look { host, life });
+            self.after(at, SimEvent::Connect { host, life });
+            self.after(at + 20, SimEvent::Look { host, life });
         }
-        self.after(200, Happening::Operator);
+        self.after(200, SimEvent::Operator);
         self.plan_faults();
         self.plan_members();
         self.plan_steps();
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Has something happen later.
-    pub(crate) fn after(&mut self, ms: u64, what: Happening) {
+    pub(crate) fn after(&mut self, ms: u64, what: SimEvent) {
         self.queued += 1;
         self.queue.insert((self.now_ms + ms, self.queued), what);
     }
@@ -202,24 +202,24 @@ impl World {
         self.queue.first_key_value().map_or(u64::MAX, |((at, _), _)| *at)
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn happen(&mut self, what: SimEvent) {
         match what {
-            Happening::Tick => self.tick(),
-            Happening::CoordinatorTick => {
+            SimEvent::Tick => self.tick(),
+            SimEvent::CoordinatorTick => {
                 for group in 0..self.groups.len() {
                     for replica in 0..self.groups[group].replicas.len() {
                         self.hurry(group, replica);
                     }
                 }
                 self.drive_campaign();
-                self.after(COORDINATOR_TICK_MS, Happening::CoordinatorTick);
+                self.after(COORDINATOR_TICK_MS, SimEvent::CoordinatorTick);
             }
-            Happening::Decide { group, replica } => self.decide(group, replica),
-            Happening::Elect { group } => self.elect(group),
-            Happening::ReplicaStart { group, replica } if self.groups[group].is_out(replica) => {
+            SimEvent::Decide { group, replica } => self.decide(group, replica),
+            SimEvent::Elect { group } => self.elect(group),
+            SimEvent::ReplicaStart { group, replica } if self.groups[group].is_out(replica) => {
                 self.tally.note("coordinator that was taken out was started, and ended");
             }
-            Happening::ReplicaStart { group, replica } => {
+            SimEvent::ReplicaStart { group, replica } => {
                 if let Some(one) = self.groups[group].replicas.get_mut(replica) {
                     one.up = true;
                 }
@@ -227,52 +227,52 @@ impl World {
                     self.elect_soon(group);
                 }
             }
-            Happening::ToHost { host, line, session, bound, message } => {
+            SimEvent::ToHost { host, line, session, bound, message } => {
                 self.reach_host(host, line, (session, bound), message);
             }
-            Happening::FromHost { host, session, message } => {
+            SimEvent::FromHost { host, session, message } => {
                 self.reach_coordinator(host, session, message);
             }
-            Happening::Wake { host, life } => {
+            SimEvent::Wake { host, life } => {
                 if self.lives(host, life) {
                     match self.thaws_in(host) {
                         0 => self.turn(host),
-                        ms => self.after(ms, Happening::Wake { host, life }),
+                        ms => self.after(ms, SimEvent::Wake { host, life }),
                     }
                 }
             }
-            Happening::Connect { host, life } => {
+            SimEvent::Connect { host, life } => {
                 if self.lives(host, life) {
                     if self.thaws_in(host) == 0 {
                         self.connect(host);
                     }
-                    self.after(CONNECT_MS, Happening::Connect { host, life });
+                    self.after(CONNECT_MS, SimEvent::Connect { host, life });
                 }
             }
-            Happening::Look { host, life } => {
+            SimEvent::Look { host, life } => {
                 if self.lives(host, life) {
                     if self.thaws_in(host) == 0 {
                         self.keep(host);
                         self.look(host);
                     }
-                    self.after(LOOK_MS, Happening::Look { host, life });
+                    self.after(LOOK_MS, SimEvent::Look { host, life });
                 }
             }
-            Happening::AgentStart { host } => self.start_agent(host),
-            Happening::PowerOn { host } => {
+            SimEvent::AgentStart { host } => self.start_agent(host),
+            SimEvent::PowerOn { host } => {
                 if !self.cluster.hosts[host].dead && !self.cluster.hosts[host].on {
                     self.cluster.power_on(host, self.now_ms);
                     self.start_agent(host);
                 }
             }
-            Happening::Settings { host, life } => self.keep_on(host, life),
-            Happening::Late(what) => self.comes_late(what),
-            Happening::Fault => self.fault(),
-            Happening::Members => self.change_members(),
-            Happening::Step => self.next_step_fails(),
-            Happening::Heal { host } => self.chaos.heal(host),
-            Happening::CloneEnds => self.end_clone(),
-            Happening::Operator => self.operate(),
+            SimEvent::Settings { host, life } => self.keep_on(host, life),
+            SimEvent::Late(what) => self.comes_late(what),
+            SimEvent::Fault => self.fault(),
+            SimEvent::Members => self.change_members(),
+            SimEvent::Step => self.next_step_fails(),
+            SimEvent::Heal { host } => self.chaos.heal(host),
+            SimEvent::CloneEnds => self.end_clone(),
+            SimEvent::Operator => self.operate(),
         }
     }
 
@@ -310,7 +310,7 @@ impl World {
                 }
             }
         }
-        self.after(TICK_MS, Happening::Tick);
+        self.after(TICK_MS, SimEvent::Tick);
     }
 
     /// A helper that nobody ended goes on with the copy that it was started for.
@@ -362,9 +362,9 @@ impl World {
         }
     }
 
-    pub(crate) fn blur_of(&self, h: usize) -> Blur {
+    pub(crate) fn blur_of(&self, h: usize) -> ProbeFault {
         let agent = &self.agents[h];
-        if agent.blur_until > self.now_ms { agent.blur } else { Blur::Clear }
+        if agent.blur_until > self.now_ms { agent.blur } else { ProbeFault::Clear }
     }
 
     /// A DolphinDB node came up.

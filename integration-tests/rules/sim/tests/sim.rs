@@ -16,7 +16,7 @@ use grayfin_sim::{
     executor::AGENT_FIRST_FROM,
     fixed,
     fleet::FLEETS_FROM,
-    injected_faults::Blow,
+    injected_faults::InjectedFault,
     late::LATE_FROM,
     mutations,
     run::{everywhere, replay_command, run},
@@ -118,8 +118,8 @@ fn seeds_that_failed_once_are_good_now() {
 #[test]
 fn nothing_breaks_when_something_strikes_at_any_write_commit_or_step_and_again_in_the_recovery() {
     let share = Share { first: 31, second: 60 };
-    let within = |blow: &Blow| !blow.at_commits();
-    let every: BTreeSet<(Blow, Step)> = Blow::ALL
+    let within = |blow: &InjectedFault| !blow.at_commits();
+    let every: BTreeSet<(InjectedFault, Step)> = InjectedFault::ALL
         .into_iter()
         .filter(within)
         .flat_map(|blow| Step::ALL.map(|step| (blow, step)))

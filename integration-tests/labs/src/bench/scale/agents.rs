@@ -68,7 +68,7 @@ struct Host {
 }
 
 /// One host agent.
-struct Played {
+struct FakeAgent {
     host: Arc<Host>,
     agent: Arc<Agent<Host>>,
     measures: bool,
@@ -128,7 +128,7 @@ impl Fleet {
         cluster: &Arc<RwLock<Cluster>>,
         (at, name): (usize, &HostId),
         measures: bool,
-    ) -> anyhow::Result<Played> {
+    ) -> anyhow::Result<FakeAgent> {
         let host = Arc::new(Host {
             fleet: Arc::clone(self),
             cluster: Arc::clone(cluster),
@@ -137,7 +137,7 @@ impl Fleet {
             has_looked: AtomicBool::new(false),
         });
         let agent = Agent::new(&host, name, certificate(site, name)?, &self.address, Dialect::Same);
-        Ok(Played { host, agent, measures })
+        Ok(FakeAgent { host, agent, measures })
     }
 
     /// Starts so many host agents, three for each cluster, whose names begin alike.
@@ -249,7 +249,7 @@ impl World for Host {
     }
 }
 
-impl Played {
+impl FakeAgent {
     /// Comes back again and again, as real ones do: at any moment within the time that it was told.
     async fn live(self) {
         let mut last = Welcome::default();
