@@ -50,7 +50,7 @@ pub struct PendingIo {
 
 impl PendingIo {
     /// Tells for how long it has not returned.
-    pub fn lasts(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         self.since.elapsed()
     }
 }
@@ -82,12 +82,12 @@ impl IoTracker {
     }
 
     /// Begins what may be left behind: a read, or a write to the volume of the backups.
-    pub fn look(&self, path: &Path) -> io::Result<PendingIoGuard> {
+    pub fn begin_read(&self, path: &Path) -> io::Result<PendingIoGuard> {
         self.begin(path, false)
     }
 
     /// Begins a change of the host.
-    pub fn change(&self, path: &Path) -> io::Result<PendingIoGuard> {
+    pub fn begin_write(&self, path: &Path) -> io::Result<PendingIoGuard> {
         self.begin(path, true)
     }
 
@@ -119,14 +119,14 @@ impl IoTracker {
     }
 
     /// Returns the access that is waited for: a change before any other, else the oldest one.
-    pub fn awaited(&self) -> Option<PendingIo> {
+    pub fn oldest_pending(&self) -> Option<PendingIo> {
         let open = self.open.borrow();
         let change = open.accesses.values().find(|access| access.holds_host);
         change.or_else(|| open.accesses.values().next()).cloned()
     }
 
     /// Waits until no change is under way.
-    pub async fn unchanging(&self) {
+    pub async fn writes_finished(&self) {
         let rests = |open: &IoState| !open.accesses.values().any(|access| access.holds_host);
         // An error is impossible while `self` keeps the sender.
         drop(self.open.subscribe().wait_for(rests).await);
@@ -143,7 +143,7 @@ pub(crate) struct TrackedDisk {
 
 impl TrackedDisk {
     fn read<T>(&self, path: &Path, read: impl FnOnce(&dyn Disk) -> io::Result<T>) -> io::Result<T> {
-        let _accessing = self.work.look(path)?;
+        let _accessing = self.work.begin_read(path)?;
         read(&*self.disk)
     }
 
@@ -300,11 +300,12 @@ mod tests {
         let take = || Locks::take(dir.path(), []);
         let locks = Arc::new(take().unwrap());
         let work = IoTracker::under(&locks);
-        let (_reads, changes) = (work.look(dir.path()).unwrap(), work.change(dir.path()).unwrap());
+        let (_reads, changes) =
+            (work.begin_read(dir.path()).unwrap(), work.begin_write(dir.path()).unwrap());
         drop(locks);
         assert!(take().is_err());
         drop(changes);
         let _next = take().unwrap();
-        assert!(work.change(dir.path()).is_err(), "the next one has the host");
+        assert!(work.begin_write(dir.path()).is_err(), "the next one has the host");
     }
 }

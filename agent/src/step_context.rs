@@ -235,7 +235,7 @@ impl Context {
                 installation: Arc::clone(installation),
                 plan: Arc::new(Plan { hosts: Vec::new(), down: None, ..self.plan().clone() }),
                 host_plan: HostPlan::bare(self.work.host.clone()),
-                ..self.work().clone()
+                ..self.input().clone()
             };
             Self { work: Arc::new(work), ..self.clone() }
         };
@@ -255,7 +255,7 @@ impl Context {
 
     /// Begins a change of the host that does not go through a disk's port, if this call still counts.
     pub fn change(&self, path: &Path) -> Result<PendingIoGuard, StepError> {
-        self.files.change(path).map_err(|_| self.stopped(CancelReason::Deadline))
+        self.files.begin_write(path).map_err(|_| self.stopped(CancelReason::Deadline))
     }
 
     /// Says which attempt at the step it is. For the runner.
@@ -265,13 +265,13 @@ impl Context {
     }
 
     /// Returns what is to be done.
-    pub fn work(&self) -> &StepInput {
+    pub fn input(&self) -> &StepInput {
         &self.work
     }
 
     /// The tracing span of everything that this host does for the rollout. At `error` level, so that no filter hides it.
     pub(crate) fn span(&self) -> Span {
-        let StepInput { rollout, installation, host, .. } = self.work();
+        let StepInput { rollout, installation, host, .. } = self.input();
         tracing::error_span!("rollout", %rollout, cluster = %installation.cluster, %host)
     }
 
@@ -396,7 +396,7 @@ impl Context {
     }
 
     /// Waits until no work of [`Self::blocking`] runs any more. For the runner.
-    pub async fn quiet(&self) {
+    pub async fn wait_for_blocking(&self) {
         let mut busy = self.busy.subscribe();
         // An error is impossible while `self` keeps the sender.
         drop(busy.wait_for(|count| *count == 0).await);
@@ -483,7 +483,7 @@ impl Context {
     }
 
     /// See [`Coordination::set_again`].
-    pub async fn set_again(&self) -> Result<(), String> {
+    pub async fn reapply_settings(&self) -> Result<(), String> {
         self.coordination.set_again(&self.work).await
     }
 
@@ -494,13 +494,13 @@ impl Context {
     }
 
     /// Tells what became of a node: see [`ReportKind::Node`].
-    pub fn node(&self, alias: &NodeAlias, state: &str) {
+    pub fn report_node(&self, alias: &NodeAlias, state: &str) {
         let happened = ReportKind::Node { alias: alias.clone(), state: state.to_owned() };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
     /// Tells that a node does not start, and for how long this goes on trying: a person may have to help.
-    pub fn trouble(&self, alias: &NodeAlias, why: &str, left: Duration) {
+    pub fn report_start_failure(&self, alias: &NodeAlias, why: &str, left: Duration) {
         let left = duration(millis(left));
         let message = format!("`{alias}` does not start, and is tried again for {left}: {why}");
         let happened = ReportKind::Failed { code: Code::StartFailed, message };
@@ -508,11 +508,11 @@ impl Context {
     }
 
     /// Tells that a volume keeps this call waiting. For the runner.
-    pub fn hangs(&self, access: &PendingIo) {
+    pub fn report_hang(&self, access: &PendingIo) {
         let mut message = format!(
             "the volume of `{}` has not answered for {}",
             access.path.display(),
-            duration(millis(access.lasts()))
+            duration(millis(access.elapsed()))
         );
         if self.files.is_over() {
             message.push_str(
@@ -653,12 +653,12 @@ impl Default for Poller {
 
 impl Poller {
     /// Makes some that a line in one of these logs ends.
-    pub(crate) fn until_lines_in<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
+    pub(crate) fn woken_by_logs<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
         Self { begun: Instant::now(), logs: WriteWatcher::to(logs) }
     }
 
     /// Begins with the shortest one again.
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.begun = Instant::now();
     }
 

@@ -66,7 +66,7 @@ fn gone(error: &io::Error) -> CliError {
 }
 
 /// Asks for a yes.
-pub(crate) fn agrees(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
+pub(crate) fn confirm(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
     Ok(is_yes(&person.ask(question, "yes")?))
 }
 
@@ -80,7 +80,7 @@ fn is_yes(answer: &str) -> bool {
 }
 
 /// Certificate and key that do not belong together.
-pub(crate) fn misfit(file: &Path, error: &CertMismatch) -> CliError {
+pub(crate) fn cert_mismatch(file: &Path, error: &CertMismatch) -> CliError {
     let words = format!("`[tls]` of `{}`: {}", file.display(), error_chain(error));
     CliError::usage(Some(Code::BadIdentity), words)
 }

@@ -92,7 +92,7 @@ mod tests {
     use std::{path::Path, sync::mpsc};
 
     use super::*;
-    use crate::files::{Disk, DiskSpace, PathExt, RealDisk, answers, changeable};
+    use crate::files::{Disk, DiskSpace, PathExt, RealDisk, changeable, is_responsive};
 
     #[test]
     fn the_door_to_the_files_is_closed_to_threads_that_others_wait_for() {
@@ -101,7 +101,7 @@ mod tests {
             |path| RealDisk.sync_dir(path).is_ok(),
             |path| DiskSpace::of(path).is_ok(),
             |path| changeable(path).is_ok(),
-            |path| answers(path, Duration::from_secs(60)),
+            |path| is_responsive(path, Duration::from_secs(60)),
         ];
         let folder = tempfile::tempdir().unwrap();
         let command = for_command().unwrap();

@@ -24,7 +24,7 @@ use tonic::{
 
 pub(crate) use self::limited_body::LimitedBody;
 pub use self::rpc_status::{CODE, LEADER, STALE, refused, status_with};
-pub(crate) use self::rpc_status::{bad_request, has_code, is_refusal, status_words};
+pub(crate) use self::rpc_status::{bad_request, describe_status, has_code, is_refusal};
 use crate::raft::Store;
 
 /// A read waits up to 2 s for the confirmation of the lead.
@@ -219,7 +219,7 @@ const OF_ANYBODY: usize = 256;
 const GROUP_STATUS: &str = "/grayfin.v1.Operator/Coordinators";
 
 /// Says that a coordinator is diverged, and what to type.
-pub(crate) fn diverged_words(id: u64) -> String {
+pub(crate) fn describe_divergence(id: u64) -> String {
     format!(
         "coordinator {id} lacks the state that was restored before it was added: `grayfin coordinator status` names the repair"
     )
@@ -273,7 +273,7 @@ impl<S> AuthLayer<S> {
         {
             // It would answer from a wrong state, and does not know all revoked certificates. With this code the command
             // line tries the next coordinator.
-            let why = diverged_words(store.id());
+            let why = describe_divergence(store.id());
             return Err(status_with(Code::NoQuorum, tonic::Code::Unavailable, &why));
         }
         let who = identity(request)?.to_string();
@@ -331,7 +331,7 @@ impl<S: NamedService> NamedService for AuthLayer<S> {
 }
 
 /// Returns what keeps a call counted, for one that goes on with its stream.
-pub(crate) fn place_of<T>(request: &Request<T>) -> Option<Arc<CallSlot>> {
+pub(crate) fn slot_of<T>(request: &Request<T>) -> Option<Arc<CallSlot>> {
     request.extensions().get().cloned()
 }
 

@@ -115,7 +115,7 @@ async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
         changes.borrow_and_update();
         seen.borrow_and_update();
         let found = violations.borrow().clone();
-        narrator.tell(shared.store.as_ref());
+        narrator.log_new(shared.store.as_ref());
         let begun = Instant::now();
         let next = if found.is_empty() {
             round(shared, &mut windows).await
@@ -130,7 +130,7 @@ async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
                 tokio::select! {
                     _ = changes.changed() => {}
                     _ = seen.changed() => {}
-                    () = shared.agent_sessions.hurried() => {}
+                    () = shared.agent_sessions.is_expedited() => {}
                     () = tokio::time::sleep(tick) => {}
                 }
             }
@@ -183,9 +183,9 @@ async fn round(
         let now = monotonic_ms();
         windows::update_view(view, openings);
         view.tick(&state, now);
-        view.look_after(&state, now);
+        view.supervise(&state, now);
         let mut decision = decide(&state, view, now);
-        view.damp(&mut decision, now);
+        view.debounce(&mut decision, now);
         let pace = pace(&state, view, &mut decision, now, look_interval);
         let whole = decision.wanted.looks.iter().filter(|look| look.whole_cluster);
         let scans = whole.map(|look| (look.cluster.clone(), view.known_scan(&look.cluster)));

@@ -35,7 +35,7 @@ impl EventLogger {
     }
 
     /// Tells what is new.
-    pub(crate) fn tell(&mut self, store: &dyn Store) {
+    pub(crate) fn log_new(&mut self, store: &dyn Store) {
         let state = store.state();
         self.told.retain(|id, _| state.rollouts.contains_key(id));
         for rollout in state.rollouts.values() {
@@ -241,7 +241,7 @@ pub(crate) fn formatted(ms: u64, zone: &TimeZone, form: &str) -> Option<String> 
 }
 
 /// Returns a wave's state in a word.
-pub(crate) const fn wave_word(state: WaveState) -> &'static str {
+pub(crate) const fn wave_label(state: WaveState) -> &'static str {
     match state {
         WaveState::ToCome => "to come",
         WaveState::Approval => "to be approved",
@@ -253,7 +253,7 @@ pub(crate) const fn wave_word(state: WaveState) -> &'static str {
 }
 
 /// Returns a cluster's state in a word.
-pub(crate) const fn cluster_word(state: ClusterState) -> &'static str {
+pub(crate) const fn cluster_label(state: ClusterState) -> &'static str {
     match state {
         ClusterState::Waiting => "waiting",
         ClusterState::Running => "running",

@@ -38,12 +38,12 @@ impl ConnectInfo {
     }
 
     /// Somebody has shown who he is: the connection may stay.
-    pub(crate) fn let_stay(&self) {
+    pub(crate) fn keep_alive(&self) {
         self.client().is_known = true;
     }
 
     /// The same, if `count` finds a place for it among the person's connections. Tells whether it may stay.
-    pub(crate) fn let_stay_counted(&self, count: impl FnOnce() -> Option<CallSlot>) -> bool {
+    pub(crate) fn keep_alive_counted(&self, count: impl FnOnce() -> Option<CallSlot>) -> bool {
         let mut client = self.client();
         if !client.is_known
             && let Some(place) = count()

@@ -62,7 +62,7 @@ async fn scrape(
     if !matches!(who, Some(Identity::Viewer(_) | Identity::Operator(_))) {
         return (StatusCode::FORBIDDEN, "metrics are for a viewer's certificate\n").into_response();
     }
-    visit.let_stay();
+    visit.keep_alive();
     let leads = leads(&shared).await.is_ok();
     let _turn = shared.drawing.lock().await;
     let own = Arc::clone(&shared);

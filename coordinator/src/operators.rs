@@ -116,7 +116,7 @@ impl OperatorService {
         }
         let mut status = self.shared.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
-            core_status::in_words(&state, rollout, live, wall_ms())
+            core_status::describe(&state, rollout, live, wall_ms())
         });
         if let Some(now) = &mut status.situation {
             now.unsent = self.shared.unsent.of(&status.id, acts);
@@ -130,7 +130,7 @@ impl OperatorService {
         let state = self.shared.store.state();
         let list = self.shared.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
-            core_status::list_in_words(&state, live, wall_ms())
+            core_status::describe_list(&state, live, wall_ms())
         });
         Ok(PossiblyStale { document: documents::wrap_with_facts(list), stale })
     }
@@ -174,7 +174,7 @@ impl OperatorService {
             | ControlAction::AcknowledgeLoss
             | ControlAction::BreakLock { .. } => named(&state, &wish.rollout)?.id.clone(),
         };
-        tracing::info!(%rollout, action = action.word(), by = by.name, "operator's request");
+        tracing::info!(%rollout, action = action.label(), by = by.name, "operator's request");
         let readmitted = if let ControlAction::Readmit { host, .. } = &action {
             Some(host.clone())
         } else {
@@ -237,7 +237,7 @@ impl OperatorService {
     async fn hosts(&self, request: Request<Empty>) -> Result<Document, Status> {
         auth::viewer(&request)?;
         must_lead(&self.shared).await?;
-        planning::look_at_hosts(&self.shared).await;
+        planning::probe_hosts(&self.shared).await;
         let (shared, state) = (&self.shared, self.shared.store.state());
         let mut lines = shared.view.read(|view| core_status::hosts(&state, view, monotonic_ms()));
         shared.refusals.add_to(&mut lines, &state, &shared.config);

@@ -47,7 +47,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 use crate::{
-    auth::{self, READ_MAX, check_reason, check_request_id, control_answer, place_of},
+    auth::{self, READ_MAX, check_reason, check_request_id, control_answer, slot_of},
     context::{
         CoordinatorContext,
         package_store::{Error, PackageStore, piece_for},
@@ -140,7 +140,7 @@ impl PackageService {
         let held = state.packages.iter().map(|(file, added)| {
             let package = file_of(file, added);
             let received = self.shared.shelf.received(&package);
-            let why = self.shared.shelf.troubled(&package);
+            let why = self.shared.shelf.record_problem(&package);
             PackageHeld { package: Some(package), received, why }
         });
         PackagesHeld { packages: held.collect() }
@@ -190,7 +190,7 @@ async fn ask(shared: &CoordinatorContext, member: &Member) -> Result<PackagesHel
     let call = async move { PackagesClient::new(channel).held(Empty {}).await };
     match tokio::time::timeout(READ_MAX / 2, call).await {
         Ok(answer) => {
-            answer.map(Response::into_inner).map_err(|refused| auth::status_words(&refused))
+            answer.map(Response::into_inner).map_err(|refused| auth::describe_status(&refused))
         }
         Err(_) => Err("it does not answer".to_owned()),
     }
@@ -324,7 +324,7 @@ impl Packages for PackageService {
         if !self.shared.drives() {
             must_lead(&self.shared).await?;
         }
-        let counted = place_of(&request);
+        let counted = slot_of(&request);
         let stream = begin(&self.shared, host, request.into_inner(), counted);
         Ok(Response::new(stream))
     }
@@ -359,7 +359,7 @@ fn begin(
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         let number = STREAMS.fetch_add(1, Ordering::Relaxed);
-        shared.view.update_silently(|view| view.packages.said(&host, number, Vec::new()));
+        shared.view.update_silently(|view| view.packages.last_report(&host, number, Vec::new()));
         let end = tokio::select! {
             () = shared.stopped() => Status::unavailable("the coordinator stops"),
             end = follow(&shared, &host, number, said, &out) => end,
@@ -400,7 +400,7 @@ async fn follow(
             }
             message = said.message() => match message {
                 Ok(Some(message)) => match read(&message) {
-                    Ok(all) => shared.view.update_silently(|view| view.packages.said(host, number, all)),
+                    Ok(all) => shared.view.update_silently(|view| view.packages.last_report(host, number, all)),
                     Err(why) => return Status::invalid_argument(why),
                 },
                 Ok(None) => return Status::cancelled("the host agent closed the stream"),
@@ -472,7 +472,7 @@ async fn keep(shared: &Arc<CoordinatorContext>) {
                 let shared = Arc::clone(shared);
                 fetches.begin(file, async move {
                     let fetched = fetch_from_others(&shared, &package).await;
-                    shared.shelf.trouble(&package.file, fetched.err());
+                    shared.shelf.problem(&package.file, fetched.err());
                 });
             }
         }
@@ -568,7 +568,7 @@ impl From<Status> for PeerFetchError {
         if refused.code() == tonic::Code::NotFound {
             return Self::Missing;
         }
-        Self::There(auth::status_words(&refused))
+        Self::There(auth::describe_status(&refused))
     }
 }
 

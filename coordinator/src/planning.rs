@@ -180,7 +180,7 @@ async fn look_closely(
         let until_ms =
             monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
         // Before the driver wakes up: it would ask for the same looks twice.
-        shared.agent_sessions.hurry(cluster);
+        shared.agent_sessions.expedite(cluster);
         shared.view.update(|view| view.demand(cluster, Some(target.clone()), until_ms));
         let _question = DeepProbeGuard { shared, cluster };
         // Its sender is part of `shared`.
@@ -198,12 +198,13 @@ const LOOKED_AT_MAX: usize = 200;
 const HOSTS_MAX: Duration = Duration::from_millis(1_500);
 
 /// Asks every host agent how its host is, and waits for the answers.
-pub(crate) async fn look_at_hosts(shared: &CoordinatorContext) {
+pub(crate) async fn probe_hosts(shared: &CoordinatorContext) {
     let state = shared.store.state();
     if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
         return;
     }
-    let begin = || state.clusters().iter().for_each(|cluster| shared.agent_sessions.hurry(cluster));
+    let begin =
+        || state.clusters().iter().for_each(|cluster| shared.agent_sessions.expedite(cluster));
     let asked_ms = shared.rounds.join(begin).await;
     let all_seen = || {
         shared.view.read(|view| {

@@ -21,7 +21,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use self::file_limit::make_room;
+use self::file_limit::raise;
 use crate::{
     auth::AuthLayer,
     certificates,
@@ -100,7 +100,7 @@ impl CoordinatorHandle {
         config.tls.check()?;
         let identity = config.own_identity()?;
         let browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
-        let room = make_room(config.host_agents_max.saturating_add(browsers));
+        let room = raise(config.host_agents_max.saturating_add(browsers));
         // Where there is not room for all, browsers get a quarter.
         let browsers = browsers.min(room.saturating_sub(config.host_agents_max).max(room / 4));
         config.host_agents_max = room - browsers;
@@ -379,16 +379,16 @@ async fn refuse_revoked(shared: &CoordinatorContext, server: &server::TlsServer)
 
 #[cfg(test)]
 mod tests {
-    use super::file_limit::{OTHERS, needed, room};
+    use super::file_limit::{OTHERS, headroom, needed};
 
     #[test]
     fn what_fits_is_never_more_than_the_limit_allows() {
         for limit in [0, 100, 1_024, 4_096, 20_000, 524_288] {
-            let room = room(limit);
+            let room = headroom(limit);
             assert!(u64::from(room) <= limit, "{limit}: {room}");
             assert!(limit < 2 * OTHERS || needed(room) <= limit, "{limit}: {room}");
         }
-        assert!(room(needed(10_000)) >= 10_000);
-        assert!(room(1_024) > 300, "a few hundred host agents are served in any case");
+        assert!(headroom(needed(10_000)) >= 10_000);
+        assert!(headroom(1_024) > 300, "a few hundred host agents are served in any case");
     }
 }

@@ -218,7 +218,7 @@ pub(crate) fn update_view(view: &mut View, openings: Option<OpenWindows>) {
 const DAYS_MAX: usize = 800;
 
 /// Takes what a host agent says, and returns what its clusters are to be asked for now.
-pub(crate) async fn calendars_told(
+pub(crate) async fn calendars_received(
     shared: &CoordinatorContext,
     host: &HostId,
     said: &Document,

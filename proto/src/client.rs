@@ -66,7 +66,7 @@ impl Connector {
     /// Asks a silent coordinator whether it lives after this time, if that is later than usual. A machine or a link that
     /// is gone is noticed all the same, when it does not acknowledge what is sent.
     #[must_use]
-    pub fn pinging_after(self, time: Duration) -> Self {
+    pub fn with_keepalive(self, time: Duration) -> Self {
         Self { ping_after: time.max(KEEPALIVE_INTERVAL), ..self }
     }
 

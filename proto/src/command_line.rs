@@ -15,8 +15,8 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 pub use self::man_pages::write_manual;
 pub use self::wrap::{
-    SanitizingWriter, columns, fitted, for_stderr, for_stdout, harmless, harmless_json,
-    harmless_line, wrap,
+    SanitizingWriter, columns, fitted, for_stderr, for_stdout, sanitize, sanitize_json,
+    sanitize_line, wrap,
 };
 use crate::joining::{self, JoinToken};
 
@@ -39,7 +39,7 @@ impl LanguageOption {
             let why = "This locale is not UTF-8, so the language is English. For Chinese, set the terminal to UTF-8, and `export LC_ALL=zh_CN.UTF-8`.";
             drop(writeln!(io::stderr(), "{}", for_stderr(why)));
         }
-        chosen.speak();
+        chosen.set_language();
     }
 }
 
@@ -98,7 +98,7 @@ pub fn hidden(question: &str) -> io::Result<String> {
     silent.local_modes.insert(LocalModes::ECHONL);
     // Before it is asked: what is typed earlier is dropped, and a program may answer at once.
     tcsetattr(io::stdin(), OptionalActions::Flush, &silent)?;
-    write!(stderr, "{}", harmless(&translate(question)))?;
+    write!(stderr, "{}", sanitize(&translate(question)))?;
     stderr.flush()?;
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
@@ -111,7 +111,7 @@ pub fn hidden(question: &str) -> io::Result<String> {
 pub fn ask_openly(question: &str, offered: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
     let offer = if offered.is_empty() { String::new() } else { format!(" [{offered}]") };
-    write!(stderr, "{}: ", harmless(&format!("{}{offer}", translate(question))))?;
+    write!(stderr, "{}: ", sanitize(&format!("{}{offer}", translate(question))))?;
     stderr.flush()?;
     let mut answer = String::new();
     if io::stdin().read_line(&mut answer)? == 0 {
@@ -136,9 +136,9 @@ mod tests {
             assert!(!text.trim_end().contains(is_obeyed), "{text:?}");
             assert!(text.starts_with("data\u{fffd}[2K"), "{text:?}");
         }
-        assert_eq!(harmless("控制\ta\n"), "控制\ta\n");
-        assert_eq!(harmless_json("[\"a\u{9b}2K\u{202e}\"]"), r#"["a\u009b2K\u202e"]"#);
-        assert_eq!(harmless_line("a\nhost db9 is done"), "a host db9 is done");
+        assert_eq!(sanitize("控制\ta\n"), "控制\ta\n");
+        assert_eq!(sanitize_json("[\"a\u{9b}2K\u{202e}\"]"), r#"["a\u009b2K\u202e"]"#);
+        assert_eq!(sanitize_line("a\nhost db9 is done"), "a host db9 is done");
     }
 
     #[test]

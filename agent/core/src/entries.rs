@@ -257,11 +257,11 @@ pub struct OrderResponse {
 }
 
 impl OrderResponse {
-    pub const fn yes(state: Option<SequenceState>) -> Self {
+    pub const fn accept(state: Option<SequenceState>) -> Self {
         Self { accepted: true, code: None, why: String::new(), state }
     }
 
-    pub fn no(code: Code, why: impl Into<String>) -> Self {
+    pub fn reject(code: Code, why: impl Into<String>) -> Self {
         Self { accepted: false, code: Some(code), why: why.into(), state: None }
     }
 }

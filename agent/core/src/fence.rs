@@ -202,7 +202,7 @@ pub fn readmission(
         }
         let lock = lock.in_boot(boot_id);
         if !stale_ledger
-            && (!matches!(lock.phase, Phase::Ended(_)) || lock.undo_once_more().is_some())
+            && (!matches!(lock.phase, Phase::Ended(_)) || lock.repeated_undo().is_some())
         {
             let why = format!("lock {} is {}", lock.token, describe_state(&lock.state()));
             return ReadmissionVerdict::Refuse(Refusal { code: Code::WrongState, why });
@@ -251,29 +251,29 @@ fn not_in_turn(order: &Order, last: &LastOrder) -> String {
 
 fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
     if order.task.needs_token() && order.token == Token(0) {
-        return OrderResponse::no(Code::BadRequest, "this order needs a token");
+        return OrderResponse::reject(Code::BadRequest, "this order needs a token");
     }
     match &order.task {
         Task::Run { plan } => run(state, order, plan),
         Task::Stage { plan } => match plan_fits(state, order, plan) {
-            Ok(()) => OrderResponse::yes(None),
+            Ok(()) => OrderResponse::accept(None),
             Err(answer) => answer,
         },
         Task::Retry => on_lock(state, order, retry),
         Task::Undo => on_lock(state, order, undo),
-        Task::Vouch { .. } => on_lock(state, order, |_| OrderResponse::yes(None)),
+        Task::Vouch { .. } => on_lock(state, order, |_| OrderResponse::accept(None)),
         Task::Abort => on_lock(state, order, |lock| after(lock, HostLock::abort)),
         Task::Close => close(state, order, boot_id),
         Task::CanaryStart { canary }
         | Task::CanaryStop { canary }
         | Task::CanaryCheck { canary } => {
             if canary.rollout == order.rollout {
-                OrderResponse::yes(None)
+                OrderResponse::accept(None)
             } else {
-                OrderResponse::no(Code::BadRequest, "the canary belongs to another rollout")
+                OrderResponse::reject(Code::BadRequest, "the canary belongs to another rollout")
             }
         }
-        Task::Debt { .. } => OrderResponse::no(Code::BadRequest, "it is not ordered any more"),
+        Task::Debt { .. } => OrderResponse::reject(Code::BadRequest, "it is not ordered any more"),
     }
 }
 
@@ -282,7 +282,7 @@ fn plan_fits(
     order: &Order,
     plan: &grayfin_types::plan::Plan,
 ) -> Result<(), OrderResponse> {
-    let no = |why: String| Err(OrderResponse::no(Code::BadRequest, why));
+    let no = |why: String| Err(OrderResponse::reject(Code::BadRequest, why));
     if plan.cluster != order.cluster {
         return no(format!("the plan is for cluster `{}`", plan.cluster));
     }
@@ -301,20 +301,20 @@ fn run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> OrderR
             "lock {} of cluster `{}` is open on this host: close it first",
             lock.token, lock.cluster
         );
-        return OrderResponse::no(Code::LockOpen, why);
+        return OrderResponse::reject(Code::LockOpen, why);
     }
     if !check_rule("token-above-floor", order.token > state.floor) {
         let why = format!(
             "token {} is closed or was promised away; tokens up to {} are refused",
             order.token, state.floor
         );
-        return OrderResponse::no(Code::TokenStale, why);
+        return OrderResponse::reject(Code::TokenStale, why);
     }
     match plan_fits(state, order, plan) {
         Ok(()) if plan.turn.is_some() => {
-            OrderResponse::yes(Some(SequenceState::Running { step: Step::Guard }))
+            OrderResponse::accept(Some(SequenceState::Running { step: Step::Guard }))
         }
-        Ok(()) => OrderResponse::yes(Some(SequenceState::Running { step: Step::Stage })),
+        Ok(()) => OrderResponse::accept(Some(SequenceState::Running { step: Step::Stage })),
         Err(answer) => answer,
     }
 }
@@ -326,13 +326,14 @@ fn on_lock(
 ) -> OrderResponse {
     match &state.lock {
         Some(lock) if lock.token == order.token && lock.cluster == order.cluster => evaluate(lock),
-        Some(lock) => OrderResponse::no(
+        Some(lock) => OrderResponse::reject(
             Code::TokenStale,
             format!("token {} is not open here, token {} is", order.token, lock.token),
         ),
-        None => {
-            OrderResponse::no(Code::TokenStale, format!("token {} is not open here", order.token))
-        }
+        None => OrderResponse::reject(
+            Code::TokenStale,
+            format!("token {} is not open here", order.token),
+        ),
     }
 }
 
@@ -346,11 +347,11 @@ fn retry(lock: &HostLock) -> OrderResponse {
         ) => after(lock, HostLock::retry),
         Phase::Ended(
             state @ (SequenceState::Up | SequenceState::Running { .. } | SequenceState::Closed),
-        ) => OrderResponse::no(
+        ) => OrderResponse::reject(
             Code::WrongState,
             format!("there is nothing to retry: {}", describe_state(state)),
         ),
-        Phase::Forward | Phase::Undoing | Phase::Stuck => OrderResponse::no(
+        Phase::Forward | Phase::Undoing | Phase::Stuck => OrderResponse::reject(
             Code::WrongState,
             format!("the sequence has not ended yet: {}", describe_state(&lock.state())),
         ),
@@ -360,7 +361,7 @@ fn retry(lock: &HostLock) -> OrderResponse {
 fn undo(lock: &HostLock) -> OrderResponse {
     if !check_rule("no-undo-after-first-start", !lock.first_start) {
         let why = "processes of the new version may have run on this host, and the first start rewrites metadata that the old version cannot read; the way is forward";
-        return OrderResponse::no(Code::UndoImpossible, why);
+        return OrderResponse::reject(Code::UndoImpossible, why);
     }
     after(lock, HostLock::undo)
 }
@@ -369,22 +370,22 @@ fn undo(lock: &HostLock) -> OrderResponse {
 fn after(lock: &HostLock, change: impl FnOnce(&mut HostLock)) -> OrderResponse {
     let mut lock = lock.clone();
     change(&mut lock);
-    OrderResponse::yes(Some(lock.state()))
+    OrderResponse::accept(Some(lock.state()))
 }
 
 fn close(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
-    let closed = || OrderResponse::yes(Some(SequenceState::Closed));
+    let closed = || OrderResponse::accept(Some(SequenceState::Closed));
     match &state.lock {
         Some(lock) if lock.token == order.token => {
             // The sequence may not have noticed a restart yet, and nobody else brings the nodes up.
             let lock = lock.in_boot(boot_id);
-            if lock.may_close() && lock.undo_once_more().is_none() {
+            if lock.may_close() && lock.repeated_undo().is_none() {
                 return closed();
             }
             let why = format!("the host is not whole: {}", describe_state(&lock.state()));
-            OrderResponse::no(Code::WrongState, why)
+            OrderResponse::reject(Code::WrongState, why)
         }
-        Some(lock) if order.token > state.floor => OrderResponse::no(
+        Some(lock) if order.token > state.floor => OrderResponse::reject(
             Code::LockOpen,
             format!("token {} is not the open one, {} is", order.token, lock.token),
         ),

@@ -122,7 +122,7 @@ impl HostLock {
     /// Returns the step whose undoing brings the host up once more. An earlier undo does not count after a
     /// retry, for a reboot or a person may have stopped nodes since. So a host that was disturbed is proven
     /// to be up before the sequence ends as undone, and again if the machine was restarted since.
-    pub fn undo_once_more(&self) -> Option<Step> {
+    pub fn repeated_undo(&self) -> Option<Step> {
         let forgotten = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
             Phase::Ended(SequenceState::Undone { .. }) => {
@@ -144,7 +144,7 @@ impl HostLock {
 
     /// Tells whether a start has failed for good, and nobody has looked yet whether the new version has changed
     /// anything. If it has not, there is a way back (S12).
-    pub fn doubts_start(&self) -> bool {
+    pub fn needs_start_proof(&self) -> bool {
         let looked = matches!(
             self.steps.get(&Step::Start),
             Some(StepProgress::Done | StepProgress::UndoFailed | StepProgress::Undone)
@@ -178,7 +178,7 @@ impl HostLock {
     }
 
     /// Tells whether an operator's wish makes the sequence turn round now (Commitment).
-    pub fn must_turn_round(&self) -> bool {
+    pub fn must_roll_back(&self) -> bool {
         self.phase == Phase::Forward
             && !self.is_given_back()
             && match self.wanted {
@@ -193,7 +193,7 @@ impl HostLock {
     /// Returns the state as the coordinator is told.
     pub fn state(&self) -> SequenceState {
         match &self.phase {
-            Phase::Ended(state) if self.undo_once_more().is_none() => state.clone(),
+            Phase::Ended(state) if self.repeated_undo().is_none() => state.clone(),
             Phase::Forward => SequenceState::Running { step: self.current().unwrap_or(Step::Join) },
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {
                 let failed = self.failure.as_ref().map(|failure| failure.step);
@@ -223,7 +223,7 @@ impl HostLock {
 impl HostLock {
     /// Tells whether the lock may be closed: the host is up with the new version, or was never disturbed,
     /// or is up again with the old one (S3). Whether the machine was restarted since is for
-    /// [`Self::in_boot`] and [`Self::undo_once_more`].
+    /// [`Self::in_boot`] and [`Self::repeated_undo`].
     pub(crate) fn may_close(&self) -> bool {
         match &self.phase {
             Phase::Ended(
@@ -321,7 +321,7 @@ impl HostLock {
     /// Counts steps as done that a ledger leaves out before this event. Only for reading: the build that
     /// wrote it went through every step that it knew, for [`Self::apply`] wants them in turn. A step that stops,
     /// replaces or starts something is never taken for done.
-    pub(crate) fn pass_over(&mut self, event: &Event) {
+    pub(crate) fn skip_unknown_steps(&mut self, event: &Event) {
         let (Event::Started { step, .. } | Event::Failed { step, .. }) = event else { return };
         while let Some(missing) = self.current()
             && missing < *step
@@ -349,7 +349,7 @@ impl HostLock {
             }
             Event::Failed { step, code, message } => self.failed(*step, *code, message)?,
             Event::UndoStarted { step: Step::Start, attempt, .. } => {
-                if !self.doubts_start() {
+                if !self.needs_start_proof() {
                     return Err("a start is taken back that has not failed for good".to_owned());
                 }
                 self.steps.insert(Step::Start, StepProgress::UndoBegun(*attempt));
@@ -372,7 +372,7 @@ impl HostLock {
             Event::UndoStarted { step, attempt, again } => {
                 if !*again {
                     self.expect(*step, Phase::Undoing, |p| p != StepProgress::Undone)?;
-                } else if self.undo_once_more() != Some(*step) {
+                } else if self.repeated_undo() != Some(*step) {
                     return Err(format!("step `{step}` is not one to be undone again"));
                 }
                 if !check_rule("no-undo-after-first-start", !self.first_start) {
@@ -427,7 +427,7 @@ impl HostLock {
 
     /// An order that came while an action was being prepared wins.
     fn may_go_on(&self) -> Result<(), String> {
-        if self.must_turn_round() || self.restarted {
+        if self.must_roll_back() || self.restarted {
             return Err("an operator, or a restart of the machine, turned the sequence".to_owned());
         }
         Ok(())
@@ -545,7 +545,7 @@ impl HostLock {
         let fits = match state {
             SequenceState::Up => self.phase == Phase::Forward && self.current().is_none(),
             SequenceState::Lent => {
-                self.phase == Phase::Forward && self.lends_next() && !self.must_turn_round()
+                self.phase == Phase::Forward && self.lends_next() && !self.must_roll_back()
             }
             SequenceState::Refused { .. } => self.phase == Phase::Undoing && !self.disturbed(),
             SequenceState::Undone { .. } => self.phase == Phase::Undoing,
@@ -652,11 +652,11 @@ pub fn next(lock: &HostLock, seen: &Circumstances<'_>) -> NextAction {
     match &lock.phase {
         Phase::Forward => forward(lock, seen.outcome.as_ref()),
         Phase::Undoing => undoing(lock, seen.outcome.as_ref()),
-        Phase::Stuck if lock.doubts_start() => {
+        Phase::Stuck if lock.needs_start_proof() => {
             undo(lock, Step::Start, false, seen.outcome.as_ref())
         }
         Phase::Stuck => NextAction::Write(Event::Ended { state: failed(lock) }),
-        Phase::Ended(_) if lock.undo_once_more().is_some() => undoing(lock, None),
+        Phase::Ended(_) if lock.repeated_undo().is_some() => undoing(lock, None),
         Phase::Ended(_) => NextAction::Rest,
     }
 }
@@ -673,7 +673,7 @@ fn forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     match outcome {
         // What was done is recorded, whatever an operator wants meanwhile.
         Some(ActionOutcome::Ran(ran, result)) if *ran == step => return ended(lock, step, result),
-        Some(ActionOutcome::Checked(checked, _)) if *checked == step && lock.must_turn_round() => {}
+        Some(ActionOutcome::Checked(checked, _)) if *checked == step && lock.must_roll_back() => {}
         Some(ActionOutcome::Checked(checked, found)) if *checked == step => {
             return checked_step(lock, step, found);
         }
@@ -681,7 +681,7 @@ fn forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
         Some(ActionOutcome::Ran(..) | ActionOutcome::Checked(..) | ActionOutcome::Undid(..))
         | None => {}
     }
-    if lock.must_turn_round() {
+    if lock.must_roll_back() {
         return fail(step, Code::Aborted, format!("an operator asked for it before step `{step}`"));
     }
     if lock.lends_next() {
@@ -740,7 +740,7 @@ fn fail(step: Step, code: Code, message: String) -> NextAction {
 
 fn undoing(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     let begun = Step::rollback_order().find(|step| lock.begun(*step));
-    let Some(step) = begun.or_else(|| lock.undo_once_more()) else {
+    let Some(step) = begun.or_else(|| lock.repeated_undo()) else {
         return NextAction::Write(Event::Ended { state: undone(lock) });
     };
     undo(lock, step, begun.is_none(), outcome)

@@ -199,7 +199,7 @@ pub fn fold_from<'a>(
 ) -> Result<State, IllegalTransition> {
     for entry in entries {
         if let EntryBody::Sequence { event, .. } = &entry.body {
-            state.on_lock(|lock| lock.pass_over(event));
+            state.on_lock(|lock| lock.skip_unknown_steps(event));
         }
         state.apply(entry)?;
     }
@@ -345,7 +345,7 @@ impl State {
             let cluster = self.clusters.entry(cluster.clone()).or_default();
             if cluster.last_order.as_ref().is_none_or(|last| last.number < *number) {
                 let why = "it was given before the host was readmitted";
-                let answer = OrderResponse::no(Code::StaleLedger, why);
+                let answer = OrderResponse::reject(Code::StaleLedger, why);
                 cluster.last_order = Some(LastOrder { number: *number, taken: None, answer });
             }
         }

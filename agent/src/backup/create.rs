@@ -19,7 +19,7 @@ use crate::{
     files::{
         Attributes, Content, Copier, Disk, Error as FilesError, Error, FileKind, FileStamp,
         IoControl, PathExt, Precopy, Tree, TreeEntry, WalkEntry, copy_early, create_dir_durably,
-        mirror, read_manifest, remove_tree, rename_durably, settle_rename, workers_while_down,
+        mirror, read_manifest, remove_tree, rename_durably, sync_rename, workers_while_down,
         write_manifest,
     },
     host::state_folders::{BackupSource, Exclusions},
@@ -129,7 +129,7 @@ impl BackupRequest<'_> {
 /// folder its name. What was copied early under this lock is copied again only if its source has another
 /// content by now. On failure nothing with that
 /// name exists and the room is given back.
-pub fn take(taking: &BackupRequest<'_>) -> Result<CompletedBackup, backup::Error> {
+pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, backup::Error> {
     let (disk, header) = (taking.disk, &taking.header);
     let partial = taking.backup_dir.join(partial_name(&header.host, &header.name));
     let path = taking.backup_dir.join(&header.name);
@@ -224,7 +224,7 @@ pub(super) fn entries_of(lines: &[ManifestLine], part: usize) -> Vec<TreeEntry> 
 }
 
 /// Adds up what a backup of these classes takes, with the room that small files waste.
-pub fn room(parts: &[BackupPart], least: BackupClass) -> u64 {
+pub fn required_space(parts: &[BackupPart], least: BackupClass) -> u64 {
     let known = parts.iter().filter(|p| p.class <= least).filter_map(|p| p.bytes.known());
     let bytes: u64 = known.flatten().sum();
     // An eighth more: half a block for each of many small files, the manifest, and growth until
@@ -365,7 +365,7 @@ pub fn remove_early(
         let Some(token) = token.and_then(|token| token.parse().ok()).map(Token) else { continue };
         if Some(token) != keep {
             remove_tree(disk, &entry.path())?;
-            settle_rename(disk, &entry.path(), &entry.path())?;
+            sync_rename(disk, &entry.path(), &entry.path())?;
         }
     }
     Ok(())

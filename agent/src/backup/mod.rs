@@ -38,7 +38,8 @@ use crate::{
 
 pub use create::{
     BackupHeader, BackupRequest, CompletedBackup, MANIFEST, PARTIAL_PREFIX, PartCopied,
-    PrecopyRequest, PrecopySummary, copy_before_stop, partial_name, remove_early, room, take,
+    PrecopyRequest, PrecopySummary, copy_before_stop, create_backup, partial_name, remove_early,
+    required_space,
 };
 pub use restore::RestoreWrites;
 
@@ -406,7 +407,7 @@ impl<'a> BackupStore<'a> {
     /// one), and removes nothing good at all unless the newest one proves good in full. One that was taken
     /// under the lock that `ended` has just been proven; it stays whatever the clock said. What was interrupted
     /// goes too. Others' backups in the same folder are never touched. Returns what was removed.
-    pub fn thin_out(
+    pub fn apply_retention(
         &self,
         owner: (&HostId, &ClusterId),
         ended: (&RolloutId, Token),

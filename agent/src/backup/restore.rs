@@ -55,7 +55,7 @@ impl Backup {
 
     /// Gives everything to one account, whatever the manifest says.
     #[must_use]
-    pub fn given_to(self, (uid, gid): (u32, u32)) -> Self {
+    pub fn owner_for(self, (uid, gid): (u32, u32)) -> Self {
         let mut backup = self.disarmed();
         for attributes in backup.lines.iter_mut().map(|line| &mut line.entry.attributes) {
             let mode = attributes.mode & !PRIVILEGED;
@@ -82,7 +82,7 @@ impl Backup {
 
     /// Refuses places that are not the nodes' own: those of another account than theirs, or, where they run as root,
     /// outside of the installation.
-    pub fn stays_at_home(
+    pub fn stays_inside_target(
         &self,
         writes: &[RestoreWrites],
         uid: u32,

@@ -11,7 +11,7 @@ use grayfin_types::{
 use super::*;
 use crate::{
     files::{self, RealDisk, walk},
-    host::state_folders::{InstallationSource, NodeSource, Scope, select, weigh},
+    host::state_folders::{InstallationSource, NodeSource, Scope, measure_sizes, select},
     testing::{Fault, FaultyDisk},
 };
 
@@ -120,7 +120,7 @@ impl Host {
         control: &IoControl,
         header: BackupHeader,
     ) -> Result<CompletedBackup, Error> {
-        take(&BackupRequest {
+        create_backup(&BackupRequest {
             disk,
             control,
             backup_dir: &self.path("backups"),
@@ -189,10 +189,10 @@ fn everything_that_counts_is_chosen_and_data_is_not() {
         opened.compare_sources(&RealDisk, &control, &BackupSource::is_metadata, &[]).unwrap();
     assert!(differences[0].to_string().contains("raftWAL"), "{differences:?}");
 
-    let weights = weigh(&host.parts());
+    let weights = measure_sizes(&host.parts());
     let raft = weights.iter().find(|w| w.what.contains("Raft")).unwrap();
     assert_eq!(raft.bytes, Observed::Known(Some(8)));
-    assert!(room(&weights, BackupClass::Should) > backup.bytes);
+    assert!(required_space(&weights, BackupClass::Should) > backup.bytes);
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn a_full_disk_fails_cleanly_at_every_write() {
 fn a_source_that_changes_is_reported() {
     let host = Host::new();
     let wal = host.path("server/clusterDemo/data/HActl43/raft/raftWAL");
-    let control = IoControl::default().watched(move |_| fs::write(&wal, b"more").unwrap());
+    let control = IoControl::default().with_progress(move |_| fs::write(&wal, b"more").unwrap());
     let error = host.take_with(&RealDisk, &control, "one", 1).unwrap_err();
     assert_eq!(error.code(), Code::BackupSourceChanged, "{error}");
     assert!(error.to_string().contains("raftWAL"), "{error}");

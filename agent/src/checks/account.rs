@@ -8,7 +8,7 @@ use grayfin_types::{Code, host::Problem, ids::NodeRole, plan::UpgradeMode};
 use crate::{
     checks::StartChecks,
     config::{Installation, StopMethod},
-    files::{self, Error as FilesError, PathExt, changeable, shown},
+    files::{self, Error as FilesError, PathExt, changeable, display_path},
     host::RunningNode,
     process::{self, Owner, launch_spec::user_name},
     shell::{self, ShellCommand, Word, WordPart},
@@ -61,7 +61,7 @@ pub(crate) fn changes_no_account(
                 "{} changes the account with `su` or `runuser`, which only root may. Grayfin runs it as {} already, so \
                  the node could not start again: name a script without that in agent.toml (`start_controller`, \
                  `start_ddb_agent`) and restart the host agent",
-                shown(&file),
+                display_path(&file),
                 user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid)),
             );
             return Err(StepError::new(Code::MayNotRestart, text));

@@ -350,7 +350,7 @@ struct OpenFile {
     is_output: bool,
 }
 
-pub(super) fn look_at_open_files(
+pub(super) fn inspect_open_files(
     installation: &Installation,
     node: &RunningNode,
     parts: &[BackupSource],

@@ -30,7 +30,7 @@ use grayfin_types::{
 
 use crate::{
     config::Installation,
-    files::{PathExt, shown},
+    files::{PathExt, display_path},
     host::{
         RunningNode, started_ms,
         state_folders::{BackupSource, NodeSource},
@@ -59,7 +59,7 @@ pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Optio
             Ok(found) if found.is_file() => {
                 return Some(format!("may not be run: `chmod +x {}`", path.display()));
             }
-            Ok(_) | Err(_) => return Some(format!("is not there: {}", shown(&path))),
+            Ok(_) | Err(_) => return Some(format!("is not there: {}", display_path(&path))),
         }
     }
     let is_shell = SHELLS.contains(&program.rsplit('/').next().unwrap_or_default());
@@ -67,7 +67,7 @@ pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Optio
     let file = folder.join(script);
     // A shell looks for a bare name in its folder first, and then in `PATH`.
     let is_there = file.look_behind().is_ok() || (!script.contains('/') && in_path(script));
-    (!is_there).then(|| format!("is not there: {}", shown(&file)))
+    (!is_there).then(|| format!("is not there: {}", display_path(&file)))
 }
 
 /// Certain and possible reasons why nodes would not start again.
@@ -81,7 +81,7 @@ pub struct StartFindings {
 
 /// Says what would keep running nodes from starting again, or from being the same nodes afterwards.
 /// `asked` is what somebody else had to be asked for. Blocks while it reads the names in their state folders.
-pub fn obstacles(
+pub fn blockers(
     installation: &Installation,
     parts: &[BackupSource],
     nodes: &[RunningNode],
@@ -107,7 +107,7 @@ pub fn obstacles(
         found.extend(start_command::limits(node, nodes));
         found.extend(network::address(node, &listeners, asked));
         found.extend(account::login(installation, node, asked));
-        let open = files::look_at_open_files(installation, node, parts);
+        let open = files::inspect_open_files(installation, node, parts);
         let is_said = |one: &Problem| found.iter().any(|other| other.subject == one.subject);
         found.extend(open.sure.into_iter().filter(|one| !is_said(one)).collect::<Vec<_>>());
         perhaps.extend(open.perhaps);

@@ -226,7 +226,7 @@ impl RestoreArgs {
         })?;
         let writes = backup.would_write(&self.parts, self.in_place)?;
         if self.in_place {
-            backup.stays_at_home(&writes, owner.uid, &installation.server_dir)?;
+            backup.stays_inside_target(&writes, owner.uid, &installation.server_dir)?;
         }
         let whose = user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid));
         person.tell(&format!(
@@ -250,7 +250,7 @@ impl RestoreArgs {
                 return Err(refused("nothing was changed".to_owned()));
             }
         }
-        Ok(backup.given_to((owner.uid, owner.gid)))
+        Ok(backup.owner_for((owner.uid, owner.gid)))
     }
 }
 
@@ -374,7 +374,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        backup::{BackupHeader, BackupRequest, take},
+        backup::{BackupHeader, BackupRequest, create_backup},
         cli::tests::configuration,
         host::state_folders::{InstallationSource, select},
         terminal::{ConfigArg, scripted::ScriptedPrompter},
@@ -404,7 +404,7 @@ mod tests {
             parts: Vec::new(),
         };
         let parts = select(&source, &[]);
-        take(&BackupRequest {
+        create_backup(&BackupRequest {
             disk: &RealDisk,
             control: &IoControl::default(),
             backup_dir: &installation.backup_dir,

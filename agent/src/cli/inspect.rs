@@ -87,7 +87,7 @@ fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
     if !ask.json {
         writeln!(io::stderr(), "Looking at {cluster}; nothing is changed.")?;
     }
-    let record = runtime.block_on(DoctorReport::look(&prober));
+    let record = runtime.block_on(DoctorReport::diagnose(&prober));
     let shown = show(&Findings::of(&record), ask.json);
     if let Some(file) = &ask.report {
         let users = prober.pool().credentials().users();

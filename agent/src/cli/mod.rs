@@ -35,7 +35,7 @@ use crate::{
     process::Owner,
     serve::{self, Backends},
     steps::HostSteps,
-    terminal::{CliError, ConfigArg, SERVICE, load, misfit, plain_output, probers, runtime},
+    terminal::{CliError, ConfigArg, SERVICE, cert_mismatch, load, plain_output, probers, runtime},
     threads,
 };
 
@@ -161,7 +161,7 @@ fn dispatch(command: &Command) -> Result<(), CliError> {
 /// Prints a document for programs.
 fn print_document(document: &serde_json::Value) -> Result<(), CliError> {
     let line = document.to_string();
-    Ok(writeln!(io::stdout(), "{}", command_line::harmless_json(&line))?)
+    Ok(writeln!(io::stdout(), "{}", command_line::sanitize_json(&line))?)
 }
 
 // ----
@@ -177,7 +177,7 @@ fn run_agent(config: &Path) -> Result<(), CliError> {
     let usage = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     PsIdentity::own().check().map_err(usage)?;
     let settings = load(config)?;
-    settings.tls.check().map_err(|e| misfit(config, &e))?;
+    settings.tls.check().map_err(|e| cert_mismatch(config, &e))?;
     let generation = settings.check_identity().map_err(usage)?;
     let runtime = threads::for_service().map_err(|e| crate::terminal::no_runtime(&e))?;
     let settings = Arc::new(settings);
@@ -244,7 +244,7 @@ fn check_config(file: &Path) -> Result<(), CliError> {
     let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     let settings = load(file)?;
     PsIdentity::own().check().map_err(bad)?;
-    settings.tls.check().map_err(|e| misfit(file, &e))?;
+    settings.tls.check().map_err(|e| cert_mismatch(file, &e))?;
     let generation = settings.check_identity().map_err(bad)?;
     let mut out = plain_output();
     writeln!(out, "host {} generation {generation}", settings.host)?;
@@ -319,7 +319,7 @@ fn call(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
     let (runtime, caller) = (runtime()?, AgentClient::new(settings));
     let (mut accepted, mut refused) = (false, Vec::new());
     for address in &settings.coordinators {
-        match runtime.block_on(caller.greet(address)) {
+        match runtime.block_on(caller.handshake(address)) {
             Ok(greeting) => {
                 accepted = true;
                 writeln!(out, "coordinator {address} answers")?;
@@ -333,7 +333,7 @@ fn call(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
     }
     if !accepted {
         // While one CA takes the place of another, coordinators take certificates of both.
-        settings.tls.check_issuer().map_err(|e| misfit(&settings.file, &e))?;
+        settings.tls.check_issuer().map_err(|e| cert_mismatch(&settings.file, &e))?;
     }
     if refused.is_empty() {
         let restart = SERVICE.how_to_restart();
@@ -433,7 +433,7 @@ pub(crate) mod tests {
         // No name has so long a part, so that nobody else is asked for it.
         let address = format!("{}:7430", "x".repeat(64));
         let caller = AgentClient { files: &files, revoked: RevocationFile::new(file("revoked")) };
-        let asked = runtime().unwrap().block_on(caller.greet(&address));
+        let asked = runtime().unwrap().block_on(caller.handshake(&address));
         let unheard = asked.unwrap_err();
         assert!(unheard.why.contains("does not know the name"), "{}", unheard.why);
         assert!(!unheard.refusal, "it may be known later");

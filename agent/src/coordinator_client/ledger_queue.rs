@@ -64,7 +64,7 @@ pub(super) struct LedgerQueue {
 
 impl LedgerQueue {
     /// Forgets what the last session has asked for. Call it before the hello is made.
-    pub(super) fn session_begins(&mut self) {
+    pub(super) fn on_session_start(&mut self) {
         self.waiting.clear();
         self.at_work.take_if(|work| work.is_finished());
         self.is_late = self.at_work.is_some();
@@ -74,15 +74,15 @@ impl LedgerQueue {
         self.at_work.is_none()
     }
 
-    pub(super) fn hand_in(&mut self, link: &Arc<Link>, stale_ledger: bool, job: LedgerJob) {
+    pub(super) fn submit(&mut self, link: &Arc<Link>, stale_ledger: bool, job: LedgerJob) {
         if self.waiting.len() < WAITING_MAX && !self.waiting.contains(&job) {
             self.waiting.push_back(job);
         }
-        self.go_on(link, stale_ledger);
+        self.poll_next(link, stale_ledger);
     }
 
     /// Begins the next job, unless one is at work.
-    pub(super) fn go_on(&mut self, link: &Arc<Link>, stale_ledger: bool) {
+    pub(super) fn poll_next(&mut self, link: &Arc<Link>, stale_ledger: bool) {
         if self.is_idle()
             && let Some(job) = self.waiting.pop_front()
         {

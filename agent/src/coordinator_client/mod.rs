@@ -255,7 +255,7 @@ impl LinkLoop {
         for installation in &link.settings.installations {
             beside.spawn(SettingsReconciler::new(&link, &looks, &installation.cluster).run());
         }
-        beside.spawn(probe_scheduler::tell_calendars(Arc::clone(&link), Arc::clone(&looks.look)));
+        beside.spawn(probe_scheduler::send_calendars(Arc::clone(&link), Arc::clone(&looks.look)));
         beside.spawn(packages::follow(Arc::clone(&link)));
         beside.spawn(packages::fetch(Arc::clone(&link)));
         tokio::select! {

@@ -91,7 +91,7 @@ pub(super) fn order(
     let (rollout, cluster) = (wire.rollout.escape_debug(), wire.cluster.escape_debug());
     let _span = tracing::error_span!("rollout", %rollout, %cluster, host).entered();
     let decided = if stale_ledger { Err(is_stale()) } else { decide(ledger, boot_id, wire)? };
-    let answer = decided.unwrap_or_else(|refusal| OrderResponse::no(refusal.code, refusal.why));
+    let answer = decided.unwrap_or_else(|refusal| OrderResponse::reject(refusal.code, refusal.why));
     if answer.accepted {
         tracing::info!(number = wire.number, kind = wire.kind, token = wire.token, "order taken");
     } else {
@@ -268,7 +268,7 @@ impl Coordination for Link {
     }
 
     fn set_again<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
-        Box::pin(self.set_controller_again(work))
+        Box::pin(self.reapply_to_controller(work))
     }
 }
 

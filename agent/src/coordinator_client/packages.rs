@@ -239,10 +239,10 @@ pub(super) async fn get(
     let (goal, what) = (target.to_path_buf(), wanted.clone());
     let mut part = blocking(move || PartialDownload::open(&goal, &what)).await?;
     while !part.is_whole() {
-        if !goes_on(part.have()) {
-            return Err(FetchError::passing("this host is being worked on"));
+        if !goes_on(part.received_bytes()) {
+            return Err(FetchError::transient("this host is being worked on"));
         }
-        let data = piece(link, wanted, part.have()).await?;
+        let data = piece(link, wanted, part.received_bytes()).await?;
         if !data.is_empty() {
             part = blocking(move || part.take(&data).map(|()| part)).await?;
         }
@@ -257,22 +257,22 @@ pub(super) async fn get(
 async fn piece(link: &Link, wanted: &PackageToFetch, offset: u64) -> Result<Vec<u8>, FetchError> {
     let session = link.connected().borrow().clone();
     let session = session.ok_or_else(|| {
-        FetchError::passing("no coordinator is connected to fetch the package from")
+        FetchError::transient("no coordinator is connected to fetch the package from")
     })?;
     let PackageToFetch { file, sha256, bytes, .. } = wanted.clone();
     let asked = PackageGet { package: Some(PackageFile { file, sha256, bytes }), offset };
     let mut client = PackagesClient::new(session.channel).max_decoding_message_size(MESSAGE_MAX);
     let answer = timeout(PIECE_MAX, client.get(asked)).await;
     let answer =
-        answer.map_err(|_| FetchError::passing("the coordinator does not answer in time"))?;
+        answer.map_err(|_| FetchError::transient("the coordinator does not answer in time"))?;
     let piece = match answer {
         Ok(piece) => piece.into_inner(),
         Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return Err(FetchError::passing(
+            return Err(FetchError::transient(
                 "the coordinator is older than this host agent: upgrade it, or copy the package to its folder yourself",
             ));
         }
-        Err(status) => return Err(FetchError::passing(status.message())),
+        Err(status) => return Err(FetchError::transient(status.message())),
     };
     if piece.data.is_empty() {
         let again = Duration::from_millis(piece.again_ms.into());
@@ -290,5 +290,7 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FetchError> + Send + 'static,
 ) -> Result<T, FetchError> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|e| Err(FetchError::lasting(Code::Internal, format!("it broke off: {e}"))))
+    done.unwrap_or_else(|e| {
+        Err(FetchError::permanent(Code::Internal, format!("it broke off: {e}")))
+    })
 }

@@ -24,10 +24,10 @@ use grayfin_types::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
-pub(crate) use self::calendars::tell_calendars;
+pub(crate) use self::calendars::send_calendars;
 use crate::{
     coordinator_client::{self, DuplicateAgent, Link},
-    probe::{FactSource, standing},
+    probe::{FactSource, agent_status},
 };
 
 /// A quick look that takes longer says nothing any more: facts older than 15 s count for nothing by default.
@@ -165,7 +165,7 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     /// To be called before the hello is written.
-    pub(super) fn session_begins(&self) {
+    pub(super) fn on_session_start(&self) {
         // Another coordinator's clock has nothing to do with the last one's.
         self.asked_ms.store(0, Ordering::SeqCst);
         self.full_ms().clear();
@@ -179,7 +179,7 @@ impl<L: FactSource> ProbeScheduler<L> {
 
     async fn one(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
         let look = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
-        let standing = || standing(&self.link.ledger, self.link.generation);
+        let standing = || agent_status(&self.link.ledger, self.link.generation);
         let session = self.session.load(Ordering::SeqCst);
         let asked_ms = self.asked_ms.load(Ordering::SeqCst);
         // What another coordinator asked says nothing to this one.

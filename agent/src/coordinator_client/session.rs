@@ -188,13 +188,13 @@ impl<'a, L: FactSource> Session<'a, L> {
         // A host that is held has to know at once that it needs another leader.
         let is_held = self.link.is_locked();
         self.pings_seldom = !is_held && self.queues.ping_after > KEEPALIVE_INTERVAL;
-        let caller = if is_held { caller } else { caller.pinging_after(self.queues.ping_after) };
+        let caller = if is_held { caller } else { caller.with_keepalive(self.queues.ping_after) };
         let revoked = self.link.revoked.names().map_err(|e| self.broken(e))?;
         let channel = caller.channel_without(address, revoked).map_err(|e| self.broken(e))?;
-        self.queues.desk.session_begins();
+        self.queues.desk.on_session_start();
         let (to, outgoing) = mpsc::channel(OUTGOING_MAX);
         let mut changed = self.link.ledger.watch();
-        self.looks.session_begins();
+        self.looks.on_session_start();
         send(&to, from_host::Message::Hello(self.hello())).await.map_err(|e| self.broken(e))?;
         let mut client = HostAgentLinkClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_MAX)
@@ -333,7 +333,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         for report in self.link.answered() {
             self.send(to, from_host::Message::Canary(report)).await?;
         }
-        temporary.iter().for_each(|settings| self.link.ask_controller(settings));
+        temporary.iter().for_each(|settings| self.link.request_settings(settings));
         self.readmitted()
     }
 
@@ -478,7 +478,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     fn hand_in(&mut self, job: LedgerJob) {
-        self.queues.desk.hand_in(self.link, self.stale_ledger, job);
+        self.queues.desk.submit(self.link, self.stale_ledger, job);
     }
 
     async fn done(
@@ -495,7 +495,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             }
         }
         self.report(to).await?;
-        self.queues.desk.go_on(self.link, self.stale_ledger);
+        self.queues.desk.poll_next(self.link, self.stale_ledger);
         Ok(())
     }
 
@@ -525,7 +525,7 @@ impl<'a, L: FactSource> Session<'a, L> {
                     leader.temporary.retain(|it| it.cluster != settings.cluster);
                     leader.temporary.push(settings);
                 } else {
-                    self.link.ask_controller(&settings);
+                    self.link.request_settings(&settings);
                 }
             }
             to_host::Message::Temporary(_) => {}

@@ -43,7 +43,7 @@ pub(super) type SettingsStatus = BTreeMap<ClusterId, (u64, TemporaryFacts)>;
 
 impl Link {
     /// Takes what a coordinator asks for; what is older than the newest that is known changes nothing.
-    pub(super) fn ask_controller(&self, wire: &v1::TemporarySettings) {
+    pub(super) fn request_settings(&self, wire: &v1::TemporarySettings) {
         let by = orders::authority(wire.authority.as_ref());
         let counts = self.ledger.state(|state| fence::authority(state, &by).is_ok());
         let asked = documents::read("temporary settings", wire.document.as_ref());
@@ -73,7 +73,7 @@ impl Link {
     }
 
     /// Waits until the controller of this host, which has just been started, has its settings again.
-    pub(super) async fn set_controller_again(&self, work: &StepInput) -> Result<(), String> {
+    pub(super) async fn reapply_to_controller(&self, work: &StepInput) -> Result<(), String> {
         let (mut said, mut asked) = (self.said.subscribe(), 0);
         self.wanted.send_modify(|wanted| {
             wanted.steps += 1;

@@ -121,7 +121,7 @@ impl Connection {
         let stream = tokio::time::timeout_at(until, Self::dial(endpoint, tls))
             .await
             .map_err(|_| timeout("accept a connection"))??;
-        tokio::time::timeout_at(until, Self::greet(endpoint, stream, login))
+        tokio::time::timeout_at(until, Self::handshake(endpoint, stream, login))
             .await
             .map_err(|_| timeout("answer the login"))?
     }
@@ -144,7 +144,7 @@ impl Connection {
     }
 
     /// Sends the connect request over a stream and reads its answer.
-    pub(super) async fn greet(
+    pub(super) async fn handshake(
         endpoint: &Endpoint,
         stream: Box<dyn Stream>,
         login: Option<&Login>,

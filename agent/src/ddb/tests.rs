@@ -22,7 +22,7 @@ fn endpoint() -> Endpoint {
 async fn greeted() -> (Connection, DuplexStream) {
     let (ours, mut theirs) = duplex(1 << 20);
     theirs.write_all(CONNECT_OK).await.unwrap();
-    let connection = Connection::greet(&endpoint(), Box::new(ours), None).await.unwrap();
+    let connection = Connection::handshake(&endpoint(), Box::new(ours), None).await.unwrap();
     let mut request = vec![0; 32];
     let n = theirs.read(&mut request).await.unwrap();
     assert_eq!(&request[..n], b"API 0 8 / 32_1_4_2\nconnect\n");
@@ -452,7 +452,7 @@ async fn logins_are_told_apart_and_passwords_never_show() {
     ] {
         let (ours, mut theirs) = duplex(4096);
         theirs.write_all(reply).await.unwrap();
-        let opened = Connection::greet(&endpoint(), Box::new(ours), Some(&login)).await;
+        let opened = Connection::handshake(&endpoint(), Box::new(ours), Some(&login)).await;
         let error = opened.unwrap_err();
         assert_eq!(matches!(error, Error::Refused { .. }), refused, "{error:?}");
         for text in [format!("{error} {error:?}"), format!("{login:?}")] {
@@ -464,7 +464,7 @@ async fn logins_are_told_apart_and_passwords_never_show() {
     }
     let (ours, _theirs) = duplex(4096);
     let bad = Login::new("probe", "a\nb");
-    let error = Connection::greet(&endpoint(), Box::new(ours), Some(&bad)).await.unwrap_err();
+    let error = Connection::handshake(&endpoint(), Box::new(ours), Some(&bad)).await.unwrap_err();
     assert!(matches!(error, Error::Request { .. }));
 }
 

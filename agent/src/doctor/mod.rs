@@ -57,7 +57,7 @@ pub struct DoctorReport {
 
 impl DoctorReport {
     /// Looks at a cluster from this host.
-    pub async fn look(prober: &Prober) -> Self {
+    pub async fn diagnose(prober: &Prober) -> Self {
         // Nobody is connected to a coordinator here, and no ledger is opened.
         let standing = AgentStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -67,7 +67,7 @@ impl DoctorReport {
             floor: Token(0),
             open_lock: None,
         };
-        let (host, cluster) = prober.whole_look(standing).await;
+        let (host, cluster) = prober.full_probe(standing).await;
         let live = cluster.nodes.known();
         let nodes: Vec<NodeSpec> = live.map_or_else(
             || host.configured.clone(),

@@ -51,7 +51,7 @@ fn bad_calls(findings: &Findings) -> Vec<&Row> {
 #[tokio::test]
 async fn every_row_agrees_where_all_is_as_the_catalogue_says() {
     let cluster = played().await;
-    let findings = Findings::of(&DoctorReport::look(&cluster.prober).await);
+    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
     assert_eq!(bad_calls(&findings), Vec::<&Row>::new());
     let row = |about: &str| findings.rows.iter().find(|row| row.about == about).unwrap();
     assert_eq!(row("version").came, "as expected from 5 nodes");
@@ -100,7 +100,7 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
     node.store.engines.lock().unwrap().extend([site]);
     std::fs::write(cluster.prober.installation().licence_path(), "").unwrap();
 
-    let findings = Findings::of(&DoctorReport::look(&cluster.prober).await);
+    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
     assert_eq!(bad_calls(&findings), Vec::<&Row>::new());
     // Without Orca's filters the unfiltered answer counts, so they cannot fail a rollout.
     let reads = catalogue::functions().filter(|function| function.changes.is_none());
@@ -123,7 +123,7 @@ async fn an_answer_in_an_unknown_form_is_named_and_breaks_nothing() {
     let cluster = played().await;
     let strange = Value::table([("jobName", Vector::strings(["hush"]))]).unwrap();
     cluster.data[1].answer("getRecentJobs", strange);
-    let findings = Findings::of(&DoctorReport::look(&cluster.prober).await);
+    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
     let bad = bad_calls(&findings);
     assert_eq!(bad.len(), 1, "{bad:?}");
     assert_eq!(bad[0].about, "getRecentJobs");
@@ -140,7 +140,7 @@ async fn a_silent_node_and_a_missing_right_have_a_row_each() {
     cluster.data[0].set_down(true);
     let refused = "Only administrators can execute the function getScheduledJobs.".to_owned();
     cluster.data[1].act("getScheduledJobs", FakeBehaviour::Error(refused));
-    let findings = Findings::of(&DoctorReport::look(&cluster.prober).await);
+    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
     let bad: Vec<&str> = bad_calls(&findings).iter().map(|row| row.about.as_str()).collect();
     // Asked once; the cluster's own row says that it is down.
     assert_eq!(bad, ["version", "getScheduledJobs", "n1"]);
@@ -152,7 +152,7 @@ async fn a_silent_node_and_a_missing_right_have_a_row_each() {
 async fn accounts_without_a_login_are_one_row_each() {
     let cluster = played().await;
     std::fs::remove_file(&cluster.prober.installation().credentials_file).unwrap();
-    let findings = Findings::of(&DoctorReport::look(&cluster.prober).await);
+    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
     let accounts = findings.bad().filter(|row| row.about.starts_with("account "));
     let accounts: Vec<&str> = accounts.map(|row| row.about.as_str()).collect();
     assert_eq!(accounts, ["account probe", "account operate"]);
@@ -166,7 +166,7 @@ async fn a_report_has_no_name_and_is_judged_alike() {
     cluster.data[1].answer("getRecentJobs", strange);
     cluster.data[0]
         .act("getScheduledJobs", FakeBehaviour::Error("no such thing as hush_table".to_owned()));
-    let record = DoctorReport::look(&cluster.prober).await;
+    let record = DoctorReport::diagnose(&cluster.prober).await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("report.json");
     let users = cluster.prober.pool().credentials().users();

@@ -282,7 +282,7 @@ pub fn replace_durably(
     bytes: &[u8],
     mode: u32,
 ) -> Result<File, Error> {
-    let (parent, fresh) = (parent(path), fresh_name(path));
+    let (parent, fresh) = (parent(path), temporary_name(path));
     remove_if_there(disk, &fresh)?;
     let file = disk.create_file(&fresh, mode).map_err(Error::at("create the file", &fresh))?;
     // Whoever calls may have a umask that closes new files to others, as hardened servers give root.
@@ -301,7 +301,7 @@ pub fn replace_durably(
 }
 
 /// The name that a file has while [`write_durably`] writes it. A life that ends there leaves it behind.
-pub fn fresh_name(path: &Path) -> PathBuf {
+pub fn temporary_name(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(".new");
@@ -311,11 +311,11 @@ pub fn fresh_name(path: &Path) -> PathBuf {
 /// Renames within one file system and makes it durable; fails if the new name exists.
 pub fn rename_durably(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     disk.rename(from, to).map_err(Error::at("rename", from))?;
-    settle_rename(disk, from, to)
+    sync_rename(disk, from, to)
 }
 
 /// Makes a rename durable that has happened: whoever did it may have ended before that.
-pub fn settle_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
+pub fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     let (old, new) = (parent(from), parent(to));
     disk.sync_dir(new).map_err(Error::at("make durable", new))?;
     if old != new && old.is_dir() {

@@ -39,8 +39,8 @@ use self::folder::parent;
 
 pub use copy::{Content, Copier, make_names_durable};
 pub use disk::{
-    Disk, NewEntry, RealDisk, create_dir_durably, create_dirs_durably, fresh_name, remove_tree,
-    rename_durably, replace_durably, settle_rename, shortages, write_durably,
+    Disk, NewEntry, RealDisk, create_dir_durably, create_dirs_durably, remove_tree, rename_durably,
+    replace_durably, shortages, sync_rename, temporary_name, write_durably,
 };
 pub(crate) use folder::open_file;
 pub use folder::{
@@ -55,11 +55,11 @@ pub use manifest::{
 pub use mirror::{Copied, CopyCache, Precopy, Tree, copy_early, mirror};
 pub use path_trust::{belongs_to, changeable, changeable_folder, read_own};
 pub(crate) use volumes::HangGuard;
-pub use volumes::{DiskSpace, Shortage, SpaceRequirement, answers, volume_root};
+pub use volumes::{DiskSpace, Shortage, SpaceRequirement, is_responsive, volume_root};
 pub(crate) use write_watcher::WriteWatcher;
 
 /// Shows a path in a message.
-pub(crate) fn shown(path: &Path) -> String {
+pub(crate) fn display_path(path: &Path) -> String {
     format!("`{}`", path.display())
 }
 
@@ -253,21 +253,21 @@ impl IoControl {
 
     /// Also asks `must_stop`, before and after each block.
     #[must_use]
-    pub fn stopped_by(mut self, must_stop: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+    pub fn with_cancel(mut self, must_stop: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         self.must_stop = Some(Box::new(must_stop));
         self
     }
 
     /// Calls `watcher` with the bytes moved so far, after each block.
     #[must_use]
-    pub fn watched(mut self, watcher: impl Fn(u64) + Send + Sync + 'static) -> Self {
+    pub fn with_progress(mut self, watcher: impl Fn(u64) + Send + Sync + 'static) -> Self {
         self.watcher = Some(Box::new(watcher));
         self
     }
 
     /// Limits the bytes per second, for work beside nodes that still serve.
     #[must_use]
-    pub fn paced(mut self, bytes_per_second: u64) -> Self {
+    pub fn with_rate_limit(mut self, bytes_per_second: u64) -> Self {
         let pace = || Throttle { bytes_per_second, free_bytes: 0, paid_until: Mutex::new(None) };
         self.pace = (bytes_per_second > 0).then(pace);
         self
@@ -275,7 +275,7 @@ impl IoControl {
 
     /// Does not slow down the first so many bytes: little work is over before anybody feels it.
     #[must_use]
-    pub fn but_the_first(mut self, free_bytes: u64) -> Self {
+    pub fn with_burst(mut self, free_bytes: u64) -> Self {
         self.pace = self.pace.map(|pace| Throttle { free_bytes, ..pace });
         self
     }

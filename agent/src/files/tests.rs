@@ -150,7 +150,7 @@ fn a_source_that_changes_meanwhile_is_noticed() {
     for (at, name) in ["a/one", "a/late"].into_iter().enumerate() {
         let path = from.join(name);
         // It grows each time: two writes can have the same time.
-        let control = IoControl::default().watched(move |_| {
+        let control = IoControl::default().with_progress(move |_| {
             let mut file = fs::OpenOptions::new().create(true).append(true).open(&path).unwrap();
             file.write_all(b"more").unwrap();
         });
@@ -167,7 +167,7 @@ fn what_is_written_once_more_is_copied_once_more() {
     let (from, to) = (scratch.tree(), scratch.path("copy"));
     let (log, new, old) = (from.join("a/one"), from.join("a/late"), from.join("a/nothing"));
     let is_first = AtomicBool::new(true);
-    let control = IoControl::default().watched(move |_| {
+    let control = IoControl::default().with_progress(move |_| {
         if is_first.swap(false, Ordering::Relaxed) {
             fs::write(&log, b"one more line").unwrap();
             fs::write(&new, b"of today").unwrap();
@@ -283,16 +283,16 @@ fn two_may_remove_a_tree_at_once() {
 
 #[test]
 fn a_pace_makes_bytes_cost_time_and_a_stop_ends_the_wait() {
-    let control = IoControl::default().paced(1 << 20);
+    let control = IoControl::default().with_rate_limit(1 << 20);
     let begin = Instant::now();
     control.advance(1 << 16).unwrap();
     assert!(begin.elapsed() >= Duration::from_millis(60));
 
     let stop = CancelFlag::default();
-    let free = IoControl::new(stop.clone()).paced(1).but_the_first(1_000_000);
+    let free = IoControl::new(stop.clone()).with_rate_limit(1).with_burst(1_000_000);
     free.advance(1_000_000).unwrap();
 
-    let control = IoControl::new(stop.clone()).paced(1);
+    let control = IoControl::new(stop.clone()).with_rate_limit(1);
     let waiter = std::thread::spawn(move || control.advance(1_000_000));
     stop.request();
     assert!(matches!(waiter.join().unwrap(), Err(Error::Stopped)));

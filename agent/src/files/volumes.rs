@@ -12,7 +12,7 @@ use grayfin_types::text::bytes;
 use procfs_core::process::MountInfo;
 
 pub(crate) use self::hangs::HangGuard;
-pub use self::hangs::answers;
+pub use self::hangs::is_responsive;
 use crate::files::PathExt;
 
 /// File systems that something else mounts: their own tools, or whoever made the container.
@@ -193,7 +193,7 @@ pub(super) type ResolvedRequirement<'a> = (PathBuf, DiskSpace, &'a SpaceRequirem
 mod tests {
     use std::{sync::mpsc, time::Duration};
 
-    use super::{hangs::in_time, *};
+    use super::{hangs::with_timeout, *};
     use crate::files::{
         Disk, RealDisk,
         disk::{shortages, too_small},
@@ -240,22 +240,28 @@ mod tests {
     #[test]
     fn who_does_not_answer_is_not_waited_for() {
         let (end, never) = mpsc::channel::<()>();
-        assert_eq!(in_time(Duration::from_millis(20), move || never.recv().is_ok()), None);
+        assert_eq!(with_timeout(Duration::from_millis(20), move || never.recv().is_ok()), None);
         drop(end);
-        assert_eq!(in_time(LIMIT, || 7), Some(7));
+        assert_eq!(with_timeout(LIMIT, || 7), Some(7));
         let folder = tempfile::tempdir().unwrap();
-        assert!(answers(folder.path(), LIMIT) && answers(&folder.path().join("not/there"), LIMIT));
+        assert!(
+            is_responsive(folder.path(), LIMIT)
+                && is_responsive(&folder.path().join("not/there"), LIMIT)
+        );
     }
 
     #[test]
     fn nothing_is_begun_where_something_hangs() {
         let patient = HangGuard::default();
         let (end, never) = mpsc::channel::<()>();
-        assert_eq!(patient.in_time(Duration::from_millis(20), move || never.recv().is_ok()), None);
-        assert_eq!(patient.in_time(LIMIT, || 7), None, "not even after a minute");
+        assert_eq!(
+            patient.with_timeout(Duration::from_millis(20), move || never.recv().is_ok()),
+            None
+        );
+        assert_eq!(patient.with_timeout(LIMIT, || 7), None, "not even after a minute");
         drop(end);
         // It ends by itself now.
-        while patient.in_time(LIMIT, || 7).is_none() {
+        while patient.with_timeout(LIMIT, || 7).is_none() {
             std::thread::yield_now();
         }
     }
@@ -266,9 +272,9 @@ mod tests {
         let ((end, never), (hangs, hanging)) = (mpsc::channel::<()>(), mpsc::channel());
         std::thread::scope(|scope| {
             let work = move || hangs.send(()).is_ok() && never.recv().is_ok();
-            let first = scope.spawn(|| patient.in_time(LIMIT, work));
+            let first = scope.spawn(|| patient.with_timeout(LIMIT, work));
             hanging.recv().unwrap();
-            assert_eq!(patient.in_time(LIMIT, || 7), None);
+            assert_eq!(patient.with_timeout(LIMIT, || 7), None);
             drop(end);
             assert_eq!(first.join().unwrap(), Some(false), "it was still waited for");
         });

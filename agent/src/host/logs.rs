@@ -256,7 +256,7 @@ pub struct LogFollower {
 impl LogFollower {
     /// Looks for the marker of a process. Blocks for the time of reading what was appended since the last look;
     /// once it is found, nothing is read any more.
-    pub fn look(&self, alias: &NodeAlias, process: &ProcessIdentity, log: &Path) -> Observed<bool> {
+    pub fn scan(&self, alias: &NodeAlias, process: &ProcessIdentity, log: &Path) -> Observed<bool> {
         if self.is_found(alias, process) {
             return Observed::Known(true);
         }

@@ -126,7 +126,7 @@ pub struct Processes {
 
 impl Processes {
     /// Looks at `/proc`. Blocks for about a millisecond per hundred processes of the machine.
-    pub fn look(installation: &Installation) -> Self {
+    pub fn probe(installation: &Installation) -> Self {
         let all = members(&installation.server_dir, &installation.executable);
         let all = all.map_err(|error| error_chain(&error));
         Self { all: all.map(|list| list.into_iter().map(NodeProcess::of).collect()) }

@@ -28,7 +28,7 @@ const PID_FILES: [&str; 3] = ["run/yum.pid", "var/lib/dnf/rpmdb_lock.pid", "run/
 const START_SLACK_MS: i64 = 2_000;
 
 /// Looks for them below the root folder. `now_ms` is the wall clock.
-pub(crate) fn at_work(root: &Path, now_ms: u64) -> Vec<Problem> {
+pub(crate) fn running_tools(root: &Path, now_ms: u64) -> Vec<Problem> {
     let found = [("shutdown", planned(root, now_ms)), ("package manager", package_manager(root))];
     let problem = |(subject, detail): (&str, Option<String>)| {
         Some(Problem { code: Code::OtherTool, subject: subject.to_owned(), detail: detail? })
@@ -94,7 +94,7 @@ mod tests {
     }
 
     fn said(root: &Path) -> Vec<String> {
-        at_work(root, 1_000).into_iter().map(|it| it.detail).collect()
+        running_tools(root, 1_000).into_iter().map(|it| it.detail).collect()
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::{
 
 /// Weighs parts, for the plan: what there is and how big it is now. What is never copied may be of any size,
 /// and is not looked through.
-pub fn weigh(parts: &[BackupSource]) -> Vec<BackupPart> {
+pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
     parts
         .iter()
         .map(|part| {

@@ -50,13 +50,13 @@ where
     let call = call(ctx.clone());
     let whole = async {
         let done = within_limit(ledger, &ctx, stop, turned, call).await;
-        let hangs = ctx.files().awaited();
+        let hangs = ctx.files().oldest_pending();
         if done.is_some() {
             // Work that a dropped future has begun notices soon.
-            timeout(GRACE, ctx.quiet()).await.ok();
+            timeout(GRACE, ctx.wait_for_blocking()).await.ok();
         }
         drop(ending);
-        ctx.files().unchanging().await;
+        ctx.files().writes_finished().await;
         done.unwrap_or_else(|| Err(given_up(&ctx, hangs)))
     };
     tokio::select! {
@@ -110,10 +110,10 @@ async fn tell_what_hangs(ctx: &Context) -> std::convert::Infallible {
     let mut pause = HANGS;
     loop {
         sleep(pause).await;
-        pause = match ctx.files().awaited() {
-            Some(access) if access.lasts() < HANGS => HANGS.saturating_sub(access.lasts()),
+        pause = match ctx.files().oldest_pending() {
+            Some(access) if access.elapsed() < HANGS => HANGS.saturating_sub(access.elapsed()),
             Some(access) => {
-                ctx.hangs(&access);
+                ctx.report_hang(&access);
                 HANGS
             }
             None => HANGS,
@@ -277,12 +277,13 @@ mod tests {
         let ((end, ended), (say, said)) = (mpsc::channel::<()>(), mpsc::channel());
         let call = move |ctx: Context| {
             let path = Path::new("/nfs/server/lib.so");
-            let access = if changes { ctx.files().change(path) } else { ctx.files().look(path) };
+            let access =
+                if changes { ctx.files().begin_write(path) } else { ctx.files().begin_read(path) };
             std::thread::spawn(move || {
                 ended.recv().unwrap_err();
                 drop(access);
                 say.send(
-                    ctx.files().change(path).is_ok()
+                    ctx.files().begin_write(path).is_ok()
                         || ctx.journal(&crate::step_context::Key::new("late"), &1).is_ok(),
                 )
             });

@@ -388,7 +388,7 @@ impl<E: Executor> Runner<E> {
 
     async fn settle(&self, ctx: &Context, stop: &Canceller) -> Result<(), StepError> {
         let settled = self.act("settle", ctx, stop, |executor, ctx| async move {
-            executor.settle(&ctx.work().state_dir, ctx.installation()).await
+            executor.settle(&ctx.input().state_dir, ctx.installation()).await
         });
         settled.await
     }
@@ -401,7 +401,7 @@ impl<E: Executor> Runner<E> {
         stop: &Canceller,
         call: impl FnOnce(Arc<E>, Context) -> F,
     ) -> Result<T, StepError> {
-        let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_turn_round);
+        let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_roll_back);
         let call = |ctx| call(Arc::clone(&self.parts.executor), ctx);
         failpoint::pass_fail_point(&["act", what, ctx.step().name(), "before"]);
         let done = call::run(&self.parts.ledger, ctx, stop, wanted, call).await;
@@ -490,7 +490,7 @@ impl LockRecords {
 impl Records for LockRecords {
     fn append(&self, event: Event) -> Result<(), StepError> {
         let turned = matches!(event, Event::GoingDown { .. })
-            && self.lock(HostLock::must_turn_round).unwrap_or(true);
+            && self.lock(HostLock::must_roll_back).unwrap_or(true);
         match self.ledger.append(EntryBody::Sequence { token: self.token, event }) {
             Ok(_) => Ok(()),
             Err(ledger::Error::Illegal(_)) if turned => {

@@ -135,7 +135,7 @@ impl<E: Executor> StagingLoop<E> {
 }
 
 async fn stage_all<E: Executor>(executor: &E, ctx: &Context) -> Result<Words, StepError> {
-    executor.settle(&ctx.work().state_dir, ctx.installation()).await?;
+    executor.settle(&ctx.input().state_dir, ctx.installation()).await?;
     match executor.precheck(Step::Stage, ctx).await {
         Precheck::Refused(e) => return Err(e),
         Precheck::AlreadyDone => {}

@@ -20,7 +20,7 @@ use crate::{
         start_again,
     },
     packages::is_stage,
-    terminal::{CliError, ConfigArg, Prompter, SERVICE, Terminal, agrees, load, print, runtime},
+    terminal::{CliError, ConfigArg, Prompter, SERVICE, Terminal, confirm, load, print, runtime},
 };
 
 /// How a host leaves.
@@ -48,7 +48,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     request::ensure_nothing_open(&settings)?;
     let running = Some(SERVICE).filter(|service| is_standard(file) && service.is_active());
     if running.is_none() {
-        request::ensure_nobody_works(&settings)?;
+        request::ensure_not_running(&settings)?;
     }
     let mut person = Terminal { asks: !asked.yes && command_line::is_somebody_there() };
     if !asked.yes {
@@ -58,7 +58,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
         }
         let question =
             format!("Take `{}` out of Grayfin? DolphinDB goes on as it is", settings.host);
-        if !agrees(&mut person, &question)? {
+        if !confirm(&mut person, &question)? {
             return Err(CliError { exit: 1, code: None, words: "nothing was changed".to_owned() });
         }
     }
@@ -76,7 +76,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
         rests.map_or(Ok(()), |service| service.stop()).map_err(failed)?;
         SERVICE.remove().map_err(failed)?;
     }
-    request::ensure_nobody_works(&settings)?;
+    request::ensure_not_running(&settings)?;
     let kept = remove(&settings)?;
     print(|out| {
         writeln!(out, "`{}` has left. DolphinDB is as it was, and goes on.", settings.host)?;

@@ -39,7 +39,8 @@ use self::{
 use crate::{
     config::{AgentConfig, Error, PsIdentity},
     terminal::{
-        AgentFolders, CONFIG, CliError, Prompter, Terminal, insists, load, misfit, print, prober,
+        AgentFolders, CONFIG, CliError, Prompter, Terminal, cert_mismatch, insists, load, print,
+        prober,
     },
 };
 
@@ -166,7 +167,7 @@ pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
     asker.ensure_welcome(&host, asked.replace)?;
     let coordinators = files::first_and(first.as_deref(), &known.coordinators);
     let site = site(asked, &places, &host, &coordinators, chosen)?;
-    request::ensure_nobody_works(&site.settings)?;
+    request::ensure_not_running(&site.settings)?;
     request::ensure_nothing_open(&site.settings)
         .map_err(|refusal| request::with_way_out(&site.settings, refusal))?;
     let mut written = FileTransaction::default();
@@ -418,7 +419,7 @@ fn standing(settings: &AgentConfig, runtime: &Runtime) -> Membership {
         Ok(leader) => leader,
         Err(troubles) => return Membership::Away(troubles.join("; ")),
     };
-    match runtime.block_on(caller.greet(&leader)) {
+    match runtime.block_on(caller.handshake(&leader)) {
         Ok(greeting) if greeting.connected => Membership::Connected,
         Ok(greeting) if !greeting.refused.is_empty() => Membership::Refused(greeting.refused),
         Ok(_) => Membership::Away(format!("it is not connected to `{leader}`")),
@@ -432,7 +433,7 @@ fn report(places: &AgentFolders) -> Result<(), CliError> {
     let settings = load(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
     print(|out| writeln!(out, "This host has joined as `{host}`: {config}"))?;
-    settings.tls.check().map_err(|e| misfit(&settings.file, &e))?;
+    settings.tls.check().map_err(|e| cert_mismatch(&settings.file, &e))?;
     let mut changed = "Nothing was changed";
     let why = match standing(&settings, &crate::terminal::runtime()?) {
         Membership::Connected => {

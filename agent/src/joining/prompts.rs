@@ -23,7 +23,7 @@ use crate::{
         files::FileTransaction,
     },
     probe::Accounts,
-    terminal::{CliError, Prompter, agrees, prober},
+    terminal::{CliError, Prompter, confirm, prober},
 };
 
 /// What the command line says of it.
@@ -324,13 +324,13 @@ pub(super) fn settle(
                 return Err(trouble);
             }
             person.tell(&trouble.words);
-            if left > 0 && agrees(person, "Try another one?")? {
+            if left > 0 && confirm(person, "Try another one?")? {
                 known = false;
                 continue;
             }
             let question =
                 "Join without it? Grayfin can do little until there is an account that works";
-            if !agrees(person, question)? {
+            if !confirm(person, question)? {
                 return Err(CliError { words: "nothing was changed".to_owned(), ..trouble });
             }
             let file = file.display();

@@ -174,7 +174,7 @@ pub(super) fn renew(
     ensure_nothing_open(&settings).map_err(|refusal| with_way_out(&settings, refusal))?;
     let running = places.service.filter(grayfin_proto::service::Service::is_active);
     if running.is_none() {
-        ensure_nobody_works(&settings)?;
+        ensure_not_running(&settings)?;
     } else if crate::joining::standing(&settings, asker.runtime) == Membership::Connected {
         let words = format!(
             "the agent of `{host}` is connected, so its certificate is good: nothing was changed. To replace it all the same, stop that agent first"
@@ -318,7 +318,7 @@ impl<'a> AgentClient<'a> {
     }
 
     /// Asks one coordinator what it thinks of this host.
-    pub(crate) async fn greet(&self, address: &str) -> Result<Greeting, GreetingError> {
+    pub(crate) async fn handshake(&self, address: &str) -> Result<Greeting, GreetingError> {
         let mut client = self.client(address)?;
         match timeout(GREETING_MAX, client.greet(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
@@ -339,7 +339,7 @@ impl<'a> AgentClient<'a> {
             if asked.contains(&address) {
                 continue;
             }
-            match self.greet(&address).await {
+            match self.handshake(&address).await {
                 Ok(greeting) if greeting.leads => return Ok(address),
                 Ok(greeting) => {
                     troubles.push(format!("`{address}` does not lead"));
@@ -371,7 +371,7 @@ impl<'a> AgentClient<'a> {
 // removed.
 
 /// Refuses while another host agent works with these files.
-pub(super) fn ensure_nobody_works(settings: &AgentConfig) -> Result<(), CliError> {
+pub(super) fn ensure_not_running(settings: &AgentConfig) -> Result<(), CliError> {
     if !settings.state_dir.is_dir() {
         return Ok(());
     }

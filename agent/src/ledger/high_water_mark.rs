@@ -125,7 +125,7 @@ impl HighWaterMarks {
             let path = of(host, &folder);
             let mut place = MarkFile::new(path.clone());
             let mark = path.clone();
-            let seen = place.patient.in_time(PATIENCE, move || read(&mark));
+            let seen = place.patient.with_timeout(PATIENCE, move || read(&mark));
             place.is_unread = seen.is_none();
             if place.is_unread {
                 tracing::warn!(file = %path.display(), "its folder does not answer: no mark is compared");
@@ -184,7 +184,7 @@ impl MarkFile {
             return Ok(());
         }
         let (path, file, text) = (self.path.clone(), self.file.take(), text.to_vec());
-        let done = self.patient.in_time(PATIENCE, move || write(&path, file, &text, sync));
+        let done = self.patient.with_timeout(PATIENCE, move || write(&path, file, &text, sync));
         let Some((file, written)) = done else {
             self.rests_until = Some(Instant::now() + REST);
             return Err(io::Error::new(ErrorKind::TimedOut, "its folder does not answer"));

@@ -8,7 +8,7 @@ use std::{
 
 use rustix::fs::FallocateFlags;
 
-use crate::{files::fresh_name, ledger::log::all_zero};
+use crate::{files::temporary_name, ledger::log::all_zero};
 
 /// The preallocated room is looked through in pieces of this size, so that it never is in memory as a whole.
 const BLOCK: u64 = 64 << 10;
@@ -115,7 +115,7 @@ impl Storage for RealFile {
     }
 
     fn replace(&mut self, bytes: &[u8], room: u64) -> io::Result<()> {
-        let mut next = Self::create(&fresh_name(&self.path))?;
+        let mut next = Self::create(&temporary_name(&self.path))?;
         let done = next.fill(bytes, room).and_then(|()| fs::rename(&next.path, &self.path));
         if let Err(error) = done {
             // If it stays, the next attempt writes over it.

@@ -328,7 +328,7 @@ fn reports_are_given_again_from_any_position() {
             rollout: "r".parse().unwrap(),
             task: Task::Close,
         });
-        let answer = OrderResponse::yes(Some(state.clone()));
+        let answer = OrderResponse::accept(Some(state.clone()));
         ledger.append(EntryBody::Ordered { order, answer, boot_id: "b".to_owned() }).unwrap();
     }
     for ledger in [ledger, open(&file).unwrap()] {

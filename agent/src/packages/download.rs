@@ -38,12 +38,12 @@ pub struct FetchError {
 
 impl FetchError {
     /// It goes on by itself.
-    pub fn passing(why: impl Into<String>) -> Self {
+    pub fn transient(why: impl Into<String>) -> Self {
         Self { code: Code::PackageMissing, why: why.into(), lasts: false }
     }
 
     /// A person has to mend something.
-    pub fn lasting(code: Code, why: impl Into<String>) -> Self {
+    pub fn permanent(code: Code, why: impl Into<String>) -> Self {
         Self { code, why: why.into(), lasts: true }
     }
 
@@ -51,7 +51,7 @@ impl FetchError {
         let full =
             matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let code = if full { Code::DiskTooSmall } else { Code::PackageMissing };
-        Self::lasting(code, format!("{doing} `{}`: {error}", path.display()))
+        Self::permanent(code, format!("{doing} `{}`: {error}", path.display()))
     }
 }
 
@@ -69,7 +69,7 @@ impl PartialDownload {
     pub fn open(target: &Path, wanted: &PackageToFetch) -> Result<Self, FetchError> {
         let folder = target.parent().unwrap_or_else(|| Path::new("/"));
         create_dirs_durably(&RealDisk, folder, 0o755)
-            .map_err(|e| FetchError::lasting(Code::PackageMissing, error_chain(&e)))?;
+            .map_err(|e| FetchError::permanent(Code::PackageMissing, error_chain(&e)))?;
         let path = folder.join(part_name(&wanted.file, &wanted.sha256));
         let failed = |e: io::Error| FetchError::disk("write", &path, &e);
         let left = RealDisk.reopen(&path).map_err(failed)?;
@@ -93,8 +93,8 @@ impl PartialDownload {
     }
 
     /// Returns how much is there: the next piece begins here.
-    pub const fn have(&self) -> u64 {
-        self.file.have()
+    pub const fn received_bytes(&self) -> u64 {
+        self.file.received_bytes()
     }
 
     /// Tells whether all of it is there.
@@ -106,10 +106,10 @@ impl PartialDownload {
     pub fn take(&mut self, data: &[u8]) -> Result<(), FetchError> {
         // The database writes to the same volume, perhaps.
         self.room()?;
-        let have = self.file.have();
+        let have = self.file.received_bytes();
         match self.file.take(have, data) {
             Ok(now) if now > have => Ok(()),
-            Ok(_) => Err(FetchError::passing("the coordinator sent more than the package has")),
+            Ok(_) => Err(FetchError::transient("the coordinator sent more than the package has")),
             Err(error) => {
                 self.discard();
                 Err(FetchError::disk("write", &self.path, &error))
@@ -154,7 +154,8 @@ impl PartialDownload {
     fn room(&self) -> Result<(), FetchError> {
         let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
         let space = DiskSpace::of(folder).map_err(|e| FetchError::disk("look at", folder, &e))?;
-        let (left, floor) = (self.wanted.bytes - self.have(), self.wanted.free_floor_bytes);
+        let (left, floor) =
+            (self.wanted.bytes - self.received_bytes(), self.wanted.free_floor_bytes);
         if space.free_bytes >= left.saturating_add(floor) {
             return Ok(());
         }
@@ -168,7 +169,7 @@ impl PartialDownload {
             bytes(left),
             bytes(floor)
         );
-        Err(FetchError::lasting(Code::DiskTooSmall, why))
+        Err(FetchError::permanent(Code::DiskTooSmall, why))
     }
 }
 
@@ -316,7 +317,7 @@ mod tests {
         part.take(b"abc").unwrap();
         drop(part);
         let mut part = PartialDownload::open(&target, &wanted).unwrap();
-        assert_eq!(part.have(), 3);
+        assert_eq!(part.received_bytes(), 3);
         assert!(!part.take(b"defgh").unwrap_err().lasts, "longer than it may be");
         part.take(b"defg").unwrap();
         assert!(part.is_whole() && !target.exists());
@@ -339,7 +340,7 @@ mod tests {
         part.take(b"ABCDEFG").unwrap();
         let error = part.finish(&fetched).unwrap_err();
         assert_eq!((error.code, error.lasts), (Code::PackageDiffers, false));
-        assert_eq!(PartialDownload::open(&target, &wanted).unwrap().have(), 0);
+        assert_eq!(PartialDownload::open(&target, &wanted).unwrap().received_bytes(), 0);
     }
 
     #[test]

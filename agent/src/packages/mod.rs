@@ -26,7 +26,7 @@ use crate::files::{self, Disk, IoControl, hash_file};
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
 pub use libc::too_old_for;
 pub use plugins::{described_in, installed_in};
-pub use unpacked::{STAGE_PREFIX, StagedPackage, UnpackOptions, is_stage, own_folder, stage_place};
+pub use unpacked::{STAGE_PREFIX, StagedPackage, UnpackOptions, is_stage, own_folder, staging_dir};
 
 /// Why a package cannot be used.
 #[derive(Debug, thiserror::Error)]

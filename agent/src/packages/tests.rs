@@ -115,7 +115,7 @@ impl Scratch {
     }
 
     fn place(&self) -> PathBuf {
-        stage_place(
+        staging_dir(
             &self.dir.path().join("server"),
             &self.dir.path().join("state"),
             "trade",
@@ -132,7 +132,7 @@ fn a_package_is_unpacked_in_the_host_agents_own_folder_where_files_can_move_from
     assert_eq!(scratch.place(), root.join("state/stage-trade-ab12"));
     let beside = root.join(".grayfin-stage-server-ab12");
     // Another file system.
-    assert_eq!(stage_place(&server, Path::new("/proc"), "trade", "ab12"), beside);
+    assert_eq!(staging_dir(&server, Path::new("/proc"), "trade", "ab12"), beside);
     // An older host agent has unpacked it there, and may have stopped the host since.
     fs::create_dir(&beside).unwrap();
     assert_eq!(scratch.place(), beside);

@@ -186,7 +186,7 @@ pub struct StagedPackage {
 /// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own
 /// folder, for a service of the site may watch what lies around the installation (S15). One that is beside the
 /// installation already, from an older host agent, is used there.
-pub fn stage_place(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &str) -> PathBuf {
+pub fn staging_dir(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &str) -> PathBuf {
     let short: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
     let beside = own_folder(server_dir, STAGE_PREFIX, &short);
     if beside.is_dir() || !moves_between(state_dir, server_dir) {

@@ -115,8 +115,8 @@ impl ApiCheckOutcome {
 
 impl Prober {
     /// Looks at everything as for a preflight, and waits for the scan of the chunks however long it takes.
-    pub async fn whole_look(&self, standing: AgentStatus) -> (HostFacts, ClusterFacts) {
-        let cluster = self.look_at_cluster(true, None, self.0.options.scan, Duration::ZERO).await;
+    pub async fn full_probe(&self, standing: AgentStatus) -> (HostFacts, ClusterFacts) {
+        let cluster = self.probe_cluster(true, None, self.0.options.scan, Duration::ZERO).await;
         let cluster = self.with_progress(cluster).await;
         let host = self.host_facts(&Depth::Full { package: None }, standing).await;
         (host, cluster)

@@ -65,11 +65,11 @@ impl Prober {
         chunks: bool,
         list: Option<&BaselineRequest>,
     ) -> ClusterFacts {
-        let facts = self.look_at_cluster(chunks, list, SCAN_WAIT, CFG_AGE_MAX).await;
+        let facts = self.probe_cluster(chunks, list, SCAN_WAIT, CFG_AGE_MAX).await;
         self.with_progress(facts).await
     }
 
-    pub(super) async fn look_at_cluster(
+    pub(super) async fn probe_cluster(
         &self,
         chunks: bool,
         list: Option<&BaselineRequest>,
@@ -144,7 +144,7 @@ impl Prober {
     /// Every node that is counted on has just been asked directly. Takes less time than a permit stays
     /// fresh, so a scan that takes longer than two seconds is told with its age.
     pub async fn guard_facts(&self) -> ClusterFacts {
-        self.look_at_cluster(true, None, GUARD_SCAN_WAIT, Duration::ZERO).await
+        self.probe_cluster(true, None, GUARD_SCAN_WAIT, Duration::ZERO).await
     }
 
     /// Asks every node directly.

@@ -53,7 +53,7 @@ pub(crate) struct Volumes([HangGuard; 4]);
 
 impl Volumes {
     /// Reads the room on the volumes that matter.
-    pub(crate) fn look(
+    pub(crate) fn probe(
         &self,
         installation: &Installation,
         state_dir: &Path,
@@ -67,7 +67,7 @@ impl Volumes {
         let (mut volumes, mut problems) = (Vec::new(), Vec::new());
         for ((path, purpose), asked) in places.into_iter().zip(&self.0) {
             let place = path.to_path_buf();
-            let found = asked.in_time(SILENT, move || room_at(&place, purpose));
+            let found = asked.with_timeout(SILENT, move || room_at(&place, purpose));
             let (volume, wrong) = found.unwrap_or_else(|| {
                 let silent = Problem {
                     code: Code::FactUnknown,
@@ -177,7 +177,7 @@ pub(crate) struct Packages {
 impl Packages {
     /// Lists the packages for this machine. With `read` the one of that version is read through,
     /// unless that was done for this very file before. Blocks for as long as that takes.
-    pub(crate) fn look(
+    pub(crate) fn probe(
         &self,
         folder: &Path,
         read: Option<&DdbVersion>,
@@ -389,9 +389,10 @@ mod tests {
         let installation = crate::testing::installation(dir.path());
         let volumes = Volumes::default();
         let (end, never) = std::sync::mpsc::channel::<()>();
-        let hangs = volumes.0[0].in_time(Duration::from_millis(20), move || never.recv().is_ok());
+        let hangs =
+            volumes.0[0].with_timeout(Duration::from_millis(20), move || never.recv().is_ok());
         assert_eq!(hangs, None);
-        let (found, problems) = volumes.look(&installation, dir.path());
+        let (found, problems) = volumes.probe(&installation, dir.path());
         let found: Vec<&str> = found.iter().map(|it| it.purpose.as_str()).collect();
         assert_eq!(found, [PACKAGES, "installation", "ledger"]);
         let backups = installation.backup_dir.display().to_string();

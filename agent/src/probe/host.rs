@@ -29,7 +29,7 @@ use crate::{
         NodeProcess, RunningNode,
         config_files::{BadLine, DdbConfig, shared_host},
         logs, other_tools,
-        state_folders::{BackupSource, weigh},
+        state_folders::{BackupSource, measure_sizes},
     },
     probe::{
         Depth, Inner, LocalFacts, Prober, SLOW, Topology,
@@ -233,7 +233,7 @@ impl Prober {
                     continue;
                 };
                 let marker =
-                    || inner.markers.look(&spec.alias, process, &inner.log_of(&local, spec));
+                    || inner.markers.scan(&spec.alias, process, &inner.log_of(&local, spec));
                 inner.complete(answer, Some(process), || marker() == Observed::Known(true));
             }
             answers
@@ -435,7 +435,7 @@ impl Inner {
         let logs = own.iter().map(log).collect();
         let installed = self.installed(local, own, answers);
         let (mut volumes, mut problems) =
-            self.host_cache.volumes.look(&self.installation, &self.state_dir);
+            self.host_cache.volumes.probe(&self.installation, &self.state_dir);
         // Whoever looks at a volume that does not answer would hang as well.
         let answers = |purpose: &str| volumes.iter().any(|it| it.purpose == purpose);
         let (packages_answer, backups_answer) =
@@ -447,7 +447,7 @@ impl Inner {
         };
         let folder = &self.installation.package_dir;
         let (packages, bad) = if packages_answer {
-            self.host_cache.packages.look(folder, package)
+            self.host_cache.packages.probe(folder, package)
         } else {
             (vec![], vec![])
         };
@@ -456,7 +456,7 @@ impl Inner {
         if full {
             let all: Vec<BackupSource> = parts.iter().map(|(part, _)| part.clone()).collect();
             let checks::StartFindings { sure: mut found, perhaps } =
-                checks::obstacles(&self.installation, &all, &next.nodes, &next.asked);
+                checks::blockers(&self.installation, &all, &next.nodes, &next.asked);
             found.extend(checks::by_hand(own, &next.nodes));
             found.extend(init_script::own_lines(&self.installation, &installed, package));
             let mut notes = checks::notes(&self.installation, &all, &next.nodes);
@@ -472,7 +472,7 @@ impl Inner {
             parts.into_iter().map(|(part, shown)| self.weighed(&part, shown, full)).collect();
         let plugins = self.plugins(settings, full);
         problems.extend(init_script::hidden(&self.installation, settings));
-        let other_tools = other_tools::at_work(Path::new("/"), wall_ms());
+        let other_tools = other_tools::running_tools(Path::new("/"), wall_ms());
         FileSystemFacts {
             logs,
             installed,
@@ -517,7 +517,7 @@ impl Inner {
     fn weighed(&self, part: &BackupSource, mut shown: BackupPart, full: bool) -> BackupPart {
         if full {
             // Nothing else is held while a large folder is weighed.
-            let weighed = weigh(std::slice::from_ref(part)).into_iter().next();
+            let weighed = measure_sizes(std::slice::from_ref(part)).into_iter().next();
             if let Some(weighed) = weighed {
                 shown.bytes = weighed.bytes;
             }
@@ -540,7 +540,7 @@ impl Inner {
         if logs::is_elsewhere(&log, &process.identity) {
             return None;
         }
-        Some(self.markers.look(&spec.alias, &process.identity, &log))
+        Some(self.markers.scan(&spec.alias, &process.identity, &log))
     }
 }
 
@@ -643,14 +643,14 @@ impl Prober {
 
     /// Says what would keep this host's nodes from starting again as they run.
     pub async fn may_not_restart(&self) -> Vec<Problem> {
-        let mut found = self.obstacles(None).await.checks;
+        let mut found = self.blockers(None).await.checks;
         found.retain(|problem| problem.code != Code::FactUnknown);
         found
     }
 
     /// Looks afresh for what stands against starting this host's nodes again, with the version that runs or with
     /// the target.
-    pub(super) async fn obstacles(&self, target: Option<&DdbVersion>) -> Obstacles {
+    pub(super) async fn blockers(&self, target: Option<&DdbVersion>) -> Obstacles {
         let local = self.0.local().await;
         let topology = self.topology(&local).await;
         self.connect_anew(&topology);
@@ -665,7 +665,7 @@ impl Prober {
         let mut checks = off_thread(move || {
             let parts = node::parts(&inner.installation, &settings);
             let parts: Vec<BackupSource> = parts.into_iter().map(|(part, _)| part).collect();
-            let found = checks::obstacles(&inner.installation, &parts, &next.nodes, &next.asked);
+            let found = checks::blockers(&inner.installation, &parts, &next.nodes, &next.asked);
             let mut found = found.sure;
             found.extend(checks::by_hand(&own, &next.nodes));
             found
@@ -736,7 +736,7 @@ impl Prober {
         let ended =
             helper.run(&program, "", LOGIN_MAX).await.map_err(|error| error_chain(&error))?;
         if !ended.succeeded() {
-            let said = ended.last_words();
+            let said = ended.output_tail();
             return Err(if said.is_empty() { ended.status } else { said });
         }
         self.0.host_cache.state().logins.insert(login.clone(), (Instant::now(), now));

@@ -139,7 +139,7 @@ pub trait FactSource: Send + Sync + 'static {
 }
 
 /// Reads the host agent's standing from its ledger.
-pub fn standing(ledger: &Ledger, generation: Generation) -> AgentStatus {
+pub fn agent_status(ledger: &Ledger, generation: Generation) -> AgentStatus {
     ledger.state(|state| AgentStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         generation,
@@ -397,7 +397,7 @@ impl Inner {
 
     fn local_blocking(&self) -> LocalFacts {
         self.pool.credentials().refresh();
-        let mut processes = Processes::look(&self.installation);
+        let mut processes = Processes::probe(&self.installation);
         let (places, seen, known) = {
             let mut memo = self.memo();
             // A running process says where its files are; that stays true while it is down.

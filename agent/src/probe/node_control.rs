@@ -247,7 +247,7 @@ impl ProbedNodes {
     async fn against_a_start(&self, ctx: &Context) -> Vec<Problem> {
         let plan = ctx.plan();
         let counts = |gate: &str| !plan.overrides.iter().any(|aside| aside.gate == gate);
-        let found = self.0.obstacles(Some(&plan.target)).await;
+        let found = self.0.blockers(Some(&plan.target)).await;
         let checks = found
             .checks
             .into_iter()
@@ -460,7 +460,7 @@ fn is_another(log: &Path, since: Option<logs::LogPosition>) -> bool {
 
 /// Tells whether the process of a node has written its marker, to this log or to one that was renamed since.
 fn has_written(markers: &logs::LogFollower, node: &LocalNode, log: &Path) -> bool {
-    let look = |process| markers.look(&node.spec.alias, process, log);
+    let look = |process| markers.scan(&node.spec.alias, process, log);
     node.process.as_ref().map(look) == Some(Observed::Known(true))
 }
 

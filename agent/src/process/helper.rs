@@ -70,7 +70,7 @@ impl HelperOutcome {
     }
 
     /// Returns the end of what it said, on one line.
-    pub fn last_words(&self) -> String {
+    pub fn output_tail(&self) -> String {
         last_words(&self.output)
     }
 }

@@ -48,7 +48,7 @@ fn end_file(output: &Path) -> PathBuf {
 }
 
 /// Tells whether a program that was started with this file for its words has ended with an error.
-pub fn ended_badly(output: &Path) -> bool {
+pub fn exited_with_error(output: &Path) -> bool {
     fs::read_to_string(end_file(output)).is_ok_and(|how| how != "exit 0")
 }
 
@@ -149,12 +149,12 @@ impl Launcher {
 
     /// Starts a program that is then on its own; returns its pid. What it says goes to `output`.
     pub async fn start(&self, program: &Program, output: &Path) -> Result<u32, Error> {
-        self.make_ready()?.start(program, output).await
+        self.prepare()?.start(program, output).await
     }
 
     /// Starts a launcher that waits for its order. It ends without one if we end first, so whatever comes
     /// of the order can be written down before it is given.
-    pub fn make_ready(&self) -> Result<IdleLauncher, Error> {
+    pub fn prepare(&self) -> Result<IdleLauncher, Error> {
         Ok(IdleLauncher { child: self.run(&[])? })
     }
 

@@ -253,7 +253,7 @@ impl Systemctl {
     }
 
     /// Keeps a unit from being started by anybody, over reboots. `before` is what it was like.
-    pub async fn keep_down(&self, before: &UnitState) -> Result<InhibitMethod, Error> {
+    pub async fn mask(&self, before: &UnitState) -> Result<InhibitMethod, Error> {
         if before.load == "masked" {
             return Ok(InhibitMethod::WasMasked);
         }
@@ -297,9 +297,9 @@ impl Systemctl {
         }
     }
 
-    /// Takes [`Self::keep_down`] back, by what the unit was like before and is like now; also after a
+    /// Takes [`Self::mask`] back, by what the unit was like before and is like now; also after a
     /// crash in the middle of it, and twice.
-    pub async fn release(&self, before: &UnitState) -> Result<(), Error> {
+    pub async fn unmask(&self, before: &UnitState) -> Result<(), Error> {
         let now = self.show(&before.name).await?;
         if !before.is_masked() && now.is_masked() {
             self.change("unmask", &before.name, |now| !now.is_masked()).await?;
@@ -348,7 +348,7 @@ impl Systemctl {
     }
 
     /// Starts one of those. A target would also start what did not run.
-    pub async fn start_again(&self, unit: &str) -> Result<(), Error> {
+    pub async fn restart(&self, unit: &str) -> Result<(), Error> {
         if unit.ends_with(".target") {
             return self.call(&["start", "--ignore-dependencies", "--", unit]).await.map(drop);
         }

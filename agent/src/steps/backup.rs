@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backup::{
         self, Backup, BackupHeader, BackupRequest, BackupStore, CompletedBackup, MANIFEST,
-        PrecopyRequest, copy_before_stop, partial_name, remove_early, take,
+        PrecopyRequest, copy_before_stop, create_backup, partial_name, remove_early,
     },
     files::{Disk, IoControl, PathExt, RealDisk, create_dirs_durably, remove_tree},
     host::state_folders::BackupSource,
@@ -67,7 +67,7 @@ impl HostStep for BackupStep {
             // Also in the life after one that this volume has held up.
             volume_answers(ctx)?;
             let lock = interlock_of(ctx);
-            Ok(match lock.look() {
+            Ok(match lock.state() {
                 InterlockState::On if has_backup(&this, ctx)? => Precheck::AlreadyDone,
                 InterlockState::On | InterlockState::Off => Precheck::Ready,
                 InterlockState::Both => Precheck::Refused(lock.both()),
@@ -90,7 +90,7 @@ impl HostStep for BackupStep {
         let this = host.clone();
         ctx.blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            if interlock_of(ctx).look() != InterlockState::On {
+            if interlock_of(ctx).state() != InterlockState::On {
                 let text = "the interlock is not on";
                 return Err(StepError::new(Code::BackupIncomplete, text));
             }
@@ -124,7 +124,7 @@ impl HostStep for BackupStep {
                 return Ok("the interlock is off".into());
             }
             for name in names {
-                let partial = partial_name(&ctx.work().host, &name);
+                let partial = partial_name(&ctx.input().host, &name);
                 let partial = ctx.installation().backup_dir.join(partial);
                 // What is wrong with that volume may be why the backup failed: the nodes start without it.
                 if let Err(error) = remove_tree(&*this.disk, &partial) {
@@ -161,9 +161,9 @@ pub(super) async fn precopy(host: &HostSteps, ctx: &Context) -> Result<String, S
         let (control, expected) = measured(ctx);
         let done = copy_before_stop(&PrecopyRequest {
             disk: &*this.disk,
-            control: &control.paced(COPY_PACE).but_the_first(UNPACED),
+            control: &control.with_rate_limit(COPY_PACE).with_burst(UNPACED),
             backup_dir: &ctx.installation().backup_dir,
-            host: &ctx.work().host,
+            host: &ctx.input().host,
             cluster: &ctx.installation().cluster,
             token: ctx.token(),
             parts: &parts,
@@ -191,7 +191,7 @@ pub(super) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
     let this = host.clone();
     let dropped = ctx.blocking(move |ctx| {
         volume_answers(ctx)?;
-        let owner = (&ctx.work().host, &ctx.installation().cluster);
+        let owner = (&ctx.input().host, &ctx.installation().cluster);
         remove_early(&*this.disk, &ctx.installation().backup_dir, owner, None)
             .map_err(|e| file_error(ctx, Code::UndoFailed, &e))
     });
@@ -203,7 +203,7 @@ pub(super) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
 /// Tells whether this sequence has a backup that lacks nothing, so that it takes no other one.
 pub(super) fn has_backup(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let Some(proven) = backup_proof(ctx)? else { return Ok(false) };
-    Ok(interlock_of(ctx).look() == InterlockState::On && !is_outdated(host, ctx, &proven)?)
+    Ok(interlock_of(ctx).state() == InterlockState::On && !is_outdated(host, ctx, &proven)?)
 }
 
 /// Keeps everybody from starting a node.
@@ -273,19 +273,19 @@ fn take_backup(
 ) -> Result<CompletedBackup, StepError> {
     let (control, expected) = measured(ctx);
     let mine = ctx.clone();
-    let control = control.stopped_by(move || wanted.strong_count() == 0 || mine.check().is_err());
+    let control = control.with_cancel(move || wanted.strong_count() == 0 || mine.check().is_err());
     let header = BackupHeader {
         name,
         cluster: ctx.plan().cluster.clone(),
-        host: ctx.work().host.clone(),
-        rollout: ctx.work().rollout.clone(),
+        host: ctx.input().host.clone(),
+        rollout: ctx.input().rollout.clone(),
         token: ctx.token(),
         created_ms: ctx.wall_ms(),
         from: ctx.host_plan().from.clone(),
         to: ctx.plan().target.clone(),
         parts: Vec::new(),
     };
-    let taken = take(&BackupRequest {
+    let taken = create_backup(&BackupRequest {
         disk: &*host.disk,
         control: &control,
         backup_dir: &ctx.installation().backup_dir,
@@ -395,7 +395,7 @@ async fn while_wanted<T: Send + 'static>(
 fn measured(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
     let expected = Arc::new(AtomicU64::new(0));
     let (told, total) = (ctx.clone(), Arc::clone(&expected));
-    let control = control(ctx).watched(move |done| {
+    let control = control(ctx).with_progress(move |done| {
         // What has changed since it was copied is copied and read back.
         told.progress(done, total.load(Ordering::Relaxed).max(done), "bytes");
     });
@@ -444,7 +444,7 @@ pub(super) fn ensure_backup_exists(host: &HostSteps, ctx: &Context) -> Result<()
 pub(super) async fn back_up_again(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let this = host.clone();
     let parts = ctx.blocking(move |ctx| {
-        if ctx.backup_may_be_old() && interlock_of(ctx).look() == InterlockState::Off {
+        if ctx.backup_may_be_old() && interlock_of(ctx).state() == InterlockState::Off {
             engage_interlock(&this, ctx)?;
         }
         changed_metadata(&this, ctx)
@@ -539,10 +539,10 @@ mod tests {
         ctx.journal(&NAME, &"b1".to_owned()).unwrap();
         let steps = HostSteps::new(BTreeMap::new());
         interlock_of(&ctx).turn_on(&*steps.disk).unwrap();
-        assert_eq!(interlock_of(&ctx).look(), InterlockState::On);
+        assert_eq!(interlock_of(&ctx).state(), InterlockState::On);
 
         BackupStep::undo(&steps, &ctx).await.unwrap();
-        assert_eq!(interlock_of(&ctx).look(), InterlockState::Off);
+        assert_eq!(interlock_of(&ctx).state(), InterlockState::Off);
         assert!(partial.exists());
     }
 
@@ -597,11 +597,11 @@ mod tests {
         interlock_of(&upgrade).turn_off(&*steps.disk).unwrap();
         fs::write(raft.join("raftWAL"), "newer").unwrap();
         assert_eq!(back_up_again(&steps, &upgrade).await.unwrap(), "", "undoing has not failed");
-        assert_eq!((interlock_of(&upgrade).look(), host.count()), (InterlockState::Off, 1));
+        assert_eq!((interlock_of(&upgrade).state(), host.count()), (InterlockState::Off, 1));
         host.double.set_backup_may_be_old(true);
         let seen = back_up_again(&steps, &upgrade).await.unwrap();
         assert!(seen.contains("backup `trade-"), "{seen}");
-        assert_eq!((interlock_of(&upgrade).look(), host.count()), (InterlockState::On, 2));
+        assert_eq!((interlock_of(&upgrade).state(), host.count()), (InterlockState::On, 2));
         assert_eq!(back_up_again(&steps, &upgrade).await.unwrap(), "", "it has them now");
 
         // The way back is still open only with the metadata of before.

@@ -40,7 +40,7 @@ impl HostStep for GuardStep {
             if ctx.left_down().is_some() && installation_processes(ctx)?.is_empty() {
                 return Ok(None);
             }
-            match interlock_of(ctx).look() {
+            match interlock_of(ctx).state() {
                 // The steps that would stop it are done already; undoing proves what runs.
                 InterlockState::Off if ctx.left_down().is_some() && is_backed_up(ctx)? => {
                     let text = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
@@ -90,7 +90,7 @@ impl HostStep for GuardStep {
 /// could keep from being stopped, and no other host may go down meanwhile. An operator who retries then wants the
 /// host up: forward, for it may be that only the new version can read the metadata.
 async fn precheck_stopped_host(ctx: &Context) -> Result<Precheck, StepError> {
-    interlock_of(ctx).nothing_half_restored()?;
+    interlock_of(ctx).ensure_no_partial_restore()?;
     // Before anything is given up that leads back: what differs may only be a volume that is not mounted.
     wait_for_volumes(ctx).await?;
     Ok(Precheck::AlreadyDone)

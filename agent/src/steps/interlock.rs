@@ -25,7 +25,7 @@ use crate::{
     config::Installation,
     files::{
         Disk, Error as FilesError, PathExt, create_dir_durably, open_file, remove_tree,
-        rename_durably, settle_rename, write_durably,
+        rename_durably, sync_rename, write_durably,
     },
     process::installation::HELD,
     step_context::StepError,
@@ -88,7 +88,7 @@ impl Interlock {
     }
 
     /// Looks where the executable is.
-    pub(super) fn look(&self) -> InterlockState {
+    pub(super) fn state(&self) -> InterlockState {
         let there = |path: &Path| path.is_there();
         match (there(&self.open), there(&self.held)) {
             (true, false) => InterlockState::Off,
@@ -104,11 +104,11 @@ impl Interlock {
             let code = if e.is_no_space() { Code::DiskTooSmall } else { Code::BackupIncomplete };
             StepError::new(code, format!("turn the interlock on: {}", error_chain(&e)))
         };
-        match self.look() {
+        match self.state() {
             InterlockState::Off if mutant_active("interlock-on") => return Ok(()),
             // By a life that may have ended before it was durable.
             InterlockState::On => {
-                return settle_rename(disk, &self.open, &self.held).map_err(failed);
+                return sync_rename(disk, &self.open, &self.held).map_err(failed);
             }
             InterlockState::Off => {}
             InterlockState::Both => return Err(self.both()),
@@ -130,7 +130,7 @@ impl Interlock {
 
     /// Turns it off; off already is fine. Refused after a restore that was interrupted.
     pub(super) fn turn_off(&self, disk: &dyn Disk) -> Result<(), StepError> {
-        self.nothing_half_restored()?;
+        self.ensure_no_partial_restore()?;
         self.release(disk)
     }
 
@@ -138,15 +138,15 @@ impl Interlock {
         let failed = |e: FilesError| {
             StepError::new(Code::UndoFailed, format!("turn the interlock off: {}", error_chain(&e)))
         };
-        match self.look() {
-            InterlockState::Off => settle_rename(disk, &self.held, &self.open).map_err(failed)?,
+        match self.state() {
+            InterlockState::Off => sync_rename(disk, &self.held, &self.open).map_err(failed)?,
             InterlockState::On => rename_durably(disk, &self.held, &self.open).map_err(failed)?,
             InterlockState::Both => return Err(self.both()),
             InterlockState::Neither => return Err(self.neither()),
         }
         // Durably: back again, the folder would say what is not true.
         remove_tree(disk, self.folder())
-            .and_then(|()| settle_rename(disk, self.folder(), self.folder()))
+            .and_then(|()| sync_rename(disk, self.folder(), self.folder()))
             .map_err(failed)
     }
 
@@ -175,7 +175,7 @@ impl Interlock {
 
     /// Fails after a restore in place that was interrupted, with the command that completes it. An operator types that as
     /// root, so it has only names that we can have written.
-    pub(super) fn nothing_half_restored(&self) -> Result<(), StepError> {
+    pub(super) fn ensure_no_partial_restore(&self) -> Result<(), StepError> {
         let Some((restore, is_ours)) = self.read_note()? else { return Ok(()) };
         let text = if is_ours
             && restore.parts.iter().chain([&restore.backup]).all(|name| is_plain(name))
@@ -206,16 +206,16 @@ impl Interlock {
                 format!("turn the interlock on: {}", error_chain(&e)),
             )
         };
-        if self.look() == InterlockState::Both {
+        if self.state() == InterlockState::Both {
             return Err(self.both());
         }
         let bytes = serde_json::to_vec(what).unwrap_or_default();
         create_dir_durably(disk, self.folder(), 0o755).map_err(failed)?;
         write_durably(disk, &self.note(), &bytes, 0o600).map_err(failed)?;
-        if self.look() == InterlockState::Off {
+        if self.state() == InterlockState::Off {
             return self.close(disk).map_err(failed);
         }
-        settle_rename(disk, &self.open, &self.held).map_err(failed)
+        sync_rename(disk, &self.open, &self.held).map_err(failed)
     }
 
     /// Everything is in its place: the interlock is as it was before.
@@ -224,7 +224,7 @@ impl Interlock {
             return self.release(disk);
         }
         remove_tree(disk, &self.note())
-            .and_then(|()| settle_rename(disk, &self.note(), &self.note()))
+            .and_then(|()| sync_rename(disk, &self.note(), &self.note()))
             .map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))
     }
 
@@ -279,7 +279,7 @@ mod tests {
         fs::create_dir_all(lock.folder()).unwrap();
         fs::write(lock.note(), note).unwrap();
         chown(lock.note(), uid, None).unwrap();
-        lock.nothing_half_restored().unwrap_err().message
+        lock.ensure_no_partial_restore().unwrap_err().message
     }
 
     fn note(backup: &str, part: &str) -> String {

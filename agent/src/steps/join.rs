@@ -76,7 +76,7 @@ impl HostStep for JoinStep {
                     }
                     None => {
                         if ready.insert(node.spec.alias.clone()) {
-                            ctx.node(&node.spec.alias, node_state::READY);
+                            ctx.report_node(&node.spec.alias, node_state::READY);
                         }
                     }
                     Some(why) => {
@@ -323,7 +323,7 @@ fn unless_vouched(
 }
 
 fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> String {
-    format!("{missing}; {}", fact.remedy(&ctx.work().rollout, &ctx.work().host))
+    format!("{missing}; {}", fact.remedy(&ctx.input().rollout, &ctx.input().host))
 }
 
 /// Objects that are missing and whose loss nobody accepted, as `node/kind/name`.

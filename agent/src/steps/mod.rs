@@ -286,7 +286,7 @@ impl HostSteps {
     }
 
     fn helper(&self, ctx: &Context) -> Helper {
-        let scope = Scope::new(&ctx.work().state_dir, ctx.installation().cluster.as_str());
+        let scope = Scope::new(&ctx.input().state_dir, ctx.installation().cluster.as_str());
         Helper::new(self.launcher.clone(), scope)
     }
 
@@ -326,7 +326,7 @@ impl HostSteps {
     /// Makes pauses that end when a node of this host writes to its log.
     async fn log_poller(&self, ctx: &Context) -> Result<Poller, StepError> {
         let here = self.local_nodes(ctx, |_| true).await?;
-        Ok(Poller::until_lines_in(here.iter().filter_map(|node| node.log.as_deref())))
+        Ok(Poller::woken_by_logs(here.iter().filter_map(|node| node.log.as_deref())))
     }
 
     /// Those of them that have a process.
@@ -395,7 +395,7 @@ fn installation_processes(ctx: &Context) -> Result<Vec<InstallationProcess>, Ste
 
 /// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
 fn ensure_nothing_runs(ctx: &Context) -> Result<(), StepError> {
-    interlock_of(ctx).nothing_half_restored()?;
+    interlock_of(ctx).ensure_no_partial_restore()?;
     let members = installation_processes(ctx)?;
     if check_rule("nothing-runs", members.is_empty()) {
         return Ok(());
@@ -414,21 +414,21 @@ fn systemctl_of(ctx: &Context) -> Systemctl {
 }
 
 fn stage_dir(ctx: &Context) -> PathBuf {
-    let (installation, state_dir) = (ctx.installation(), &ctx.work().state_dir);
+    let (installation, state_dir) = (ctx.installation(), &ctx.input().state_dir);
     let (cluster, sha256) = (installation.cluster.as_str(), &ctx.plan().package.sha256);
-    packages::stage_place(&installation.server_dir, state_dir, cluster, sha256)
+    packages::staging_dir(&installation.server_dir, state_dir, cluster, sha256)
 }
 
 /// A control for work that blocks: it stops when the step has to.
 fn control(ctx: &Context) -> IoControl {
     let ctx = ctx.clone();
-    IoControl::default().stopped_by(move || ctx.check().is_err())
+    IoControl::default().with_cancel(move || ctx.check().is_err())
 }
 
 /// The same, and it reports bytes of `total`.
 fn watched(ctx: &Context, total: u64) -> IoControl {
     let watched = ctx.clone();
-    control(ctx).watched(move |done| watched.progress(done, total, "bytes"))
+    control(ctx).with_progress(move |done| watched.progress(done, total, "bytes"))
 }
 
 /// Says why work with files failed; a stop on request says who asked.

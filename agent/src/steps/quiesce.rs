@@ -427,7 +427,7 @@ async fn mask_units(ctx: &Context) -> Result<(), StepError> {
         ctx.capture(&UNITS, &before)?;
     }
     for before in units_before(ctx)? {
-        ctx.with_deadline(systemctl.keep_down(&before)).await?.map_err(failed)?;
+        ctx.with_deadline(systemctl.mask(&before)).await?.map_err(failed)?;
     }
     Ok(())
 }
@@ -452,7 +452,7 @@ async fn units_are_masked(ctx: &Context) -> Result<bool, StepError> {
 /// Lets units be started again, as they could be before.
 pub(super) async fn unmask_units(ctx: &Context) -> Result<(), StepError> {
     for before in units_before(ctx)? {
-        let released = ctx.with_deadline(systemctl_of(ctx).release(&before)).await?;
+        let released = ctx.with_deadline(systemctl_of(ctx).unmask(&before)).await?;
         released.map_err(|e| process_error(&e, "release a systemd unit"))?;
     }
     Ok(())

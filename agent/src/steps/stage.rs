@@ -11,13 +11,13 @@ use grayfin_types::{Code, host::BackupClass, packages, plan::UpgradeMode, text::
 use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
 use crate::{
-    backup::{BackupStore, make_folder, room},
+    backup::{BackupStore, make_folder, required_space},
     config::Installation,
     files::{
-        self, PathExt, SpaceRequirement, answers, open_file, remove_tree, settle_rename, shortages,
-        shown,
+        self, PathExt, SpaceRequirement, display_path, is_responsive, open_file, remove_tree,
+        shortages, sync_rename,
     },
-    host::state_folders::{BackupSource, InstallationSource, find_parts, weigh},
+    host::state_folders::{BackupSource, InstallationSource, find_parts, measure_sizes},
     packages::{Inspection, StagedPackage, UnpackOptions},
     process::Owner,
     step_context::{Boxed, Context, StepError, StepSummary, process_error},
@@ -64,7 +64,7 @@ impl HostStep for StageStep {
                 };
                 // By a life that may have ended before its name was durable.
                 let place = stage_dir(ctx);
-                settle_rename(&*this.disk, &place, &place)
+                sync_rename(&*this.disk, &place, &place)
                     .map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
                 cache_verification(&this, ctx, compared.files);
                 Ok(true)
@@ -215,7 +215,7 @@ fn unpack_package(
     let executable = [held, kept].into_iter().find(|path| path.is_plain_file()).unwrap_or(open);
     let owner = Owner::of_file(&executable)
         .map_err(|e| process_error(&e, "find the installation's owner"))?;
-    let control = watched(ctx, total).paced(UNPACK_PACE);
+    let control = watched(ctx, total).with_rate_limit(UNPACK_PACE);
     let how = UnpackOptions { disk: &*host.disk, control: &control, owner: (owner.uid, owner.gid) };
     let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
     StagedPackage::make(&how, package, sha256, target, &stage_dir(ctx))
@@ -263,7 +263,7 @@ async fn check_disk_space(
         let installation = ctx.installation();
         // On a host that an earlier attempt has left down, there may be one that stays.
         let backup = if has_backup(&this, ctx)? { None } else { Some(backup_bytes(&parts)?) };
-        let mut needs = vec![space_requirement(&ctx.work().state_dir, "ledger", LEDGER_BYTES)];
+        let mut needs = vec![space_requirement(&ctx.input().state_dir, "ledger", LEDGER_BYTES)];
         needs.extend(
             backup.map(|bytes| space_requirement(&installation.backup_dir, "backup", bytes)),
         );
@@ -313,7 +313,7 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
         let disk = &*this.disk;
         let failed = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
         let (server, cluster) = (&installation.server_dir, installation.cluster.as_str());
-        let folders = [server.parent(), Some(server), Some(&ctx.work().state_dir)];
+        let folders = [server.parent(), Some(server), Some(&ctx.input().state_dir)];
         for folder in folders.into_iter().flatten() {
             for name in names_in(folder) {
                 if crate::packages::is_stage(server, cluster, &name) || is_older_tree(ctx, &name) {
@@ -328,9 +328,9 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
         if installation.backup_dir.is_folder() {
             let store = BackupStore { disk, folder: &installation.backup_dir };
             store
-                .thin_out(
-                    (&ctx.work().host, &installation.cluster),
-                    (&ctx.work().rollout, ctx.token()),
+                .apply_retention(
+                    (&ctx.input().host, &installation.cluster),
+                    (&ctx.input().rollout, ctx.token()),
                     ctx.plan().policy.backups_kept,
                     &control(ctx),
                 )
@@ -361,9 +361,11 @@ fn can_be_loaded(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError>
 /// The room that a backup of these parts takes. What cannot be looked through cannot be copied either: with the nodes
 /// down it would be too late to find that out.
 fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
-    let parts = weigh(parts);
+    let parts = measure_sizes(parts);
     let unknown = parts.iter().find_map(|part| Some((&part.path, part.bytes.why_unknown()?)));
-    let Some((path, why)) = unknown else { return Ok(room(&parts, BackupClass::Optional)) };
+    let Some((path, why)) = unknown else {
+        return Ok(required_space(&parts, BackupClass::Optional));
+    };
     let text = format!("how much room a backup of `{path}` needs is unknown: {why}");
     Err(StepError::new(Code::BackupIncomplete, text))
 }
@@ -374,7 +376,10 @@ fn can_be_replaced(installation: &Installation) -> Result<(), StepError> {
     let mounted = rustix::fs::statvfs(server);
     let refused = |text: String| Err(StepError::new(Code::UpgradeFailed, text));
     if mounted.is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        return refused(format!("{} is mounted read-only: mount it for writing", shown(server)));
+        return refused(format!(
+            "{} is mounted read-only: mount it for writing",
+            display_path(server)
+        ));
     }
     let is_immutable = |flags: IFlags| flags.contains(IFlags::IMMUTABLE);
     let is_locked = |path: &PathBuf| {
@@ -389,7 +394,7 @@ fn can_be_replaced(installation: &Installation) -> Result<(), StepError> {
     match [server.clone(), installation.executable_path()].iter().find(|path| is_locked(path)) {
         Some(path) => refused(format!(
             "nobody may change {} (`lsattr` shows an `i`): allow it with `chattr -R -i {}`",
-            shown(path),
+            display_path(path),
             server.display()
         )),
         None => Ok(()),
@@ -426,8 +431,8 @@ const SILENT_TIMES: u64 = 4;
 /// Fails if the volume of the backups does not answer: whoever touches it would hang.
 pub(super) fn volume_answers(ctx: &Context) -> Result<(), StepError> {
     let folder = &ctx.installation().backup_dir;
-    let _looking = ctx.files().look(folder);
-    if answers(folder, SILENT) { Ok(()) } else { Err(silent(ctx)) }
+    let _looking = ctx.files().begin_read(folder);
+    if is_responsive(folder, SILENT) { Ok(()) } else { Err(silent(ctx)) }
 }
 
 pub(super) fn silent(ctx: &Context) -> StepError {

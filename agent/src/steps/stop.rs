@@ -122,7 +122,7 @@ pub(super) async fn put_executable_back(host: &HostSteps, ctx: &Context) -> Resu
 
 /// After a reboot the volume of the software may be mounted late.
 pub(super) async fn wait_for_software(ctx: &Context) -> Result<(), StepError> {
-    if interlock_of(ctx).look() == InterlockState::Neither {
+    if interlock_of(ctx).state() == InterlockState::Neither {
         wait_for_volumes(ctx).await?;
     }
     Ok(())
@@ -196,7 +196,7 @@ pub(super) async fn wait_for_exit(ctx: &Context, nodes: &[LocalNode]) -> Result<
     } else {
         "step.stop.stopped"
     });
-    nodes.iter().for_each(|node| ctx.node(&node.spec.alias, node_state::STOPPED));
+    nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::STOPPED));
     Ok(ended)
 }
 
@@ -242,7 +242,7 @@ pub(super) async fn settle_units(
 pub(super) fn signal_to_stop(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     let is_first = ctx.step() == Step::Quiesce;
     fail_point(if is_first { "step.quiesce.going_down" } else { "step.stop.going_down" });
-    nodes.iter().for_each(|node| ctx.node(&node.spec.alias, node_state::STOPPING));
+    nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::STOPPING));
     signal_all(&endings(nodes))
 }
 
@@ -358,7 +358,7 @@ async fn wait_gone(
         let passed = duration(millis(ctx.now().duration_since(begun)));
         for one in &left {
             let text = format!("is still stopping: {passed} of {}", duration(millis(limit)));
-            ctx.node(&one.node, &text);
+            ctx.report_node(&one.node, &text);
         }
     }
 }
@@ -456,7 +456,7 @@ pub(super) async fn wait_for_signalled(
         let is = |key: &Key<bool>| ctx.captured(key).map(|found| found.is_some());
         let is_told = is(&keys(ctx, &identity)?.0)?;
         if is_told && (whom == UndoWait::All || !is(&key(&TIMED_OUT, &identity))?) {
-            ctx.node(&node.spec.alias, "watched: it was told to end");
+            ctx.report_node(&node.spec.alias, "watched: it was told to end");
             told.push(StopTarget { node: node.spec.alias.clone(), identity });
         }
     }

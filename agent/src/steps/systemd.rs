@@ -43,7 +43,7 @@ pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepE
     let systemctl = systemctl_of(ctx);
     let starting = async {
         for unit in &tied {
-            if let Err(error) = systemctl.start_again(unit).await {
+            if let Err(error) = systemctl.restart(unit).await {
                 tracing::warn!(unit, error = error_chain(&error), "it does not start again");
             }
         }

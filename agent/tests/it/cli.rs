@@ -7,7 +7,7 @@ use std::{
 
 use crate::double::{self, CLUSTER, HOST, Site, coordinator::Coordinator, plan};
 use grayfin_agent::{
-    backup::{BackupHeader, BackupRequest, take},
+    backup::{BackupHeader, BackupRequest, create_backup},
     files::{IoControl, RealDisk},
     host::state_folders::{InstallationSource, NodeSource, select},
     ledger::{self, Ledger},
@@ -175,7 +175,9 @@ fn open_lock(site: &Site) {
         rollout: "r1".parse().unwrap(),
         task: Task::Run { plan: Box::new(plan()) },
     });
-    ledger.append(EntryBody::Ordered { order, answer: OrderResponse::yes(None), boot_id }).unwrap();
+    ledger
+        .append(EntryBody::Ordered { order, answer: OrderResponse::accept(None), boot_id })
+        .unwrap();
     let mut outcome = None;
     loop {
         let seen = Circumstances { boot_id: "b", outcome: outcome.take() };
@@ -236,7 +238,7 @@ fn back_up(site: &Site) -> std::path::PathBuf {
         to: plan().target,
         parts: Vec::new(),
     };
-    take(&BackupRequest {
+    create_backup(&BackupRequest {
         disk: &RealDisk,
         control: &IoControl::default(),
         backup_dir: site.path(),

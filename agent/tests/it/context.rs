@@ -136,13 +136,13 @@ async fn blocking_work_is_waited_for_even_if_its_step_is_dropped() {
     drop(step.await);
     assert!(futures_pending(&ctx).await.is_some(), "the work still runs");
     drop(end);
-    ctx.quiet().await;
+    ctx.wait_for_blocking().await;
     assert_eq!(ctx.blocking(|_| Ok(3)).await, Ok(3));
 }
 
 /// Some while blocking work runs.
 async fn futures_pending(ctx: &Context) -> Option<()> {
-    let quiet = ctx.quiet();
+    let quiet = ctx.wait_for_blocking();
     tokio::pin!(quiet);
     tokio::select! {
         biased;
@@ -155,7 +155,7 @@ async fn futures_pending(ctx: &Context) -> Option<()> {
 async fn reports_name_their_step() {
     let (double, ctx) = start();
     ctx.progress(1, 2, "files");
-    ctx.node(&nodes()[0], "stopping");
+    ctx.report_node(&nodes()[0], "stopping");
     let seen = double.passing();
     assert_eq!(seen.len(), 2);
     assert!(seen.iter().all(|(step, undo, _)| (*step, *undo) == (Step::Stop, false)));

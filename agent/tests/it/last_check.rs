@@ -112,7 +112,7 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
     ledger
         .append(EntryBody::Ordered {
             order,
-            answer: OrderResponse::yes(None),
+            answer: OrderResponse::accept(None),
             boot_id: String::new(),
         })
         .unwrap();

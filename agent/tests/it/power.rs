@@ -146,7 +146,7 @@ impl Site {
             disk: &*self.disk,
             control: &IoControl::default(),
             backup_dir: &installation.backup_dir,
-            host: &ctx.work().host,
+            host: &ctx.input().host,
             cluster: &installation.cluster,
             token: ctx.token(),
             parts: &parts,

@@ -305,20 +305,20 @@ async fn a_unit_is_masked_stopped_unmasked_and_started() {
     );
     let before = systemctl.show("a.service").await.unwrap();
     assert_eq!((before.main_pid, before.file.as_str()), (7, "enabled"));
-    let kept = systemctl.keep_down(&before).await.unwrap();
+    let kept = systemctl.mask(&before).await.unwrap();
     assert_eq!(kept, InhibitMethod::Masked);
     let masked = systemctl.show("a.service").await.unwrap();
     assert_eq!(masked.load, "masked");
     let refused = systemctl.start("a.service").await;
     assert!(matches!(refused, Err(Error::Failed { .. })), "{refused:?}");
     systemctl.stop("a.service").await.unwrap();
-    systemctl.release(&before).await.unwrap();
+    systemctl.unmask(&before).await.unwrap();
     systemctl.start("a.service").await.unwrap();
     assert_eq!(systemctl.show("a.service").await.unwrap().active, "active");
     // Masked by somebody else before us: left so.
-    let kept = systemctl.keep_down(&masked).await.unwrap();
+    let kept = systemctl.mask(&masked).await.unwrap();
     assert_eq!(kept, InhibitMethod::WasMasked);
-    systemctl.release(&masked).await.unwrap();
+    systemctl.unmask(&masked).await.unwrap();
 }
 
 #[tokio::test]
@@ -332,11 +332,11 @@ async fn a_unit_that_cannot_be_masked_is_disabled() {
         unit_file(dir.path(), "b.service", &text);
         let before = systemctl.show("b.service").await.unwrap();
         assert!(!before.is_kept_down(&before), "{words}");
-        let kept = systemctl.keep_down(&before).await.unwrap();
+        let kept = systemctl.mask(&before).await.unwrap();
         assert_eq!(kept, InhibitMethod::Disabled, "{words}");
         let now = systemctl.show("b.service").await.unwrap();
         assert!(now.file == "disabled" && before.is_kept_down(&now), "{now:?}");
-        systemctl.release(&before).await.unwrap();
+        systemctl.unmask(&before).await.unwrap();
         assert_eq!(systemctl.show("b.service").await.unwrap().file, "enabled");
     }
     assert!(Systemctl::new("/no/such/systemctl").show("b.service").await.is_err());
@@ -350,10 +350,10 @@ async fn a_unit_that_no_boot_starts_is_left_as_it_is() {
     let text = "LoadState=loaded\nActiveState=active\nUnitFileState=static\nLocal=old\n";
     unit_file(dir.path(), "c.service", text);
     let before = systemctl.show("c.service").await.unwrap();
-    assert_eq!(systemctl.keep_down(&before).await.unwrap(), InhibitMethod::Left);
+    assert_eq!(systemctl.mask(&before).await.unwrap(), InhibitMethod::Left);
     let now = systemctl.show("c.service").await.unwrap();
     assert!(now == before && before.is_kept_down(&now), "{now:?}");
-    systemctl.release(&before).await.unwrap();
+    systemctl.unmask(&before).await.unwrap();
     assert_eq!(systemctl.show("c.service").await.unwrap(), before);
 }
 
@@ -368,9 +368,9 @@ async fn a_failure_of_systemctl_counts_only_if_the_unit_is_not_as_wanted() {
         );
         unit_file(dir.path(), "d.service", &text);
         let before = systemctl.show("d.service").await.unwrap();
-        assert_eq!(systemctl.keep_down(&before).await.unwrap(), kept);
+        assert_eq!(systemctl.mask(&before).await.unwrap(), kept);
         systemctl.stop("d.service").await.unwrap();
-        systemctl.release(&before).await.unwrap();
+        systemctl.unmask(&before).await.unwrap();
         systemctl.start("d.service").await.unwrap();
         assert_eq!(systemctl.show("d.service").await.unwrap(), before);
     }
@@ -385,7 +385,7 @@ async fn a_failure_of_systemctl_counts_only_if_the_unit_is_not_as_wanted() {
         );
         unit_file(dir.path(), "e.service", &text);
         let before = systemctl.show("e.service").await.unwrap();
-        assert!(systemctl.keep_down(&before).await.is_err(), "{text}");
+        assert!(systemctl.mask(&before).await.is_err(), "{text}");
         assert!(systemctl.stop("e.service").await.is_err(), "{text}");
         assert_eq!(systemctl.show("e.service").await.unwrap(), before);
     }

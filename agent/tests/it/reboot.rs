@@ -56,7 +56,7 @@ async fn inside_the_emulated_machine() {
     crate::wait::wait_for("all to stop", || (states() == "inactive\n".repeat(4)).then_some(()))
         .await;
     for unit in &tied {
-        own.start_again(unit).await.unwrap();
+        own.restart(unit).await.unwrap();
     }
     assert_eq!(states(), "active\nactive\nactive\ninactive\n");
 

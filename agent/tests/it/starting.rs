@@ -66,7 +66,7 @@ async fn a_controller_has_its_temporary_settings_before_any_other_node_starts() 
     host.run_to(Step::Upgrade).await;
     host.double.set_first_start(true);
     let ctx = host.context(Step::Start);
-    let of = ctx.work();
+    let of = ctx.input();
     let work = StepInput::clone(of);
     let again = Arc::new(Again { double: host.double.clone(), ran: Mutex::default() });
     let ctx = Context::new(Arc::new(work), host.double.clone(), again.clone(), host.double.clone());
@@ -150,7 +150,7 @@ async fn a_dolphindb_agent_that_may_open_fewer_files_than_its_node_is_found_befo
     });
     let nodes: Vec<RunningNode> = nodes.collect();
     let few = || {
-        let found = checks::obstacles(&host.installation, &[], &nodes, &StartChecks::default());
+        let found = checks::blockers(&host.installation, &[], &nodes, &StartChecks::default());
         found.sure.iter().any(|it| it.subject == "node43" && it.detail.contains("may open only 64"))
     };
     assert!(!few());

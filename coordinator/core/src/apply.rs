@@ -87,16 +87,18 @@ impl Applier<'_> {
             Cmd::Found { group, incarnation } => self.found(group, *incarnation),
             Cmd::Lease { coordinator, term } => self.lease(*coordinator, *term),
             Cmd::Coordinators(wish) => {
-                self.once(&wish.request_id, |applier| applier.coordinators(wish))
+                self.idempotent(&wish.request_id, |applier| applier.coordinators(wish))
             }
             Cmd::Admission(wish) => self.admission(wish),
-            Cmd::Package(wish) => self.once(&wish.request_id, |applier| applier.package(wish)),
+            Cmd::Package(wish) => {
+                self.idempotent(&wish.request_id, |applier| applier.package(wish))
+            }
             Cmd::Notice(act) => self.notice(act),
             Cmd::Fleet(cmd) => self.fleet(cmd),
             Cmd::Enrol(enrol) => self.enrol(enrol),
-            Cmd::Start(start) => self.once(&start.request_id, |applier| applier.start(start)),
+            Cmd::Start(start) => self.idempotent(&start.request_id, |applier| applier.start(start)),
             Cmd::Control(control) => {
-                self.once(&control.request_id, |applier| applier.control(control))
+                self.idempotent(&control.request_id, |applier| applier.control(control))
             }
             Cmd::Trial(seen) => self.trial_seen(seen),
             Cmd::Turn { rollout, change } => self.change_turn(rollout, *change),
@@ -104,7 +106,7 @@ impl Applier<'_> {
             Cmd::StagingDisturbed { rollout, watched, reason } => {
                 self.staging_disturbed(rollout, watched, reason)
             }
-            Cmd::AllotToken { rollout, host } => self.allot(rollout, host),
+            Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
             Cmd::AbandonToken { rollout, token } => self.abandon(rollout, *token),
             Cmd::RecordPromise(answer) => self.promise(answer),
             Cmd::Grant { rollout, host, token, reason, findings, skipped } => {
@@ -112,7 +114,7 @@ impl Applier<'_> {
             }
             Cmd::OrderAnswered(answer) => self.order_answered(answer),
             Cmd::Reported { report } => self.reported(report),
-            Cmd::Go(decided) => self.go(decided),
+            Cmd::Go(decided) => self.record_permit(decided),
             Cmd::Close { rollout, host, token, soaked_ms } => {
                 self.close(rollout, host, *token, *soaked_ms)
             }
@@ -209,8 +211,8 @@ impl Applier<'_> {
             entry.ended_ms = Some(self.at_ms);
         }
         self.note_state(rollout, to);
-        self.tell_trial(rollout, to);
-        self.tell_campaign(rollout, to);
+        self.emit_trial_event(rollout, to);
+        self.emit_campaign_event(rollout, to);
     }
 
     /// Halts: the lock stays and a person decides.

@@ -11,7 +11,7 @@ use grayfin_types::{
 use crate::gates::{
     Gate, GateInput,
     known_problems::{self, WHOLE_CLUSTER, assessed, is_other_line, runs, versions},
-    misfits, package_of,
+    mismatches, package_of,
     proofs::{self, PathEvidence},
 };
 
@@ -221,7 +221,7 @@ fn plugins(input: &GateInput<'_>) -> Vec<Risk> {
         }
         let package = package_of(facts, input.target);
         let read = package.is_some_and(|package| package.unpacked_bytes.known().is_some());
-        for (name, version) in misfits(host, facts, input.target) {
+        for (name, version) in mismatches(host, facts, input.target) {
             let list = if read { &mut wrong } else { &mut open };
             list.push(plugin(host, name, version));
         }

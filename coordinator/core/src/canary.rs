@@ -227,7 +227,7 @@ impl RolloutDecider<'_> {
         let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_begun();
         let findings =
             gates::ask([Gate::Window, Gate::Campaign], &self.input(GatePhase::Grant, None));
-        if rests || canary.idle || is_postponed(&gates::against(&findings)) {
+        if rests || canary.idle || is_postponed(&gates::failures(&findings)) {
             self.canary_waits(None);
         } else {
             self.canary(None);

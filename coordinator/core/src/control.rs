@@ -85,7 +85,7 @@ impl Applier<'_> {
     }
 
     fn tell(&mut self, control: &Control) {
-        let action = control.action.word().to_owned();
+        let action = control.action.label().to_owned();
         let body = EventBody::Operator { action, reason: control.reason.clone() };
         self.emit_act(&control.rollout, &control.by, body);
     }
@@ -223,7 +223,7 @@ impl Applier<'_> {
         if self.state_of(id) == Some(RolloutState::Aborting) {
             return Response::Done;
         }
-        self.drop_asking(id);
+        self.drop_pending(id);
         self.set_state(id, RolloutState::Aborting);
         self.set_waiting(id, Vec::new());
         let held = self.state.lock_of(id).filter(|h| h.stage == LockStage::Held);
@@ -285,7 +285,7 @@ impl Applier<'_> {
         match (run.phase(), run.sequence()) {
             (HostPhase::Waiting | HostPhase::Staged, _) => self.leave_out(id, &host, reason),
             (HostPhase::Granting, _) => {
-                self.drop_asking(id);
+                self.drop_pending(id);
                 self.leave_out(id, &host, reason);
             }
             (HostPhase::Failed, _) if against.is_some() => {

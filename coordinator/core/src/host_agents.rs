@@ -83,7 +83,7 @@ impl Applier<'_> {
                 outbox.pending.clear();
             }
         }
-        self.take_up(hello);
+        self.accept_readmission(hello);
         if anew {
             self.stage_again(&hello.host);
         }
@@ -482,8 +482,8 @@ impl Applier<'_> {
         let cluster = entry.map(|r| &r.cluster);
         let read_only =
             cluster.and_then(|c| operator_actions::why_read_only(self.state, c, host, true));
-        let remedy =
-            read_only.map_or_else(|| operator_actions::way_on(rollout, sequence), |why| why.remedy);
+        let remedy = read_only
+            .map_or_else(|| operator_actions::next_action(rollout, sequence), |why| why.remedy);
         Reason::new(code, host.to_string(), message, remedy)
     }
 }

@@ -125,7 +125,7 @@ pub(crate) fn refresh(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
 // Tokens, promises, grants, permits and releases (S1 to S3).
 
 impl Applier<'_> {
-    pub(crate) fn allot(&mut self, rollout: &RolloutId, host: &HostId) -> Response {
+    pub(crate) fn allocate_token(&mut self, rollout: &RolloutId, host: &HostId) -> Response {
         let Some(entry) = self.state.rollouts.get(rollout) else {
             return Response::ignored("no such rollout");
         };
@@ -180,12 +180,12 @@ impl Applier<'_> {
         if !fits {
             return Response::ignored("there is no such token to abandon");
         }
-        self.drop_asking(rollout);
+        self.drop_pending(rollout);
         Response::Done
     }
 
     /// Gives a token up that no order ever carried; it is never used again.
-    pub(crate) fn drop_asking(&mut self, rollout: &RolloutId) {
+    pub(crate) fn drop_pending(&mut self, rollout: &RolloutId) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         let asking = self.state.locks.get(&entry.cluster);
         let Some(held) = asking.filter(|h| h.stage == LockStage::Asking) else { return };
@@ -197,10 +197,10 @@ impl Applier<'_> {
     }
 
     /// The same for every token that was asked for to take a host down.
-    pub(crate) fn drop_all_asking(&mut self, host: &HostId) {
+    pub(crate) fn drop_all_pending(&mut self, host: &HostId) {
         let held = self.state.locks.values().filter(|held| &held.host == host);
         let rollouts: Vec<RolloutId> = held.map(|held| held.rollout.clone()).collect();
-        rollouts.iter().for_each(|rollout| self.drop_asking(rollout));
+        rollouts.iter().for_each(|rollout| self.drop_pending(rollout));
     }
 
     pub(crate) fn promise(&mut self, answer: &PromiseAnswered) -> Response {
@@ -287,14 +287,14 @@ impl Applier<'_> {
         self.order_vouches(rollout, host);
         let findings = findings.to_vec();
         self.emit(rollout, "coordinator", EventBody::Gates { host: Some(host.clone()), findings });
-        self.tell_in_force(rollout, &cluster, skipped);
+        self.emit_applied(rollout, &cluster, skipped);
         let (host, reason) = (host.clone(), reason.to_owned());
         self.emit(rollout, "coordinator", EventBody::Granted { host, token, reason });
         self.set_waiting(rollout, Vec::new());
         Response::Done
     }
 
-    pub(crate) fn go(&mut self, decided: &PermitDecision) -> Response {
+    pub(crate) fn record_permit(&mut self, decided: &PermitDecision) -> Response {
         let denied = |why: &str| Response::Go {
             allowed: false,
             reasons: vec![Reason::new(

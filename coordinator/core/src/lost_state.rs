@@ -18,7 +18,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     control::order_up,
-    operator_actions::{self, looks_again, start_agent},
+    operator_actions::{self, reprobes, start_agent},
     state::{
         BrokenLock, CanaryPhase, DeadHostRecord, Enrolment, LockStage, OrderBody, OrderKind,
         Readmission, StagingProgress, State,
@@ -112,7 +112,7 @@ fn unproven(view: &View, enrolment: &Enrolment, cluster: &ClusterId, now_ms: u64
             Code::FactStale,
             host.to_string(),
             format!("its host agent has not looked at `{cluster}` for {}", duration(limit_ms)),
-            looks_again(Some(host)),
+            reprobes(Some(host)),
         )];
     };
     nodes_of(&seen.value)
@@ -191,7 +191,7 @@ impl Applier<'_> {
             return wrong(format!("`{host}` needs no readmission: its ledger is the newest"));
         }
         // It will refuse a token that was only asked for until now.
-        self.drop_all_asking(host);
+        self.drop_all_pending(host);
         self.state.broken.retain(|broken| &broken.host != host);
         let floor = floor.max(self.highest_floor(host));
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return Response::Done };
@@ -224,12 +224,12 @@ impl Applier<'_> {
     ) {
         let closed = closes.map(|token| format!(", lock {token} closed")).unwrap_or_default();
         let reason = format!("`{host}` with token floor {floor}{closed}: {}", control.reason);
-        let action = control.action.word().to_owned();
+        let action = control.action.label().to_owned();
         self.emit_act_everywhere(&control.by, &EventBody::Operator { action, reason });
     }
 
     /// The host agent says hello: if it has taken its readmission in, it is whole from here on.
-    pub(crate) fn take_up(&mut self, hello: &Enrol) {
+    pub(crate) fn accept_readmission(&mut self, hello: &Enrol) {
         let Some(entry) = self.state.hosts.get_mut(&hello.host) else { return };
         let Some(said) = &hello.ledger else { return };
         let taken = entry.readmission.take_if(|pending| {
@@ -298,12 +298,12 @@ impl Applier<'_> {
         }
         let (host, stage) = (held.host.clone(), held.stage);
         if stage == LockStage::Asking {
-            self.drop_asking(id);
+            self.drop_pending(id);
         } else {
             self.move_to_broken(id, &host, token);
         }
         let body = EventBody::Operator {
-            action: control.action.word().to_owned(),
+            action: control.action.label().to_owned(),
             reason: format!("token {token} of `{host}`: {}", control.reason),
         };
         self.emit_act(id, &control.by, body);
@@ -417,7 +417,7 @@ impl Applier<'_> {
 
     fn take_for_gone(&mut self, host: &HostId, control: &Control) {
         // A token that was only asked for on this host is not going to be used.
-        self.drop_all_asking(host);
+        self.drop_all_pending(host);
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
         let (by, reason) = (control.by.clone(), control.reason.clone());
         enrolment.gone = Some(DeadHostRecord { by, reason, at_ms: self.at_ms });
@@ -434,7 +434,7 @@ impl Applier<'_> {
             .collect();
         for id in touched {
             self.forget_writer(&id, host);
-            self.tell_gone(&id, host);
+            self.emit_host_gone(&id, host);
         }
     }
 
@@ -451,7 +451,7 @@ impl Applier<'_> {
     }
 
     /// Records in a rollout's log who declared a host dead, and why.
-    pub(crate) fn tell_gone(&mut self, id: &RolloutId, host: &HostId) {
+    pub(crate) fn emit_host_gone(&mut self, id: &RolloutId, host: &HostId) {
         let gone = self.state.hosts.get(host).and_then(|e| e.gone.clone());
         let Some(DeadHostRecord { by, reason, .. }) = gone else { return };
         let reason = format!("`{host}` is powered off: {reason}");

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Says with which commands an operator goes on after a halt.
-pub fn way_on(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
+pub fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
     match sequence {
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
             "fix the cause, then `grayfin rollout retry {rollout}`; Grayfin cannot go back: the metadata of the host differs from its backup"
@@ -341,7 +341,7 @@ pub(crate) fn start_agent(host: &HostId) -> String {
 }
 
 /// Says where to look when a host agent does not look.
-pub(crate) fn looks_again(host: Option<&HostId>) -> String {
+pub(crate) fn reprobes(host: Option<&HostId>) -> String {
     let place = host.map_or_else(
         || "`grayfin hosts`".to_owned(),
         |host| format!("`journalctl -u grayfin-agent` on {host}"),

@@ -153,7 +153,7 @@ fn evaluate(
     if begins {
         input.moment = GatePhase::FirstPermit;
     }
-    let mut against = gates::against(&gates::ask_all(&input));
+    let mut against = gates::failures(&gates::ask_all(&input));
     against.extend(turns::not_renewed(view, rollout, now_ms));
     if begins && !mutant_active("promise-gone-with-ledger") {
         against.extend(lost_promises(state, held));

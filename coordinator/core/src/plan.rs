@@ -81,7 +81,7 @@ pub fn build(
     let mut findings = gates::ask_all(&input);
     findings.extend(wrong_overrides(request));
     let plan = make(&input, request, &overrides, &done, hasher);
-    let ready = plan.is_some() && findings.iter().all(gates::lets_start);
+    let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = request.turn.is_none().then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let preflight =

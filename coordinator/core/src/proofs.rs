@@ -63,7 +63,7 @@ impl Applier<'_> {
     }
 
     /// A rollout has just come to a state: that may end its trial, or begin its day.
-    pub(crate) fn tell_trial(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(crate) fn emit_trial_event(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(cluster) = self.state.proofs.cluster_of(id).cloned() else { return };
         match to {
             RolloutState::Staging

@@ -25,7 +25,7 @@ fn digest_of(request: impl Serialize, hasher: Hasher<'_>) -> String {
 /// leader has filled in, which may differ in a repeat. A start has [`start_digest`]: its command holds only the plan.
 pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     if let Cmd::Control(control) = command {
-        let asked = (control.action.word(), &control.reason, &control.by);
+        let asked = (control.action.label(), &control.reason, &control.by);
         if let ControlAction::Readmit { host, .. } | ControlAction::AttestPoweredOff { host, .. } =
             &control.action
         {
@@ -77,7 +77,11 @@ pub fn is_other_start(state: &State, id: &str, request: &PlanRequest, hasher: Ha
 
 impl Applier<'_> {
     /// Runs an operator's request once; a repeat gets the same answer.
-    pub(crate) fn once(&mut self, id: &str, run: impl FnOnce(&mut Self) -> Response) -> Response {
+    pub(crate) fn idempotent(
+        &mut self,
+        id: &str,
+        run: impl FnOnce(&mut Self) -> Response,
+    ) -> Response {
         if let Some(answer) = self.state.requests.get(id) {
             match self.state.request_digests.get(id) {
                 // The log of an earlier release is applied as it was then.

@@ -68,7 +68,7 @@ impl Applier<'_> {
         let state = RolloutState::Staging;
         self.emit(&start.rollout, "coordinator", EventBody::State { state });
         for host in self.state.gone_from(cluster) {
-            self.tell_gone(&start.rollout, &host);
+            self.emit_host_gone(&start.rollout, &host);
         }
         self.staging_over(&start.rollout);
         self.forget_old();

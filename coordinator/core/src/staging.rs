@@ -181,7 +181,7 @@ impl RolloutDecider<'_> {
             return;
         }
         let up = gates::ask([Gate::NodesUp], &self.input(GatePhase::Grant, None));
-        self.waiting = gates::against(&up);
+        self.waiting = gates::failures(&up);
         if self.waiting.is_empty() {
             self.prepare(&left);
         }

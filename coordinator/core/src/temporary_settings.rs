@@ -273,7 +273,7 @@ impl Applier<'_> {
     }
 
     /// Logs for each setting of a lock whether the controllers have it.
-    pub(crate) fn tell_in_force(
+    pub(crate) fn emit_applied(
         &mut self,
         rollout: &RolloutId,
         cluster: &ClusterId,

@@ -270,7 +270,7 @@ fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
 }
 
 /// The same in one text. What leads on is said where something is wrong.
-pub(crate) fn calendar_words(fleet: &Fleet, cluster: &ClusterId) -> String {
+pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
     let is_well = fleet.market_calendar(cluster).is_some_and(|calendar| calendar.problem.is_none());
     match of_market(fleet, cluster) {
         Some(CalendarCoverage { text, .. }) if is_well => text,

@@ -35,7 +35,7 @@ pub(crate) fn bad_request(why: &str) -> Status {
 }
 
 /// Says why a coordinator gave no answer, or what it answered.
-pub(crate) fn status_words(status: &Status) -> String {
+pub(crate) fn describe_status(status: &Status) -> String {
     ConnectError::find(status).map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 

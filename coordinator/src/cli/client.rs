@@ -182,7 +182,7 @@ impl Client {
     }
 
     /// Says no more that it still tries: a live view says so itself.
-    pub(crate) fn hush(&self) {
+    pub(crate) fn quiet(&self) {
         self.silent.store(true, Ordering::Relaxed);
     }
 
@@ -209,7 +209,7 @@ impl Client {
         let ends = began + PATIENCE.max(limit);
         let mut lost: Vec<(String, NoResponse)> = Vec::new();
         // Whoever reads this in a log learns it from the error.
-        let mut told = !self.output.can_ask();
+        let mut told = !self.output.is_interactive();
         loop {
             let mut queue = self.in_order();
             lost.clear();
@@ -275,7 +275,7 @@ impl Client {
     }
 
     /// Asks one coordinator whether it is there, once.
-    pub(crate) async fn greet(&self, address: &str) -> Result<Greeting, String> {
+    pub(crate) async fn handshake(&self, address: &str) -> Result<Greeting, String> {
         let channel = self.channel(address).map_err(|e| e.message)?;
         let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
         match timeout(GREETING_MAX, asked).await {

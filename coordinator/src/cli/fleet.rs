@@ -27,7 +27,7 @@ use crate::cli::{
     watch::{self, SILENCE, WatchTarget, interrupted},
     windows::{self, service},
 };
-use crate::event_text::cluster_word;
+use crate::event_text::cluster_label;
 
 // ----
 // `fleet`, `freeze` and `window`: many clusters, upgraded in waves and within their windows.
@@ -193,7 +193,7 @@ async fn start(
     how: &StartArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    if !how.yes && !output.can_ask() {
+    if !how.yes && !output.is_interactive() {
         let hint = "add `--yes` to start without a question; `grayfin fleet plan` shows the plan";
         return Err(Error::no_terminal(hint));
     }
@@ -349,7 +349,7 @@ async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Resu
     if output.terminal && !output.json && !output.quiet {
         let ask = async || {
             let status = ask(client, Some(&id)).await;
-            client.hush();
+            client.quiet();
             status
         };
         return watch::follow(ask, output).await;
@@ -435,7 +435,7 @@ impl FleetWatchState {
                     }
                 }
                 // It is asked again: nothing ends because nobody answers here.
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_transient() => {
                     if !std::mem::replace(&mut self.silence, true) {
                         output.note(SILENCE);
                     }
@@ -455,7 +455,7 @@ impl FleetWatchState {
             let before = self.clusters.insert(cluster.cluster.clone(), now);
             let begins = before.is_none() && cluster.state == ClusterState::Waiting;
             if before != Some(now) && !begins {
-                let (name, word) = (&cluster.cluster, cluster_word(cluster.state));
+                let (name, word) = (&cluster.cluster, cluster_label(cluster.state));
                 out.push_str(&format!("{at}  {name}: {word}, {}\n", cluster.text));
             }
         }

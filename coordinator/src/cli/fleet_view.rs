@@ -18,7 +18,7 @@ use crate::cli::{
     output::WIDTH,
     text::{TableRow, Text, Tone, day},
 };
-use crate::event_text::{cluster_word, rank, wave_word};
+use crate::event_text::{cluster_label, rank, wave_label};
 
 /// So many clusters have a row each; of more, those that are alike share one.
 const ROWS_MAX: usize = 12;
@@ -251,7 +251,7 @@ pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> 
         let cells: [&str; 6] = [
             &wave.name,
             cluster.cluster.as_str(),
-            cluster_word(cluster.state),
+            cluster_label(cluster.state),
             &cluster.started_ms.map_or_else(String::new, |ms| day(ms, zone)),
             &cluster.took_ms.map_or_else(String::new, duration),
             &cluster.predicted_ms.map_or_else(String::new, about),
@@ -349,7 +349,7 @@ pub(crate) fn campaign(status: &CampaignStatus, frame: &FleetLayout) -> Text {
     let all = status.waves.iter().map(|wave| wave.clusters.len()).sum::<usize>();
     let mut rows = vec![TableRow::new(Tone::Title, ["WAVE", "CLUSTER", "STATE", ""])];
     for wave in &status.waves {
-        let word = wave_word(wave.state);
+        let word = wave_label(wave.state);
         rows.push(TableRow::new(Tone::Title, [&wave.name, "", word, &wave.text]));
         let clusters = wave.clusters.iter().map(|it| (&it.cluster, StatusRow::of(it, status)));
         let groups = if all > ROWS_MAX {
@@ -433,7 +433,7 @@ fn drawn(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
         (None, ClusterState::Succeeded | ClusterState::Soaking) => Tone::Good,
         (None, _) => Tone::Plain,
     };
-    let mut rows = vec![TableRow::new(tone, ["", &group.label(), cluster_word(state), &text])];
+    let mut rows = vec![TableRow::new(tone, ["", &group.label(), cluster_label(state), &text])];
     rows.extend(needs.and_then(|who| remedy(3, who, way)));
     rows
 }

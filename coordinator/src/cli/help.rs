@@ -90,7 +90,7 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
     let code = Code::from_text(&topic.to_ascii_uppercase());
     let name = topic.strip_suffix(".md").unwrap_or(topic);
     let among = |all: &[(&str, &'static str)]| all.iter().find(|it| it.0 == name).map(|it| it.1);
-    let is_chinese = Language::spoken() == Language::Chinese;
+    let is_chinese = Language::current_language() == Language::Chinese;
     let chinese = code.map(Code::chinese_page).or_else(|| among(CHINESE)).filter(|_| is_chinese);
     let Some(text) = chinese.or_else(|| code.map(Code::page)).or_else(|| among(PAGES)) else {
         return Err(Error::usage(format!("there is no code {topic}"))
@@ -101,7 +101,7 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
         output.note("This page is not translated.");
     }
     // A page is drawn as it is written.
-    Language::English.speaking(|| output.view(&document, |width| page(text, width)))?;
+    Language::English.with_language(|| output.view(&document, |width| page(text, width)))?;
     Ok(Exit::Done)
 }
 

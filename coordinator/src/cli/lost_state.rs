@@ -204,11 +204,11 @@ fn confirmed(
     output: Output,
 ) -> Result<String, Error> {
     let mut reason = sure.reason.clone().unwrap_or_default();
-    if sure.confirm.is_none() && !output.can_ask() {
+    if sure.confirm.is_none() && !output.is_interactive() {
         let hint = format!("add `--confirm {host}` and `--reason` to do it without a question");
         return Err(Error::no_terminal(hint));
     }
-    if reason.trim().is_empty() && output.can_ask() {
+    if reason.trim().is_empty() && output.is_interactive() {
         reason = output.ask("Reason, for the event log: ")?;
     }
     if reason.trim().is_empty() {

@@ -43,7 +43,7 @@ impl Output {
 
     /// Prints a result, in the reader's language. A terminal obeys nothing in it.
     pub(crate) fn result(self, text: &str) -> Result<(), Error> {
-        self.drawn(&command_line::harmless(&translate(text)))
+        self.drawn(&command_line::sanitize(&translate(text)))
     }
 
     /// Prints what was drawn for a terminal: it has colours and moves the cursor. What hosts and people have said came
@@ -56,7 +56,7 @@ impl Output {
     pub(crate) fn document<T: Serialize>(self, document: &T) -> Result<(), Error> {
         let line =
             serde_json::to_string(document).map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-        self.drawn(&format!("{}\n", command_line::harmless_json(&line)))
+        self.drawn(&format!("{}\n", command_line::sanitize_json(&line)))
     }
 
     /// Prints a result, as a document or for people.
@@ -95,13 +95,13 @@ impl Output {
     }
 
     /// Tells whether a person can be asked.
-    pub(crate) fn can_ask(self) -> bool {
+    pub(crate) fn is_interactive(self) -> bool {
         io::stdin().is_terminal() && io::stderr().is_terminal()
     }
 
     /// Asks whether something may start, and says so if nothing does.
     pub(crate) fn may_start(self, question: &str) -> Result<bool, Error> {
-        let may = self.agrees(question)?;
+        let may = self.confirm(question)?;
         if !may {
             self.note("Nothing was started.");
         }
@@ -109,7 +109,7 @@ impl Output {
     }
 
     /// Asks a question, and tells whether the answer is yes.
-    pub(crate) fn agrees(self, question: &str) -> Result<bool, Error> {
+    pub(crate) fn confirm(self, question: &str) -> Result<bool, Error> {
         let answer = self.ask(&format!("{} [y/N] ", translate(question)))?;
         Ok(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
@@ -118,7 +118,7 @@ impl Output {
     pub(crate) fn ask(self, question: &str) -> Result<String, Error> {
         let failed = |e: io::Error| Error::from_chain(Exit::Internal, &e);
         let mut stderr = io::stderr().lock();
-        write!(stderr, "{}", command_line::harmless(&translate(question)))
+        write!(stderr, "{}", command_line::sanitize(&translate(question)))
             .and_then(|()| stderr.flush())
             .map_err(failed)?;
         // A terminal may have another encoding, or leave half a letter behind when one is deleted.
@@ -275,7 +275,7 @@ impl Error {
     }
 
     /// Tells whether it may pass by itself: another coordinator is about to lead.
-    pub(crate) const fn may_pass(&self) -> bool {
+    pub(crate) const fn is_transient(&self) -> bool {
         matches!(self.code, Some(Code::Unreachable | Code::NoQuorum))
     }
 

@@ -12,7 +12,7 @@ use clap::Subcommand;
 use data_encoding::HEXLOWER;
 use grayfin_proto::{
     MESSAGE_MAX,
-    command_line::harmless_line,
+    command_line::sanitize_line,
     documents::PIECE_SENT,
     packages::{Archive, InvalidPackage},
     v1::{
@@ -497,7 +497,7 @@ impl ProgressLine {
 
     fn say(&self, text: &str) {
         let said = grayfin_language::translate(text);
-        let (mut out, text) = (io::stderr().lock(), harmless_line(&said));
+        let (mut out, text) = (io::stderr().lock(), sanitize_line(&said));
         // Nobody can be told that stderr is gone.
         drop(if self.line {
             write!(out, "\r\x1b[2K{text}").and_then(|()| out.flush())

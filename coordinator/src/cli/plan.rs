@@ -93,7 +93,7 @@ pub(crate) async fn start(
     until_halt: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    if !how.yes && !output.can_ask() {
+    if !how.yes && !output.is_interactive() {
         let hint = "add `--yes` to start without a question; `grayfin plan` shows the plan first";
         return Err(Error::no_terminal(hint));
     }
@@ -431,7 +431,7 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
     }
     let open = said.checks.iter().any(|check| check.result != CheckResult::Pass);
     if open && said.outcome != PreflightOutcome::NothingToDo {
-        status_view::in_the_way(&mut out, &said.checks, width);
+        status_view::blockers(&mut out, &said.checks, width);
     }
     out.paragraph(status_view::outcome_tone(said.outcome), "", &said.text, width);
     out

@@ -184,12 +184,12 @@ async fn steer(
                 crate::event_text::title(&one)
             ));
             // There is no way back from an abort. A script is not asked.
-            let asks = output.terminal && output.can_ask();
+            let asks = output.terminal && output.is_interactive();
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
             if action == ControlAction::Abort
                 && asks
                 && !client.is_named(by)
-                && !output.agrees(&question)?
+                && !output.confirm(&question)?
             {
                 output.note("Nothing was changed.");
                 return Ok(Exit::Refused);

@@ -43,7 +43,7 @@ pub(crate) async fn rollout(
 
 /// Says which other rollouts have halted. Whoever names none is shown the newest one, and an older one of another cluster
 /// may need somebody.
-pub(crate) async fn tell_halted(client: &Client, shown: &RolloutId, output: Output) {
+pub(crate) async fn print_halted(client: &Client, shown: &RolloutId, output: Output) {
     // A cluster has one rollout at a time that has not ended.
     if own_cluster().is_empty()
         && let Ok(Ok(all)) = timeout(READ_MAX, rollouts(client)).await
@@ -95,7 +95,7 @@ pub(crate) async fn status(
     let status = rollout(client, id).await?;
     output.view(&status, |width| status_view::rollout(&status, StatusLayout::full(width)))?;
     if id.is_none() {
-        tell_halted(client, &status.id, output).await;
+        print_halted(client, &status.id, output).await;
     }
     Ok(Exit::Done)
 }
@@ -196,7 +196,7 @@ pub(crate) async fn explain(
     let explained = explanation(client, id).await?;
     output.view(&explained, |width| draw_explanation(&explained, width))?;
     if id.is_none() {
-        tell_halted(client, &explained.rollout, output).await;
+        print_halted(client, &explained.rollout, output).await;
     }
     Ok(Exit::Done)
 }

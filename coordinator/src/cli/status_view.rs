@@ -266,7 +266,7 @@ pub(crate) fn draw_preflight(answer: &PlanResponse, width: usize) -> Text {
 }
 
 /// Draws the checks that do not pass, and counts the others.
-pub(crate) fn in_the_way(out: &mut Text, all: &[Check], width: usize) {
+pub(crate) fn blockers(out: &mut Text, all: &[Check], width: usize) {
     let stands = |check: &&Check| !matches!(check.result, CheckResult::Pass);
     let open: Vec<Check> = all.iter().filter(stands).cloned().collect();
     if !open.is_empty() {
@@ -277,7 +277,7 @@ pub(crate) fn in_the_way(out: &mut Text, all: &[Check], width: usize) {
 
 /// Draws gates that an explanation lists.
 pub(crate) fn gates(out: &mut Text, findings: &[Finding], width: usize) {
-    in_the_way(out, &lists::checks(findings), width);
+    blockers(out, &lists::checks(findings), width);
 }
 
 /// Returns what the coordinator made of it, or as much as an older one tells.

@@ -5,7 +5,7 @@ mod screen;
 pub(crate) use self::screen::{Screen, TerminalSize};
 use crate::event_text::formatted;
 use grayfin_language::translate;
-use grayfin_proto::command_line::{harmless_line, wrap};
+use grayfin_proto::command_line::{sanitize_line, wrap};
 use jiff::tz::TimeZone;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -87,7 +87,7 @@ impl Text {
 
     /// Whatever is drawn passes here, and leaves behind what a terminal would obey.
     fn push(&mut self, tone: Tone, text: impl AsRef<str>) {
-        self.lines.push((tone, harmless_line(text.as_ref()).into_owned()));
+        self.lines.push((tone, sanitize_line(text.as_ref()).into_owned()));
     }
 
     /// Adds an empty line, unless there is one or nothing yet.

@@ -165,7 +165,7 @@ async fn patiently<T>(
 ) -> Result<T, Error> {
     loop {
         match call().await {
-            Err(error) if error.may_pass() && Instant::now() < until => sleep(ASK_AGAIN).await,
+            Err(error) if error.is_transient() && Instant::now() < until => sleep(ASK_AGAIN).await,
             done => return done,
         }
     }
@@ -185,7 +185,7 @@ impl TurnContext<'_> {
             let sent = plan::send(self.client, request, request_id.clone(), String::new()).await;
             let error = match sent {
                 // The same ID again: only the answer may be lost.
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_transient() => {
                     self.say_unreachable(&error);
                     error
                 }
@@ -214,7 +214,7 @@ impl TurnContext<'_> {
 
     /// Returns why a request was refused. It is an `Err` if waiting does not help.
     fn refused(&mut self, request: &PlanRequest, answer: &PlanResponse) -> Result<Error, Error> {
-        let against = gates::against(&answer.findings);
+        let against = gates::failures(&answer.findings);
         let error = plan::not_started(request, &answer.findings);
         if against.iter().any(|why| why.code == Code::UnknownVersion) {
             return Err(Error::refused(Code::BadRequest, "the coordinators know no turns")
@@ -253,7 +253,7 @@ impl TurnContext<'_> {
                     self.say(&against);
                     Error::from_reasons("the turn has not come in time", &against)
                 }
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_transient() => {
                     self.say_unreachable(&error);
                     error
                 }
@@ -284,7 +284,7 @@ impl TurnContext<'_> {
             return Ok(Some(status.waiting));
         }
         let now = show::explanation(self.client, Some(id)).await?;
-        let against = gates::against(&now.gates);
+        let against = gates::failures(&now.gates);
         let taken = now.waiting.iter().any(|why| why.code == Code::TurnTaken);
         Ok(Some(against).filter(|against| !against.is_empty() || !taken))
     }
@@ -303,7 +303,7 @@ impl TurnContext<'_> {
         signals: &mut Signals,
     ) -> Result<Exit, Error> {
         // The terminal is the command's now.
-        self.client.hush();
+        self.client.quiet();
         let lost = Cell::new(false);
         let ended = tokio::select! {
             ended = process.wait(signals) => ended,
@@ -355,7 +355,7 @@ impl TurnContext<'_> {
     async fn give_back(&self, id: &RolloutId, lost: &Cell<bool>) {
         let until = Instant::now() + GIVE_BACK_MAX;
         let checked = match self.check_held(id, lost).await {
-            Err(error) if error.may_pass() => {
+            Err(error) if error.is_transient() => {
                 self.output.note(
                     "The command has ended. Waiting for the coordinators, to give the turn back.",
                 );

@@ -61,7 +61,7 @@ pub(crate) async fn run(
         Some(id) => id.clone(),
         None => {
             let newest = show::rollout(client, None).await?.id;
-            show::tell_halted(client, &newest, output).await;
+            show::print_halted(client, &newest, output).await;
             newest
         }
     };
@@ -287,7 +287,7 @@ impl EventReader<'_> {
     async fn now(&self) -> Result<Option<RolloutStatus>, Error> {
         match show::rollout(self.client, Some(&self.id)).await {
             Ok(status) => Ok(Some(status)),
-            Err(error) if error.may_pass() => Ok(None),
+            Err(error) if error.is_transient() => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -380,7 +380,7 @@ pub(crate) trait WatchTarget {
 async fn run_live(client: &Client, id: &RolloutId, output: Output) -> Result<Exit, Error> {
     let ask = async || {
         let status = show::rollout(client, Some(id)).await;
-        client.hush();
+        client.quiet();
         status
     };
     follow(ask, output).await
@@ -427,7 +427,7 @@ pub(crate) async fn follow<S: WatchTarget>(
         match answer {
             Ok(answer) => (seen, heard) = (answer, Instant::now()),
             // It is asked again: nothing ends because nobody answers here.
-            Err(error) if error.may_pass() => {}
+            Err(error) if error.is_transient() => {}
             Err(error) => return Err(error),
         }
     }

@@ -155,7 +155,7 @@ impl AgentSessions {
     }
 
     /// Takes a seat for a session, if there is one left.
-    pub(crate) fn take_seat(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.seats).try_acquire_owned().ok()
     }
 
@@ -178,7 +178,7 @@ impl AgentSessions {
         inner.serial += 1;
         let serial = inner.serial;
         let mut old = inner.agent_sessions.remove(host);
-        let seat = seat.or_else(|| old.as_mut()?.seat.take()).or_else(|| self.take_seat());
+        let seat = seat.or_else(|| old.as_mut()?.seat.take()).or_else(|| self.acquire_slot());
         let link = Link { serial, out, end, works, sent: BTreeMap::new(), seat };
         inner.agent_sessions.insert(host.clone(), link);
         if let Some(old) = old {
@@ -197,18 +197,18 @@ impl AgentSessions {
 
     /// Something just happened in a cluster: its next looks are asked for without waiting for
     /// their turn.
-    pub fn hurry(&self, cluster: &ClusterId) {
+    pub fn expedite(&self, cluster: &ClusterId) {
         self.lock().hurry.insert(cluster.clone());
         self.hurrying.notify_one();
     }
 
-    /// Waits for the next [`Self::hurry`]; for the driver alone.
-    pub(crate) async fn hurried(&self) {
+    /// Waits for the next [`Self::expedite`]; for the driver alone.
+    pub(crate) async fn is_expedited(&self) {
         self.hurrying.notified().await;
     }
 
     /// A host agent answered a look, at its own host or at the whole cluster.
-    pub(crate) fn looked(&self, host: &HostId, cluster: &ClusterId, whole_cluster: bool) {
+    pub(crate) fn record_probe(&self, host: &HostId, cluster: &ClusterId, whole_cluster: bool) {
         let mut inner = self.lock();
         let Some(link) = inner.agent_sessions.get_mut(host) else { return };
         if let Some(sent) = link.sent.get_mut(&ResendKey::Look(cluster.clone()))
@@ -336,7 +336,7 @@ impl Inner {
 
 /// Returns within which time so many host agents should come back when all lose their sessions at once: a
 /// coordinator takes up some thousands in a second.
-pub(crate) fn come_back_within(hosts: usize) -> Duration {
+pub(crate) fn reconnect_window(hosts: usize) -> Duration {
     BACK_EACH.saturating_mul(u32::try_from(hosts).unwrap_or(u32::MAX)).min(BACK_MAX)
 }
 
@@ -637,12 +637,12 @@ mod tests {
     #[test]
     fn a_host_agent_that_calls_again_keeps_its_seat() {
         let (sessions, (out, _stream)) = (AgentSessions::new(1), mpsc::channel(1));
-        let first = sessions.add(&host(), out.clone(), true, sessions.take_seat());
-        let second = sessions.add(&host(), out, true, sessions.take_seat());
+        let first = sessions.add(&host(), out.clone(), true, sessions.acquire_slot());
+        let second = sessions.add(&host(), out, true, sessions.acquire_slot());
         sessions.remove(&host(), first.serial);
-        assert!(sessions.take_seat().is_none());
+        assert!(sessions.acquire_slot().is_none());
         sessions.remove(&host(), second.serial);
-        assert!(sessions.take_seat().is_some());
+        assert!(sessions.acquire_slot().is_some());
     }
 
     #[test]

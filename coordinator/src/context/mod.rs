@@ -19,7 +19,7 @@ pub(crate) use self::probe_queue::{ProbeQueue, ProbeRounds};
 pub use self::shared_view::SharedView;
 use self::{
     events::Feeds,
-    host_agents::{AgentSessions, Refusals, come_back_within, ping_after},
+    host_agents::{AgentSessions, Refusals, ping_after, reconnect_window},
     package_store::PackageStore,
 };
 use crate::{
@@ -116,7 +116,7 @@ impl CoordinatorContext {
             return None;
         }
         let hosts = state.hosts.len();
-        let within_ms = millis(ping_after(hosts) + come_back_within(hosts) + FINDS_WITHIN);
+        let within_ms = millis(ping_after(hosts) + reconnect_window(hosts) + FINDS_WITHIN);
         let left_ms = self.view.read(|view| {
             let began_ms = view.fleet.since_ms.unwrap_or_else(monotonic_ms);
             let left_ms = (began_ms + within_ms).saturating_sub(monotonic_ms());

@@ -210,7 +210,7 @@ impl PackageStore {
         }
         let part = open_part(&path, package.bytes)?;
         if !part.is_whole() {
-            let (have, all) = (part.have(), package.bytes);
+            let (have, all) = (part.received_bytes(), package.bytes);
             return Err(Error::Bad(format!("only {have} of {all} bytes have arrived")));
         }
         let found = part.finish().map_err(Error::at("read", &path))?;
@@ -286,7 +286,7 @@ impl PackageStore {
     }
 
     /// Remembers why a package does not come; none if it does.
-    pub(crate) fn trouble(&self, file: &str, why: Option<String>) {
+    pub(crate) fn problem(&self, file: &str, why: Option<String>) {
         let mut troubles = lock(&self.troubles);
         match why {
             Some(why) => {
@@ -300,7 +300,7 @@ impl PackageStore {
     }
 
     /// Returns why a package does not come; empty if it does, or is here.
-    pub(crate) fn troubled(&self, package: &PackageFile) -> String {
+    pub(crate) fn record_problem(&self, package: &PackageFile) -> String {
         if self.has(package) {
             return String::new();
         }

@@ -152,7 +152,7 @@ async fn missing(shared: &CoordinatorContext) -> Option<String> {
     let needed = voters.len() / 2 + 1;
     let here = voters.len() - silent.len();
     if here >= needed {
-        return diverged.first().map(|id| auth::diverged_words(*id));
+        return diverged.first().map(|id| auth::describe_divergence(*id));
     }
     let missing = format!(
         "{here} of {} coordinators answer and {needed} are needed; missing: {}",
@@ -244,7 +244,7 @@ fn check_newcomer(
     }
     match shared.store.members().into_iter().find(|member| member.id == id) {
         Some(known) if known.instance == who.instance && !known.voter && who.diverged => {
-            Err(StoreRefusal::Group(auth::diverged_words(id)))
+            Err(StoreRefusal::Group(auth::describe_divergence(id)))
         }
         Some(known) if known.instance == who.instance => Ok(()),
         Some(_) => Err(StoreRefusal::Group(format!(
@@ -336,7 +336,7 @@ async fn transfer(
     let reached = reach(&shared.config.tls, shared.store.as_ref(), &voters).await;
     let alive = reached.iter().filter(|it| it.silent.is_none()).count();
     if let Some(id) = diverged_among(&shared.store.state(), &voters, &reached).first() {
-        return Err(StoreRefusal::Group(auth::diverged_words(*id)));
+        return Err(StoreRefusal::Group(auth::describe_divergence(*id)));
     }
     // They elect one of them with this one silent, though it still votes.
     if voters.len() < 2 || alive < voters.len() / 2 + 1 || alive < 2 {
@@ -465,7 +465,7 @@ pub async fn introduce(
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Result<Introduction, String> {
-    ask(files, address, revoked).await.map_err(|refused| auth::status_words(&refused))
+    ask(files, address, revoked).await.map_err(|refused| auth::describe_status(&refused))
 }
 
 /// Asks the coordinator at an address whether it takes this one for removed; returns its words if so. One whose

@@ -98,7 +98,7 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// Checks a hello against the certificate's identity.
-    pub(crate) fn greet(holder: CertHolder, hello: &Hello) -> Result<Self, Error> {
+    pub(crate) fn handshake(holder: CertHolder, hello: &Hello) -> Result<Self, Error> {
         let CertHolder { host, generation, clusters: named } = holder;
         if hello.wire != WIRE {
             return Err(Error::Malformed(format!(
@@ -251,7 +251,7 @@ impl Peer {
     }
 
     /// Reads a request for a permit.
-    pub(crate) fn go(&self, request: &v1::GoRequest) -> Result<permit::Request, Error> {
+    pub(crate) fn permit_request(&self, request: &v1::GoRequest) -> Result<permit::Request, Error> {
         if request.nodes.len() > NODES_MAX {
             return Err(Error::Malformed(format!("more than {NODES_MAX} nodes")));
         }
@@ -408,7 +408,10 @@ impl Committer {
         let responses = responses.map_err(|refused| auth::refused(&refused))?;
         if telling {
             // The nodes are just up, or down: what comes next depends on how the cluster looks now.
-            self.peer.clusters.iter().for_each(|cluster| self.shared.agent_sessions.hurry(cluster));
+            self.peer
+                .clusters
+                .iter()
+                .for_each(|cluster| self.shared.agent_sessions.expedite(cluster));
         }
         let mut position = None;
         for response in responses {
@@ -489,7 +492,7 @@ impl Committer {
                     tracing::info!(host = %ask.host, reasons = ?answer.reasons, "permit waits");
                     return Ok(None);
                 }
-                self.shared.agent_sessions.hurry(&ask.cluster);
+                self.shared.agent_sessions.expedite(&ask.cluster);
                 tokio::time::timeout(PERMIT_AGAIN, self.facts_for(ask)).await.ok();
                 continue;
             }
@@ -550,7 +553,7 @@ pub(super) fn another_cluster(shared: &CoordinatorContext, peer: &Peer) -> Resul
 
 /// Refuses another host agent under the name of one that is there: it has a ledger of its own. The
 /// one that is there keeps its session; were it the wrong one, an operator would have to say so.
-pub(super) fn a_double(shared: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
+pub(super) fn duplicate_host(shared: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
     let state = shared.store.state();
     let Some(known) = state.hosts.get(&hello.host) else { return Ok(()) };
     let double = known.generation == hello.generation
@@ -573,7 +576,7 @@ pub(super) fn a_double(shared: &CoordinatorContext, hello: &Enrol) -> Result<(),
 
 /// Others would be told to refuse all tokens up to the largest one that is known. No host agent can know of one that
 /// these coordinators did not come near: restoring their state takes them past all that were allotted.
-pub(super) fn made_up_tokens(shared: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
+pub(super) fn forged_tokens(shared: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
     let last = shared.store.state().last_token;
     let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);
     let promised = hello.promised_for.iter().map(|said| said.token);
@@ -589,7 +592,7 @@ pub(super) fn made_up_tokens(shared: &CoordinatorContext, hello: &Hello) -> Resu
 }
 
 /// For which hosts it has promised tokens away is remembered for good, so it may not make up names without end.
-pub(super) fn made_up_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
+pub(super) fn forged_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
     let is_new = |said: &&v1::PromisedFor| {
         let host = HostId::new(said.host.clone());
         host.is_ok_and(|host| !state.witnessed.contains_key(&host))
@@ -631,7 +634,7 @@ mod tests {
         let clusters = clusters.iter().map(ToString::to_string).collect();
         let holder =
             CertHolder { host: HostId::new("db1").unwrap(), generation: Generation(1), clusters };
-        Peer::greet(holder, hello)
+        Peer::handshake(holder, hello)
     }
 
     #[test]
@@ -679,7 +682,7 @@ mod tests {
             let said = names.map(|host| v1::PromisedFor { host, token: 1 }).collect::<Vec<_>>();
             let hello =
                 Hello { host: "db1".to_owned(), promised_for: said.clone(), ..Hello::default() };
-            made_up_hosts(&state, &hello)?;
+            forged_hosts(&state, &hello)?;
             for one in said {
                 let word = Witness { token: Token(1), by: HostId::new("db1").unwrap() };
                 state.witnessed.insert(HostId::new(one.host).unwrap(), word);

@@ -31,10 +31,10 @@ use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
 use self::messages::{AgentUpdate, CertHolder, Error, Peer};
 use crate::{
-    auth::{self, place_of},
+    auth::{self, slot_of},
     context::{
         CoordinatorContext,
-        host_agents::{Outgoing, come_back_within, ping_after, to_host},
+        host_agents::{Outgoing, ping_after, reconnect_window, to_host},
     },
     packages,
     raft::monotonic_ms,
@@ -73,7 +73,7 @@ impl HostAgentLink for HostAgentLinkService {
         let holder =
             CertHolder { host, generation, clusters: certificates::clusters_of_peer(&request) };
         let (out, stream) = mpsc::channel(QUEUE);
-        let (shared, counted) = (Arc::clone(&self.shared), place_of(&request));
+        let (shared, counted) = (Arc::clone(&self.shared), slot_of(&request));
         tokio::spawn(async move {
             run(shared, holder, request.into_inner(), out).await;
             drop(counted);
@@ -88,7 +88,7 @@ impl HostAgentLink for HostAgentLinkService {
         request: Request<FetchPackageRequest>,
     ) -> Result<Response<Self::FetchPackageStream>, Status> {
         let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
-        let counted = place_of(&request);
+        let counted = slot_of(&request);
         packages::send_to_host(&host, &self.shared, request.get_ref(), counted)
             .await
             .map(Response::new)
@@ -129,7 +129,7 @@ impl HostAgentLink for HostAgentLinkService {
         request: Request<Document>,
     ) -> Result<Response<CalendarsWanted>, Status> {
         let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
-        windows::calendars_told(&self.shared, &host, request.get_ref()).await.map(Response::new)
+        windows::calendars_received(&self.shared, &host, request.get_ref()).await.map(Response::new)
     }
 }
 
@@ -197,20 +197,20 @@ async fn greet(
         return Err(Status::invalid_argument("GF0703: a session begins with a hello"));
     };
     let names_clusters = !holder.clusters.is_empty();
-    let peer = Peer::greet(holder, &hello).map_err(|e| e.status())?;
+    let peer = Peer::handshake(holder, &hello).map_err(|e| e.status())?;
     if !drives(shared).await {
         send(out, welcome(shared, None)).await?;
         return Ok(None);
     }
-    messages::made_up_tokens(shared, &hello)?;
-    messages::made_up_hosts(&shared.store.state(), &hello)?;
+    messages::forged_tokens(shared, &hello)?;
+    messages::forged_hosts(&shared.store.state(), &hello)?;
     if !names_clusters {
         messages::another_cluster(shared, &peer)?;
     }
     let seat = take_seat(shared, &peer.host)?;
     let proof = prove(shared, &peer, &hello, incoming, out).await?;
     let enrol = peer.enrol(&hello, proof).map_err(|e| e.status())?;
-    messages::a_double(shared, &enrol)?;
+    messages::duplicate_host(shared, &enrol)?;
     let enrol = Cmd::Enrol(enrol);
     match shared.store.propose(enrol).await {
         Ok(grayfin_coordinator_core::Response::Enrolled {
@@ -239,7 +239,7 @@ fn take_seat(
     shared: &CoordinatorContext,
     host: &HostId,
 ) -> Result<Option<OwnedSemaphorePermit>, Status> {
-    let seat = shared.agent_sessions.take_seat();
+    let seat = shared.agent_sessions.acquire_slot();
     if seat.is_some() || shared.agent_sessions.has(host) || is_needed(&shared.store.state(), host) {
         return Ok(seat);
     }
@@ -318,7 +318,7 @@ fn welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHo
         stale_ledger: enrolled.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
         readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::wrap),
         revoked: shared.store.state().coordinators.revoked.iter().cloned().collect(),
-        come_back_within_ms: ms(come_back_within(hosts)),
+        come_back_within_ms: ms(reconnect_window(hosts)),
         takes_looked_again: true,
         ping_after_ms: ms(ping_after(hosts)),
     }))
@@ -489,7 +489,7 @@ impl AgentSession {
             read.map_err(|e| Error::Malformed(format!("facts could not be read: {e}")))??
         };
         let shared = &self.shared;
-        shared.agent_sessions.looked(&facts.seen_from, &facts.cluster, true);
+        shared.agent_sessions.record_probe(&facts.seen_from, &facts.cluster, true);
         let state = shared.store.state();
         shared.view.notice(|view| view.cluster_facts(&state, facts, monotonic_ms()));
         Ok(())
@@ -503,7 +503,7 @@ impl AgentSession {
                 let facts = self.peer.host_facts(&facts)?;
                 // A coordinator may live beside them.
                 dial::keep_off(facts.nodes.iter().map(|node| node.spec.port));
-                shared.agent_sessions.looked(&facts.host, &facts.cluster, false);
+                shared.agent_sessions.record_probe(&facts.host, &facts.cluster, false);
                 let state = shared.store.state();
                 shared.view.notice(|view| view.host_facts(&state, facts, monotonic_ms()));
                 None
@@ -519,8 +519,8 @@ impl AgentSession {
                     None
                 } else {
                     shared.view.update_silently(|view| {
-                        view.said(&report);
-                        view.trouble(&report, monotonic_ms());
+                        view.last_report(&report);
+                        view.record_problem(&report, monotonic_ms());
                     });
                     Some(AgentUpdate::Command(Box::new(Cmd::Reported { report })))
                 }
@@ -544,7 +544,9 @@ impl AgentSession {
             from_host::Message::Order(answer) => {
                 Some(AgentUpdate::Command(Box::new(self.peer.order(&answer)?)))
             }
-            from_host::Message::Go(request) => Some(AgentUpdate::Go(self.peer.go(&request)?)),
+            from_host::Message::Go(request) => {
+                Some(AgentUpdate::Go(self.peer.permit_request(&request)?))
+            }
             from_host::Message::Hello(_) => {
                 return Err(Error::Malformed("a second hello in one session".to_owned()));
             }
@@ -558,7 +560,7 @@ impl AgentSession {
     fn looked_again(&self, again: &v1::LookedAgain) -> Result<(), Error> {
         let (shared, host, cluster) =
             (&self.shared, &self.peer.host, self.peer.cluster(&again.cluster)?);
-        shared.agent_sessions.looked(host, &cluster, false);
+        shared.agent_sessions.record_probe(host, &cluster, false);
         let (state, mut is_known) = (shared.store.state(), false);
         shared.view.notice(|view| {
             let Some(mut facts) = view.take_facts(host, &cluster, again.same_as) else {

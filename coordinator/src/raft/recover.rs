@@ -66,7 +66,7 @@ impl OfflineStore {
 
     /// Begins a new log with this state, as a group of one that coordinator `own` forms at its next
     /// start.
-    pub fn go_on_alone(
+    pub fn force_single_member(
         self,
         own: u64,
         act: GroupAction,
@@ -81,7 +81,7 @@ impl OfflineStore {
         log::remove_mark(&self.dir)?;
         let others: Vec<u64> = self.members().into_iter().filter(|id| *id != own).collect();
         let why = format!("{by} did `{act}` to the coordinators: {}", recovery_act.reason);
-        self.machine.begin_anew(|state| {
+        self.machine.reset(|state| {
             let group = &mut state.coordinators;
             group.removed.extend(others);
             group.removed.remove(&own);

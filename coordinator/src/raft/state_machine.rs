@@ -200,10 +200,7 @@ impl StateMachine {
 
     /// Changes the state of a coordinator that does not run and makes it the beginning of a new
     /// log: without a vote, without members, with a new name for the folder.
-    pub(crate) fn begin_anew(
-        &self,
-        change: impl FnOnce(&mut State) -> Applied,
-    ) -> Result<(), Error> {
+    pub(crate) fn reset(&self, change: impl FnOnce(&mut State) -> Applied) -> Result<(), Error> {
         let mut live = self.change();
         let effect = change(Arc::make_mut(&mut live.state));
         debug_assert!(effect.violations.is_empty(), "{:?}", effect.violations);

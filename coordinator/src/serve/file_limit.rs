@@ -7,7 +7,7 @@ pub(super) const OTHERS: u64 = 1_024;
 
 /// Raises the limit on open files for so many host agents, as far as this process may. Returns how many there is
 /// room for.
-pub(super) fn make_room(host_agents: u32) -> u32 {
+pub(super) fn raise(host_agents: u32) -> u32 {
     let now = getrlimit(Resource::Nofile);
     let needed = needed(host_agents);
     let enough = |limit: Option<u64>| limit.is_none_or(|limit| limit >= needed);
@@ -17,7 +17,7 @@ pub(super) fn make_room(host_agents: u32) -> u32 {
     let allowed = if enough(now.maximum) { Some(needed) } else { now.maximum };
     let raised = setrlimit(Resource::Nofile, Rlimit { current: allowed, maximum: now.maximum });
     let limit = if raised.is_ok() { allowed } else { now.current };
-    let room = limit.map_or(host_agents, |limit| room(limit).min(host_agents));
+    let room = limit.map_or(host_agents, |limit| headroom(limit).min(host_agents));
     if room < host_agents {
         tracing::warn!(
             open_files = limit,
@@ -34,7 +34,7 @@ pub(super) fn needed(host_agents: u32) -> u64 {
     u64::from(host_agents) + u64::from(host_agents) / 4 + OTHERS
 }
 
-pub(super) fn room(limit: u64) -> u32 {
+pub(super) fn headroom(limit: u64) -> u32 {
     let left = limit.saturating_sub(OTHERS.min(limit / 2));
     u32::try_from(left - left.div_ceil(5)).unwrap_or(u32::MAX)
 }

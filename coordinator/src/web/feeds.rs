@@ -76,7 +76,8 @@ impl Feeds {
                 let page = pages.page(&wish).await.unwrap_or_else(|status| {
                     let last = out.borrow().as_ref().map(|last| last.page.clone());
                     let language: Language = wish.language.parse().unwrap_or_default();
-                    language.speaking(|| page::troubled(last, &auth::status_words(&status)))
+                    language
+                        .with_language(|| page::error_page(last, &auth::describe_status(&status)))
                 });
                 out.send_replace(Some(Arc::new(RenderedPage::of(page))));
                 sleep((began.elapsed() * RESTS).clamp(REST_MIN, AT_LEAST_EVERY * 5)).await;

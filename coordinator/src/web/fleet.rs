@@ -11,7 +11,7 @@ use grayfin_types::{
 use maud::{Markup, html};
 
 use crate::{
-    event_text::{cluster_word, rank, wave_word},
+    event_text::{cluster_label, rank, wave_label},
     web::{
         lists::{cluster_link, labels},
         page::{LocalizedText, Page, PageContext, Query, Tone, badge, bars, remedy, row},
@@ -91,7 +91,7 @@ fn campaign(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup {
             (row(
                 html! { b { (wave.name) } },
                 html! { (LocalizedText(&wave.text)) progress value=(done) max=(wave.clusters.len().max(1)) {} },
-                badge(tone, wave_word(wave.state)),
+                badge(tone, wave_label(wave.state)),
             ))
         }
     }
@@ -126,7 +126,7 @@ fn cluster(
             ClusterState::Succeeded => Tone::Good,
             ClusterState::Waiting | ClusterState::Skipped | ClusterState::Other => Tone::Plain,
         };
-        badge(tone, cluster_word(it.state))
+        badge(tone, cluster_label(it.state))
     });
     row(cluster_link(&line.cluster), middle, state.unwrap_or_default())
 }

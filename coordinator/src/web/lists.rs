@@ -19,7 +19,7 @@ use maud::{Markup, html};
 
 use crate::{
     event_text::title,
-    web::page::{LocalizedText, Page, PageContext, Query, Tone, badge, row, standing, tile},
+    web::page::{LocalizedText, Page, PageContext, Query, Tone, badge, health, row, tile},
 };
 
 type ClusterSummary = (RolloutStatus, StatusView);
@@ -108,7 +108,7 @@ pub(super) fn overview(scene: &PageContext<'_>, query: &Query) -> Page {
         let (nodes, rollout) =
             (NodeHealth::of(scene, &line.cluster), shown.get(&line.cluster).copied());
         let (tone, word) = match rollout {
-            Some((status, now)) => standing(status, now),
+            Some((status, now)) => health(status, now),
             None => (nodes.standing().0, nodes.standing().1.to_owned()),
         };
         (tone, word, line, nodes, rollout)
@@ -237,6 +237,6 @@ fn rollout(scene: &PageContext<'_>, (status, now): &ClusterSummary) -> Markup {
             @if let Some(ended_ms) = status.ended_ms { (translate(&format!(", took {}", duration(ended_ms.saturating_sub(status.started_ms))))) }
         }
     };
-    let (tone, word) = standing(status, now);
+    let (tone, word) = health(status, now);
     row(scene.date(status.started_ms), middle, badge(tone, &word))
 }

@@ -34,7 +34,7 @@ pub(super) struct Principal {
 }
 
 impl Principal {
-    pub(super) fn may_look(&self, revoked: &BTreeSet<String>, now_ms: u64) -> bool {
+    pub(super) fn may_view(&self, revoked: &BTreeSet<String>, now_ms: u64) -> bool {
         // No cookie that was made here lasts longer, even if the clock was set back a little since.
         let latest_ms = now_ms.saturating_add(COOKIE_MS + LINK_MS);
         now_ms < self.until_ms && self.until_ms <= latest_ms && !revoked.contains(&self.serial)
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_cookie_that_claims_more_than_a_week_is_refused() {
-        let may = |until_ms| viewer(until_ms).may_look(&BTreeSet::new(), 1_000);
+        let may = |until_ms| viewer(until_ms).may_view(&BTreeSet::new(), 1_000);
         assert_eq!(
             [may(1_000 + COOKIE_MS), may(2 * COOKIE_MS), may(u64::MAX)],
             [true, false, false]
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(logins.person(&forged), None);
         let (none, own) = (BTreeSet::new(), BTreeSet::from(["3f".to_owned()]));
         let may = [(&none, 8), (&none, 9), (&own, 8)]
-            .map(|(revoked, now_ms)| viewer(9).may_look(revoked, now_ms));
+            .map(|(revoked, now_ms)| viewer(9).may_view(revoked, now_ms));
         assert_eq!(may, [true, false, false]);
     }
 }

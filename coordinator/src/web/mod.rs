@@ -91,7 +91,7 @@ impl WebListener {
             loop {
                 tokio::select! {
                     Some(Ok(mut connection)) = connections.next() => {
-                        let visit = ConnectInfo::anonymous(connection.take_anonymous_places());
+                        let visit = ConnectInfo::anonymous(connection.acquire_anonymous_slots());
                         let shared = Arc::clone(&shared);
                         tokio::spawn(http::serve(shared, connection, visit, routes.clone()));
                     }
@@ -205,7 +205,7 @@ impl WebService {
                 for_operator: wish.for_operator,
             };
             let language = wish.language.parse().unwrap_or(shared.config.language);
-            language.speaking(|| draw(&scene, &wish.path))
+            language.with_language(|| draw(&scene, &wish.path))
         };
         let drawn = tokio::task::spawn_blocking(draw).await;
         drawn

@@ -63,7 +63,7 @@ impl PageContext<'_> {
             parts,
             find: None,
             is_missing: false,
-            language: Language::spoken(),
+            language: Language::current_language(),
         }
     }
 }
@@ -113,7 +113,7 @@ impl Page {
                 (self.body())
             }
         };
-        self.language.speaking(|| document(&self.title, &head, &body()))
+        self.language.with_language(|| document(&self.title, &head, &body()))
     }
 
     /// As one file that needs no server, and runs nothing.
@@ -122,14 +122,14 @@ impl Page {
             meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'; img-src data:";
             style { (PreEscaped(STYLE)) }
         };
-        self.language.speaking(|| document(&self.title, &head, &self.body()))
+        self.language.with_language(|| document(&self.title, &head, &self.body()))
     }
 }
 
 fn document(title: &str, head: &Markup, body: &Markup) -> String {
     let all = html! {
         (DOCTYPE)
-        html lang=(Language::spoken().code()) {
+        html lang=(Language::current_language().code()) {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
@@ -156,11 +156,11 @@ pub(super) fn missing(scene: &PageContext<'_>) -> Page {
 }
 
 /// The last page, if there was one, with why there is no newer one.
-pub(super) fn troubled(last: Option<Page>, why: &str) -> Page {
+pub(super) fn error_page(last: Option<Page>, why: &str) -> Page {
     let empty = || [HEAD, TROUBLE].map(|id| (id.to_owned(), String::new())).into();
     let mut page = last.unwrap_or_else(|| Page {
         title: translate("No news").into_owned(),
-        language: Language::spoken(),
+        language: Language::current_language(),
         parts: empty(),
         ..Page::default()
     });
@@ -217,7 +217,7 @@ pub(super) fn badge(tone: Tone, word: &str) -> Markup {
 }
 
 /// How a rollout stands, in a colour and a word.
-pub(super) fn standing(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
+pub(super) fn health(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
     match now.standing {
         _ if status.open_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
         RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),

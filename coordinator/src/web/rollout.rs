@@ -20,7 +20,7 @@ use crate::{
     event_text::{describe_event, title},
     web::{
         lists::{cluster_link, hosts_done},
-        page::{LocalizedText, Page, PageContext, Tone, badge, bars, remedy, row, standing},
+        page::{LocalizedText, Page, PageContext, Tone, badge, bars, health, remedy, row},
     },
 };
 
@@ -41,7 +41,7 @@ pub(super) fn report(scene: &PageContext<'_>, id: &str) -> Option<Page> {
 
 fn draw(scene: &PageContext<'_>, id: &str, is_report: bool) -> Option<Page> {
     let rollout = scene.state.rollouts.get(&id.parse::<RolloutId>().ok()?)?;
-    let mut status = lists::in_words(scene.state, rollout, scene.live(), scene.wall_ms);
+    let mut status = lists::describe(scene.state, rollout, scene.live(), scene.wall_ms);
     let now = status.situation.take()?;
     let from = if is_report { 1 } else { rollout.last_seq.0.saturating_sub(EVENTS_READ).max(1) };
     let read = scene.shared.store.events_from(&rollout.id, Seq(from), usize::MAX);
@@ -71,7 +71,7 @@ fn headline(
     status: &RolloutStatus,
     now: &StatusView,
 ) -> Markup {
-    let (tone, word) = standing(status, now);
+    let (tone, word) = health(status, now);
     // While it works, nodes are down and leaders change on purpose.
     let stands = matches!(now.standing, RolloutHealth::Halted | RolloutHealth::NeedsPerson)
         || status.open_loss().is_some();

@@ -112,7 +112,7 @@ impl RouterState {
     fn may_look(&self, person: &Principal) -> bool {
         let store = &self.pages.0.shared.store;
         // A diverged coordinator does not know all certificates that were revoked.
-        !store.is_diverged() && person.may_look(&store.state().coordinators.revoked, system_ms())
+        !store.is_diverged() && person.may_view(&store.state().coordinators.revoked, system_ms())
     }
 
     /// Returns whose cookie comes with a request, if it is good now.
@@ -137,7 +137,7 @@ impl RouterState {
         language: Language,
     ) -> Result<(Principal, Feed), StatusCode> {
         let person = self.person(headers).ok_or(StatusCode::FORBIDDEN)?;
-        if !visit.let_stay_counted(|| self.connections.take(&person.name, CONNECTIONS_MAX)) {
+        if !visit.keep_alive_counted(|| self.connections.take(&person.name, CONNECTIONS_MAX)) {
             return Err(StatusCode::TOO_MANY_REQUESTS);
         }
         let path = if address.len() > ADDRESS_MAX { "/none" } else { address };
@@ -179,7 +179,7 @@ fn too_many() -> Response {
 
 /// Chat programs open links to show a preview: that must not use one up.
 async fn offer(State(site): State<RouterState>, uri: Uri, headers: HeaderMap) -> Response {
-    site.language(&headers, &uri).speaking(|| {
+    site.language(&headers, &uri).with_language(|| {
         let form = html! { form method="post" { button { (LocalizedText("Open the page")) } } };
         outside(StatusCode::OK, "This link works once", &form)
     })
@@ -194,7 +194,7 @@ async fn log_in(
     let Some(person) = site.logins.redeem(&secret, system_ms()).filter(|it| site.may_look(it))
     else {
         let language = site.language(&headers, &uri);
-        return language.speaking(|| stranger("This link was used, or is too old"));
+        return language.with_language(|| stranger("This link was used, or is too old"));
     };
     tracing::info!(by = person.name, certificate = person.serial, "a browser has logged in");
     let cookie = site.set_cookie(&site.cookie_name(), &site.logins.cookie(&person), COOKIE_MS);
@@ -218,8 +218,8 @@ async fn show(
     let language = site.language(&headers, &uri);
     let (person, mut feed) = match site.follow(&headers, &visit, address(&uri), language) {
         Ok(followed) => followed,
-        Err(StatusCode::TOO_MANY_REQUESTS) => return language.speaking(too_many),
-        Err(_) => return language.speaking(|| stranger("You are not logged in")),
+        Err(StatusCode::TOO_MANY_REQUESTS) => return language.with_language(too_many),
+        Err(_) => return language.with_language(|| stranger("You are not logged in")),
     };
     let Some(picture) = feed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()) else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();

@@ -49,7 +49,7 @@ async fn cut() {
     let mut accepted = server.incoming(listener);
 
     let who = Identity::HostAgent { host: "db1".parse().unwrap(), generation: Generation(1) };
-    let caller = pki.files(&who).caller().unwrap().pinging_after(Duration::from_hours(1));
+    let caller = pki.files(&who).caller().unwrap().with_keepalive(Duration::from_hours(1));
     let client =
         HostAgentLinkClient::new(caller.channel_without(&address, Arc::default()).unwrap());
     let call = || {

@@ -45,7 +45,7 @@ fn go_on_alone(pki: &Pki, dir: &Path, act: GroupAction) -> RecoveryAct {
         recovery_act::verify(&files.ca, &signed).unwrap(),
         (recovery_act.clone(), "ann".to_owned())
     );
-    stopped.go_on_alone(1, act, &recovery_act, signed, &by).unwrap();
+    stopped.force_single_member(1, act, &recovery_act, signed, &by).unwrap();
     recovery_act
 }
 

@@ -85,7 +85,9 @@ impl AgentCore {
                 (response, is_accepted)
             }
             OrderVerdict::Repeat(response) => (response, false),
-            OrderVerdict::Refuse(refusal) => (OrderResponse::no(refusal.code, refusal.why), false),
+            OrderVerdict::Refuse(refusal) => {
+                (OrderResponse::reject(refusal.code, refusal.why), false)
+            }
         }
     }
 
@@ -145,7 +147,7 @@ impl AgentCore {
 
     /// Tells whether an operator's abort cancels the running step.
     pub fn is_aborted(&self) -> bool {
-        self.state.lock.as_ref().is_some_and(HostLock::must_turn_round)
+        self.state.lock.as_ref().is_some_and(HostLock::must_roll_back)
     }
 }
 

@@ -66,12 +66,12 @@ impl Language {
     }
 
     /// Makes it the language of this process, once.
-    pub fn speak(self) {
+    pub fn set_language(self) {
         OF_PROCESS.get_or_init(|| self);
     }
 
     /// Makes it the language of what is drawn here.
-    pub fn speaking<T>(self, draw: impl FnOnce() -> T) -> T {
+    pub fn with_language<T>(self, draw: impl FnOnce() -> T) -> T {
         /// Restores the thread's previous language on drop.
         struct LanguageGuard(Option<Language>);
         impl Drop for LanguageGuard {
@@ -84,7 +84,7 @@ impl Language {
     }
 
     /// Returns the reader's.
-    pub fn spoken() -> Self {
+    pub fn current_language() -> Self {
         OF_THREAD.get().or_else(|| OF_PROCESS.get().copied()).unwrap_or_default()
     }
 }
@@ -109,7 +109,7 @@ pub fn locale() -> String {
 
 /// Says a text in the reader's language. Never give it a name alone: a cluster may be called `backup`.
 pub fn translate(text: &str) -> Cow<'_, str> {
-    Language::spoken().translate(text)
+    Language::current_language().translate(text)
 }
 
 /// Returns the facts of which texts are made, by name. Of two with one name the first counts.

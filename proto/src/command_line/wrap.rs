@@ -36,7 +36,7 @@ pub fn for_stdout(text: &str) -> String {
 }
 
 fn for_reader(text: &str, columns: Option<usize>) -> String {
-    let text = harmless(&translate(text)).into_owned();
+    let text = sanitize(&translate(text)).into_owned();
     match columns {
         Some(columns) => fitted(&text, columns),
         None => text,
@@ -51,7 +51,7 @@ pub(super) fn is_obeyed(letter: char) -> bool {
 }
 
 /// Replaces letters that a terminal obeys. Ends of lines and tabs stay.
-pub fn harmless(text: &str) -> Cow<'_, str> {
+pub fn sanitize(text: &str) -> Cow<'_, str> {
     let obeyed = |letter: char| is_obeyed(letter) && !matches!(letter, '\n' | '\t');
     if text.contains(obeyed) {
         Cow::Owned(text.replace(obeyed, "\u{fffd}"))
@@ -61,15 +61,15 @@ pub fn harmless(text: &str) -> Cow<'_, str> {
 }
 
 /// The same for what has to stay in one line.
-pub fn harmless_line(text: &str) -> Cow<'_, str> {
-    match harmless(text) {
+pub fn sanitize_line(text: &str) -> Cow<'_, str> {
+    match sanitize(text) {
         line if line.contains(['\n', '\t']) => Cow::Owned(line.replace(['\n', '\t'], " ")),
         line => line,
     }
 }
 
 /// Writes letters that a terminal obeys in a JSON document as `\\u009b`, which is the same for whoever reads it.
-pub fn harmless_json(document: &str) -> Cow<'_, str> {
+pub fn sanitize_json(document: &str) -> Cow<'_, str> {
     if !document.contains(is_obeyed) {
         return Cow::Borrowed(document);
     }
@@ -85,7 +85,7 @@ pub struct SanitizingWriter<W>(pub W);
 
 impl<W: Write> Write for SanitizingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write_all(harmless(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        self.0.write_all(sanitize(&String::from_utf8_lossy(bytes)).as_bytes())?;
         Ok(bytes.len())
     }
 

@@ -38,7 +38,7 @@ impl PartialFile {
     }
 
     /// Returns how much is there: the next piece begins here.
-    pub const fn have(&self) -> u64 {
+    pub const fn received_bytes(&self) -> u64 {
         self.have
     }
 
@@ -110,11 +110,15 @@ mod tests {
         assert!(!file.is_whole());
         // Another process goes on.
         let mut file = PartialFile::new(open(&path), 7).unwrap();
-        assert_eq!((file.have(), file.take(3, b"defg").unwrap()), (3, 7));
+        assert_eq!((file.received_bytes(), file.take(3, b"defg").unwrap()), (3, 7));
         assert!(file.is_whole());
         assert_eq!(std::fs::read(&path).unwrap(), b"abcdefg");
         let expected = HEXLOWER.encode(&Sha256::digest(b"abcdefg"));
         assert_eq!(file.finish().unwrap(), expected);
-        assert_eq!(PartialFile::new(open(&path), 3).unwrap().have(), 0, "it is of something else");
+        assert_eq!(
+            PartialFile::new(open(&path), 3).unwrap().received_bytes(),
+            0,
+            "it is of something else"
+        );
     }
 }

@@ -162,7 +162,7 @@ impl TlsServer {
     }
 
     /// Returns whom TLS has turned away lately.
-    pub fn turned_away(&self) -> Vec<RejectedClient> {
+    pub fn rejected(&self) -> Vec<RejectedClient> {
         self.guests.turned_away()
     }
 }
@@ -443,7 +443,7 @@ pub struct ClientConnection {
 
 impl ClientConnection {
     /// Takes what counts a connection without a certificate for its address. Drop that once its client has shown who he is.
-    pub fn take_anonymous_places(&mut self) -> Vec<CallSlot> {
+    pub fn acquire_anonymous_slots(&mut self) -> Vec<CallSlot> {
         std::mem::take(&mut self.anonymous)
     }
 }

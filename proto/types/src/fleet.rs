@@ -132,7 +132,7 @@ impl FleetConfig {
                 && declared.market.is_none()
                 && let Some(day) = days.into_iter().find(|day| day.needs_calendar())
             {
-                let why = format!("`{}` needs a `calendar` for this cluster", day.word());
+                let why = format!("`{}` needs a `calendar` for this cluster", day.label());
                 return wrong("window", why);
             }
             if declared.windows.iter().any(|window| window.duration_ms == 0) {

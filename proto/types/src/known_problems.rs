@@ -143,7 +143,7 @@ pub fn faults_of(
 ) -> impl Iterator<Item = (&'static ReleaseNote, VersionVerdict)> {
     let entries = knowledge().entry.iter();
     entries.filter(|entry| entry.target.is_none() && entry.change.is_empty()).filter_map(|entry| {
-        let standing = entry.running.as_ref().or(entry.either.as_ref())?.standing(version);
+        let standing = entry.running.as_ref().or(entry.either.as_ref())?.status(version);
         (standing != VersionVerdict::Clear).then_some((entry, standing))
     })
 }
@@ -313,7 +313,7 @@ pub enum VersionVerdict {
 
 impl VersionRange {
     /// Says what is known about a version. The build variant makes no difference.
-    pub fn standing(&self, version: &DdbVersion) -> VersionVerdict {
+    pub fn status(&self, version: &DdbVersion) -> VersionVerdict {
         if self.unclear.iter().any(|release| release.release() == version.release()) {
             return VersionVerdict::Unclear;
         }

@@ -108,7 +108,7 @@ pub enum Day {
 
 impl Day {
     /// Returns it as it is written in the settings.
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Mon => "mon",
             Self::Tue => "tue",

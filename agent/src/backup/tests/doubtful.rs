@@ -53,13 +53,13 @@ fn what_a_doubtful_backup_says_of_rights_does_not_count() {
             line.entry.attributes.xattrs.insert(name.to_owned(), "00".to_owned());
         }
     }
-    for backup in [one.clone().disarmed(), one.clone().given_to((7, 8))] {
+    for backup in [one.clone().disarmed(), one.clone().owner_for((7, 8))] {
         for TreeEntry { kind, attributes, .. } in backup.lines.iter().map(|line| &line.entry) {
             assert!(*kind == FileKind::Folder || attributes.mode & 0o6000 == 0, "{attributes:?}");
             assert_eq!(attributes.xattrs.keys().collect::<Vec<_>>(), ["user.x"]);
         }
     }
-    let given = one.given_to((7, 8));
+    let given = one.owner_for((7, 8));
     let all = given.lines.iter().map(|line| &line.entry.attributes);
     assert!(all.clone().all(|it| (it.uid, it.gid, it.mode & 0o6000) == (7, 8, 0)));
 
@@ -79,15 +79,15 @@ fn a_doubtful_backup_goes_only_where_the_nodes_own_folders_are() {
     let parts = ["HActl43-raft".to_owned()];
     let writes = one.would_write(&parts, true).unwrap();
     assert!(writes.len() == 1 && writes[0].files > 0 && writes[0].bytes > 0, "{writes:?}");
-    one.stays_at_home(&writes, own, &server).unwrap();
-    one.stays_at_home(&writes, own + 1, &server).unwrap_err();
+    one.stays_inside_target(&writes, own, &server).unwrap();
+    one.stays_inside_target(&writes, own + 1, &server).unwrap_err();
     let at = |place: PathBuf| [RestoreWrites { place, ..writes[0].clone() }];
     // Gone, and to be there again.
-    one.stays_at_home(&at(server.join("gone")), own, &server).unwrap();
-    one.stays_at_home(&at(server.join("gone/deeper")), own, &server).unwrap_err();
+    one.stays_inside_target(&at(server.join("gone")), own, &server).unwrap();
+    one.stays_inside_target(&at(server.join("gone/deeper")), own, &server).unwrap_err();
     if own == 0 {
         for place in ["/etc/cron.d".into(), server.join("../../../../../../etc/cron.d")] {
-            one.stays_at_home(&at(place), own, &server).unwrap_err();
+            one.stays_inside_target(&at(place), own, &server).unwrap_err();
         }
     }
 }

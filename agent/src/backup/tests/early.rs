@@ -49,7 +49,7 @@ impl Host {
     fn take_after_early(&self) -> (u64, u64) {
         let read = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&read);
-        let control = IoControl::default().watched(move |done| {
+        let control = IoControl::default().with_progress(move |done| {
             seen.fetch_max(done, Relaxed);
         });
         let taken = self.take_with(&RealDisk, &control, "one", 1).unwrap();

@@ -20,7 +20,8 @@ fn retention_keeps_the_newest_good_ones() {
     store!(host, store, control);
     let (own, cluster) = ("host43".parse().unwrap(), "trade".parse().unwrap());
     let rollout = "r1".parse().unwrap();
-    let thin = |keep| store.thin_out((&own, &cluster), (&rollout, Token(99)), keep, &control);
+    let thin =
+        |keep| store.apply_retention((&own, &cluster), (&rollout, Token(99)), keep, &control);
     let names = || -> Vec<String> { store.list().unwrap().into_iter().map(|l| l.name).collect() };
     // The newest is rotten: nothing good may go.
     let rotten = host.path("backups/b4/tree/HActl43-raft/raftWAL");
@@ -46,7 +47,7 @@ fn retention_keeps_the_newest_good_ones() {
     host.take("b6", 6);
     let stranger = "host44".parse().unwrap();
     let removed =
-        store.thin_out((&stranger, &cluster), (&rollout, Token(99)), 0, &control).unwrap();
+        store.apply_retention((&stranger, &cluster), (&rollout, Token(99)), 0, &control).unwrap();
     assert_eq!(removed, [host_44], "what it was interrupted in itself");
     assert!(names().contains(&"b5".to_owned()));
 }
@@ -64,7 +65,7 @@ fn the_backup_just_taken_stays_whatever_the_clock_said() {
     };
     let thin = |rollout: &str, token| {
         let ended = (&rollout.parse().unwrap(), Token(token));
-        let mut removed = store.thin_out((&own, &cluster), ended, 1, &control).unwrap();
+        let mut removed = store.apply_retention((&own, &cluster), ended, 1, &control).unwrap();
         removed.sort();
         removed
     };
@@ -95,7 +96,7 @@ fn thinning_out_with_a_power_loss_at_any_operation_leaves_whole_backups() {
         (1..=3).for_each(|number| drop(host.take(&format!("b{number}"), number)));
         let disk = FaultyDisk::new(&host.path("trash"), Fault::Crash(at));
         let faulty = BackupStore { disk: &disk, folder: &host.path("backups") };
-        let ended = faulty.thin_out((&own, &cluster), (&rollout, Token(99)), 1, &control);
+        let ended = faulty.apply_retention((&own, &cluster), (&rollout, Token(99)), 1, &control);
         disk.lose_power().unwrap();
         let whole = store.list().unwrap().into_iter().filter(|listed| listed.state.is_ok());
         let whole: Vec<String> = whole.map(|listed| listed.name).collect();

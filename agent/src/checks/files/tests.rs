@@ -77,7 +77,7 @@ impl Place {
 
     /// Subjects and texts of what keeps the node from starting, and of what might.
     fn found(&self) -> [Vec<String>; 2] {
-        let found = look_at_open_files(&self.installation, &self.node, &[]);
+        let found = inspect_open_files(&self.installation, &self.node, &[]);
         [found.sure, found.perhaps].map(|all| {
             let line = |it: Problem| format!("{}: {}", it.subject, it.detail);
             all.into_iter().map(line).collect()

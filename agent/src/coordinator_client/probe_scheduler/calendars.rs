@@ -20,7 +20,7 @@ const ASK_EVERY: Duration = Duration::from_mins(1);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// Tells the calendars that are wanted, for ever.
-pub(crate) async fn tell_calendars<L: FactSource>(link: Arc<Link>, look: Arc<L>) {
+pub(crate) async fn send_calendars<L: FactSource>(link: Arc<Link>, look: Arc<L>) {
     let mut connected = link.connected();
     loop {
         let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {

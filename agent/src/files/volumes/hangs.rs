@@ -11,7 +11,7 @@ use crate::threads::blocks;
 use parking_lot::{Condvar, Mutex};
 
 /// Does something on a thread of its own. None if that takes too long: it is not waited for any more.
-pub(super) fn in_time<T: Send + 'static>(
+pub(super) fn with_timeout<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
@@ -39,8 +39,8 @@ impl Drop for InFlightGuard {
 const HANGS: Duration = Duration::from_secs(1);
 
 impl HangGuard {
-    /// The same as [`in_time`]. None at once while something that was begun earlier hangs.
-    pub(crate) fn in_time<T: Send + 'static>(
+    /// The same as [`with_timeout`]. None at once while something that was begun earlier hangs.
+    pub(crate) fn with_timeout<T: Send + 'static>(
         &self,
         limit: Duration,
         work: impl FnOnce() -> T + Send + 'static,
@@ -55,7 +55,7 @@ impl HangGuard {
         *since = Some(Instant::now());
         drop(since);
         let begun = InFlightGuard(Arc::clone(&self.0));
-        in_time(limit, move || {
+        with_timeout(limit, move || {
             let done = work();
             drop(begun);
             done
@@ -64,7 +64,7 @@ impl HangGuard {
 }
 
 /// Tells whether the volume of a path answers in time, whatever it says.
-pub fn answers(path: &Path, limit: Duration) -> bool {
+pub fn is_responsive(path: &Path, limit: Duration) -> bool {
     let path = path.to_owned();
-    in_time(limit, move || drop(DiskSpace::of(&volume_root(&path)))).is_some()
+    with_timeout(limit, move || drop(DiskSpace::of(&volume_root(&path)))).is_some()
 }

@@ -234,7 +234,7 @@ fn a_node_with_a_time_zone_of_its_own_has_started() {
     for hours in [8, -8] {
         let at_ms = now_ms - hours * 60 * 60 * 1000;
         std::fs::write(&log.path, format!("{} {NEW}\n", stamp(at_ms))).unwrap();
-        let found = LogFollower::default().look(&alias, &own, &log.path);
+        let found = LogFollower::default().scan(&alias, &own, &log.path);
         assert_eq!(found, Observed::Known(true), "{hours}");
     }
 }
@@ -263,8 +263,8 @@ fn a_marker_that_was_found_stays_found_for_its_process() {
     assert_eq!(log.look(1, T), Observed::Known(true));
     log.rename("away");
     let alias = NodeAlias::new("c1").unwrap();
-    assert_eq!(log.markers.look(&alias, &process(1), &log.path), Observed::Known(true));
-    assert!(log.markers.look(&alias, &process(2), &log.path).why_unknown().is_some());
+    assert_eq!(log.markers.scan(&alias, &process(1), &log.path), Observed::Known(true));
+    assert!(log.markers.scan(&alias, &process(2), &log.path).why_unknown().is_some());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use grayfin_types::{
 
 use super::*;
 use crate::{
-    files::fresh_name,
+    files::temporary_name,
     ledger::{
         checkpoint::{Checkpoint, REPORTS_KEPT},
         log::COMPACT_AFTER,
@@ -33,7 +33,7 @@ fn order(ledger: &Ledger, token: Token, task: Task) {
     let number = ledger.state(|state| state.last_order(&cluster).next());
     let rollout = "r1".parse().unwrap();
     let order = Box::new(Order { authority: authority(), cluster, number, token, rollout, task });
-    let (answer, boot_id) = (OrderResponse::yes(None), "b".to_owned());
+    let (answer, boot_id) = (OrderResponse::accept(None), "b".to_owned());
     ledger.append(EntryBody::Ordered { order, answer, boot_id }).unwrap();
 }
 
@@ -170,7 +170,7 @@ fn a_real_file_keeps_its_backups_its_marks_and_its_room() {
     fill(&ledger);
     let older = fs::read(&path).unwrap();
     // A crash has left more than the new file takes.
-    fs::write(fresh_name(&path), vec![1; 1 << 20]).unwrap();
+    fs::write(temporary_name(&path), vec![1; 1 << 20]).unwrap();
     for _ in 0..2 {
         ledger.reserve(LOCK_ROOM).unwrap();
         compact(&ledger).unwrap();
@@ -178,7 +178,7 @@ fn a_real_file_keeps_its_backups_its_marks_and_its_room() {
         assert!((bytes.len() - used(&bytes)) as u64 >= LOCK_ROOM);
         take_turn(&ledger, &plan()).unwrap();
     }
-    assert!(!fresh_name(&path).exists());
+    assert!(!temporary_name(&path).exists());
     assert!(has_taken(folder.path(), "d1").unwrap() && !has_taken(folder.path(), "d2").unwrap());
     assert_eq!(peek(folder.path()).unwrap(), ledger.state(State::clone));
     assert_eq!((known(&open()), open().lost()), (known(&ledger), None));

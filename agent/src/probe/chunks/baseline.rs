@@ -27,7 +27,7 @@ use uuid::Uuid;
 
 use crate::{
     ddb::catalogue::{self, ReplicaFilter},
-    files::{Disk, Hasher, RealDisk, create_dirs_durably, fresh_name, rename_durably},
+    files::{Disk, Hasher, RealDisk, create_dirs_durably, rename_durably, temporary_name},
     probe::{
         chunks::{Replicas, ScanSession, count, number, table, text},
         off_thread,
@@ -246,7 +246,7 @@ fn make(
 ) -> Result<BaselineResult, String> {
     let folder = path.parent().unwrap_or(path);
     create_dirs_durably(&RealDisk, folder, 0o700).map_err(|error| error_chain(&error))?;
-    let fresh = fresh_name(path);
+    let fresh = temporary_name(path);
     // An attempt that ended has left it behind.
     drop(fs::remove_file(&fresh));
     let failed = |error: io::Error| format!("write `{}`: {error}", fresh.display());

@@ -46,7 +46,7 @@ pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), St
         return Ok(());
     }
     let settings = wait_for_settings(host, ctx).await?;
-    let rollout = ctx.work().rollout.clone();
+    let rollout = ctx.input().rollout.clone();
     save_snapshot(ctx, ConfigSnapshot { rollout, settings, told: None }).await
 }
 
@@ -71,7 +71,7 @@ async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDig
 pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
     let now = wait_for_settings(host, ctx).await?;
-    let rollout = ctx.work().rollout.clone();
+    let rollout = ctx.input().rollout.clone();
     let before =
         before.unwrap_or(ConfigSnapshot { rollout, settings: SettingDigests::new(), told: None });
     let is_lost = !before.settings.contains_key(LIVE);
@@ -140,14 +140,14 @@ async fn save_snapshot(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepEr
 const REMEMBERED_MAX: u64 = 4 << 20;
 
 fn place(ctx: &Context) -> PathBuf {
-    ctx.work().state_dir.join(format!("settings-{}.json", ctx.installation().cluster))
+    ctx.input().state_dir.join(format!("settings-{}.json", ctx.installation().cluster))
 }
 
 /// What was remembered for this rollout.
 fn remembered(ctx: &Context) -> Option<ConfigSnapshot> {
     let bytes = read_own(&place(ctx), REMEMBERED_MAX).ok()??;
     let found: ConfigSnapshot = serde_json::from_slice(&bytes).ok()?;
-    (found.rollout == ctx.work().rollout).then_some(found)
+    (found.rollout == ctx.input().rollout).then_some(found)
 }
 
 pub(super) fn digests(pairs: &[(String, String)]) -> BTreeMap<String, String> {

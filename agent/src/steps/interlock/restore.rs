@@ -62,12 +62,12 @@ pub fn restore_in_place(
         parts: all.iter().map(|one| one.id.clone()).collect(),
         held_before: before
             .as_ref()
-            .map_or_else(|| lock.look() != InterlockState::Off, |before| before.held_before),
+            .map_or_else(|| lock.state() != InterlockState::Off, |before| before.held_before),
     };
     if before.is_some_and(|before| before.parts.iter().any(|part| !note.parts.contains(part))) {
         how.discard(&all)?;
         // It names the parts and the command.
-        return lock.nothing_half_restored().map(|()| Vec::new());
+        return lock.ensure_no_partial_restore().map(|()| Vec::new());
     }
     fail_point("restore.beside");
     how.swap(&store, &lock, &note, &all)?;

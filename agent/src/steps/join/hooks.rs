@@ -109,7 +109,7 @@ async fn run_hook(
         StepError { code: Code::HookFailed, ..error }
     })?;
     let took = duration(millis(ctx.now().duration_since(began)));
-    let said = ended.last_words();
+    let said = ended.output_tail();
     if !ended.succeeded() {
         let text = format!(
             "the hook `{name}` (`{}`) ended with {} after {took}; it said: {said}",
@@ -134,9 +134,9 @@ fn hook_program(
     let owner = script_account(ctx, command)?;
     Ok(site_program(installation, owner, command, &installation.work_dir)
         .with("GRAYFIN_HOOK", name)
-        .with("GRAYFIN_HOST", ctx.work().host.as_str())
+        .with("GRAYFIN_HOST", ctx.input().host.as_str())
         .with("GRAYFIN_CLUSTER", installation.cluster.as_str())
-        .with("GRAYFIN_ROLLOUT", ctx.work().rollout.as_str())
+        .with("GRAYFIN_ROLLOUT", ctx.input().rollout.as_str())
         .with("GRAYFIN_TARGET", &ctx.plan().target.to_string())
         .with("GRAYFIN_OUTCOME", outcome))
 }

@@ -108,7 +108,7 @@ pub(super) async fn start_until_it_answers(
         let mut refused = None;
         if process_of(host, ctx, &how.spec).await?.is_none() && goes_on.is_none() {
             if attempt == 1 {
-                ctx.node(alias, node_state::STARTING);
+                ctx.report_node(alias, node_state::STARTING);
             }
             match start_one(host, ctx, how).await {
                 Ok(begun) => command = begun,
@@ -124,7 +124,7 @@ pub(super) async fn start_until_it_answers(
                 let limit = limit.min(ctx.remaining());
                 match wait_for_answer(host, ctx, how, command.as_ref(), marks, limit).await? {
                     WaitOutcome::Answers => {
-                        ctx.node(alias, node_state::STARTED);
+                        ctx.report_node(alias, node_state::STARTED);
                         return Ok(());
                     }
                     WaitOutcome::Died(why) => {
@@ -148,7 +148,7 @@ pub(super) async fn start_until_it_answers(
             let text = format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
             return Err(StepError::new(Code::StartFailed, text));
         }
-        ctx.trouble(alias, &why, left);
+        ctx.report_start_failure(alias, &why, left);
         pause_for(ctx, how, pace.next(), taken.is_some()).await?;
         attempt = attempt.saturating_add(1);
     }
@@ -228,7 +228,7 @@ async fn wait_for_answer(
                     let said = log_excerpt(host, ctx, &how.spec).await;
                     why = format!("it has no process, and its start command has ended{said}");
                     if !said.is_empty() {
-                        ctx.node(&how.spec.alias, &format!("is not there yet{said}"));
+                        ctx.report_node(&how.spec.alias, &format!("is not there yet{said}"));
                     }
                 }
                 None => {}

@@ -24,7 +24,7 @@ use tracing::Instrument;
 use self::attempts::{RetrySchedule, who_has};
 use crate::{
     config::Installation,
-    files::{self, PathExt, shown},
+    files::{self, PathExt, display_path},
     host::{
         logs::{self, LogLine},
         state_folders::BackupSource,
@@ -32,7 +32,7 @@ use crate::{
     probe::node_control::{LocalNode, StartRequestOutcome},
     process::{
         LaunchSpec, ProcessSession, installation, is_alive,
-        launch::{Program, ended_badly},
+        launch::{Program, exited_with_error},
     },
     step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
     steps::{
@@ -87,7 +87,7 @@ impl HostStep for StartStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let here = host.local_nodes(ctx, |_| true).await?;
         let all_run = here.iter().all(|node| runs_installed_executable(ctx, node));
-        if all_run && interlock_of(ctx).look() == InterlockState::Off {
+        if all_run && interlock_of(ctx).state() == InterlockState::Off {
             return Ok(Precheck::AlreadyDone);
         }
         Ok(Precheck::Ready)
@@ -112,7 +112,7 @@ impl HostStep for StartStep {
             here.iter().filter(|node| !runs_installed_executable(ctx, node)).collect();
         if !down.is_empty() {
             let names = names(down.iter().map(|node| &node.spec.alias));
-            let open = shown(&interlock_of(ctx).open);
+            let open = display_path(&interlock_of(ctx).open);
             let mut text = format!("did not start from {open}: {names}");
             for node in down {
                 if let Some(process) = &node.process {
@@ -144,7 +144,7 @@ impl HostStep for StartStep {
                 return Ok("the executable is held, and the metadata equal the backup".into());
             };
             let lock = interlock_of(ctx);
-            if lock.look() == InterlockState::On
+            if lock.state() == InterlockState::On
                 && let Err(stays) = lock.turn_off(&*this.disk)
             {
                 error.message.push_str(&format!("; {}", stays.message));
@@ -177,7 +177,7 @@ fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
     if mode & 0o111 != 0 {
         return Ok(());
     }
-    let text = format!("{} is not executable: `chmod a+x` it and retry", shown(&path));
+    let text = format!("{} is not executable: `chmod a+x` it and retry", display_path(&path));
     Err(StepError::new(Code::StartFailed, text))
 }
 
@@ -223,13 +223,13 @@ async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepEr
     let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
     let mut poller = Poller::default();
     loop {
-        let why = match ctx.with_deadline(timeout_at(until, ctx.set_again())).await? {
+        let why = match ctx.with_deadline(timeout_at(until, ctx.reapply_settings())).await? {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => why,
             Err(_) => "it does not answer".to_owned(),
         };
         if ctx.now() >= until {
-            ctx.node(alias, &format!("runs without its temporary settings: {why}"));
+            ctx.report_node(alias, &format!("runs without its temporary settings: {why}"));
             return Ok(());
         }
         poller.pause(ctx).await?;
@@ -244,7 +244,7 @@ async fn start_one(
     how: &LaunchSpec,
 ) -> Result<Option<ProcessSession>, StepError> {
     let alias = &how.spec.alias;
-    interlock_of(ctx).nothing_half_restored()?;
+    interlock_of(ctx).ensure_no_partial_restore()?;
     let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
     if !how.unit.is_empty() {
         note_start(ctx, alias, None);
@@ -316,7 +316,7 @@ async fn start_through_leader(
         if missing.is_empty() {
             let since = *up_since.get_or_insert_with(|| ctx.now());
             if all_answer(host, ctx, &up).await? || since.elapsed() >= SETTLED {
-                specs.iter().for_each(|spec| ctx.node(&spec.alias, node_state::STARTED));
+                specs.iter().for_each(|spec| ctx.report_node(&spec.alias, node_state::STARTED));
                 return Ok(());
             }
             poller.pause(ctx).await?;
@@ -336,7 +336,7 @@ async fn start_through_leader(
                 return Err(StepError::new(Code::StartFailed, text));
             }
             for node in &missing {
-                ctx.trouble(&node.spec.alias, said.trim_start_matches("; "), left);
+                ctx.report_start_failure(&node.spec.alias, said.trim_start_matches("; "), left);
             }
             apart = pace.next().max(ASK_AGAIN);
         }
@@ -344,7 +344,7 @@ async fn start_through_leader(
             if asked_at.is_none() {
                 for node in &missing {
                     note_start(ctx, &node.spec.alias, None);
-                    ctx.node(&node.spec.alias, node_state::STARTING);
+                    ctx.report_node(&node.spec.alias, node_state::STARTING);
                 }
             }
             let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
@@ -365,7 +365,7 @@ async fn start_through_leader(
                     }
                 };
             asked_at = Some(ctx.now());
-            poller.begin_anew();
+            poller.reset();
         }
         still.tell(ctx, missing.iter().map(|node| (node, "it has no process yet")));
         if poller.pause(ctx).await? {
@@ -581,7 +581,7 @@ fn environment_of(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
     let alias = &how.spec.alias;
     let kept = std::fs::read(environment_file(ctx, alias));
     kept.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
-        ctx.node(alias, &format!("starts without the variables that it had: {error}"));
+        ctx.report_node(alias, &format!("starts without the variables that it had: {error}"));
         Vec::new()
     })
 }
@@ -618,7 +618,7 @@ async fn run_command(
     alias: &NodeAlias,
     program: &Program,
 ) -> Result<ProcessSession, crate::process::Error> {
-    let ready = host.launcher.make_ready()?;
+    let ready = host.launcher.prepare()?;
     let family = ready.family()?;
     note_start(ctx, alias, Some(&family));
     ready.start(program, &output_file(ctx, alias)).await?;
@@ -647,7 +647,7 @@ async fn pending_start(
 /// Tells whether a start that does not go on any more has ended with an error.
 async fn start_has_failed(ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
     if how.unit.is_empty() {
-        return Ok(ended_badly(&output_file(ctx, &how.spec.alias)));
+        return Ok(exited_with_error(&output_file(ctx, &how.spec.alias)));
     }
     let state = ctx.with_deadline(systemctl_of(ctx).show(&how.unit)).await?;
     Ok(state.is_ok_and(|state| state.active == "failed"))
@@ -735,7 +735,10 @@ impl StartProgress {
             let started = logs::written_ms(&note_file(ctx, alias));
             let line = node.log.as_ref().and_then(|log| logs::last_line(log, started));
             let line = line.map(|said| format!("; {said}")).unwrap_or_default();
-            ctx.node(alias, &format!("is still starting, {passed} of {limit}: {missing}{line}"));
+            ctx.report_node(
+                alias,
+                &format!("is still starting, {passed} of {limit}: {missing}{line}"),
+            );
         }
     }
 }

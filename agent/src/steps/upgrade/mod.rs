@@ -22,9 +22,9 @@ use self::{
 use crate::{
     backup::Backup,
     files::{
-        CompareOptions, ManifestError, PathExt, TreeEntry, create_dir_durably, encode_path,
-        fresh_name, read_manifest, remove_tree, shown, volumes::mounts_below, workers_while_down,
-        write_manifest,
+        CompareOptions, ManifestError, PathExt, TreeEntry, create_dir_durably, display_path,
+        encode_path, read_manifest, remove_tree, temporary_name, volumes::mounts_below,
+        workers_while_down, write_manifest,
     },
     host::state_folders::BackupSource,
     packages::{self, Error, StagedPackage, own_folder},
@@ -83,7 +83,7 @@ impl HostStep for UpgradeStep {
         ensure_nothing_runs(ctx)?;
         let backed_up = back_up_again(host, ctx).await?;
         if !is_locked(host, ctx)? {
-            if interlock_of(ctx).look() == InterlockState::Both {
+            if interlock_of(ctx).state() == InterlockState::Both {
                 return Err(interlock_of(ctx).both());
             }
             let text = "the interlock is not on: the backup has to be taken again";
@@ -156,7 +156,7 @@ impl HostStep for UpgradeStep {
 /// neither place because a replacement was interrupted between taking the old one away and
 /// bringing the new one.
 fn is_locked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    Ok(match interlock_of(ctx).look() {
+    Ok(match interlock_of(ctx).state() {
         InterlockState::On => true,
         InterlockState::Neither if ctx.mode() == UpgradeMode::Native => has_operations(host, ctx)?,
         // The one that is not held is what an interrupted script had copied by then.
@@ -177,7 +177,7 @@ fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, 
 fn require_staged(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
     host.staged(ctx)?.ok_or_else(|| {
         let place = stage_dir(ctx);
-        let text = format!("the unpacked package {} is not there any more", shown(&place));
+        let text = format!("the unpacked package {} is not there any more", display_path(&place));
         StepError::new(Code::PackageMissing, text)
     })
 }
@@ -191,7 +191,7 @@ fn check_installed(
 ) -> Result<Installed, StepError> {
     let installation = ctx.installation();
     let lock = interlock_of(ctx);
-    let executable = if lock.look() == InterlockState::On { lock.held } else { lock.open };
+    let executable = if lock.state() == InterlockState::On { lock.held } else { lock.open };
     let expected = plan::expected(&staged.entries, &installation.executable, kept);
     let (mut binary, mut others) = (Vec::new(), Vec::new());
     for (path, entry) in expected {
@@ -213,7 +213,7 @@ fn check_installed(
         compared.differences.iter().chain(&one.differences).map(ToString::to_string).collect();
     let mode = executable.look_behind().map_or(0, |m| m.mode());
     if mode & 0o100 == 0 {
-        wrong.push(format!("{} is not executable", shown(&executable)));
+        wrong.push(format!("{} is not executable", display_path(&executable)));
     }
     if wrong.is_empty() {
         let files = compared.files + one.files;
@@ -229,7 +229,7 @@ fn check_installed(
 /// more than its metadata could, which it has changed since; undoing `quiesce` then asks every node.
 fn old_version_runs(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let (running, lock) = (installation_processes(ctx)?, interlock_of(ctx));
-    if running.is_empty() || lock.look() != InterlockState::Off {
+    if running.is_empty() || lock.state() != InterlockState::Off {
         return Ok(false);
     }
     if has_operations(host, ctx)? || old_tree_holds_files(ctx)? {
@@ -248,7 +248,7 @@ fn old_version_runs(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> 
 
 /// Says what leads on where somebody has put the executable back, and so may have run the old version.
 fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
-    if interlock_of(ctx).look() == InterlockState::Off {
+    if interlock_of(ctx).state() == InterlockState::Off {
         error.message.push_str(
                 ". Its executable is in its place again: if the old version has run since, start every node of \
                  this host with it, then retry. If one cannot start any more, end all of them and retry: then the \
@@ -283,7 +283,7 @@ pub(super) fn compare_with_backup(
     code: Code,
 ) -> Result<(), StepError> {
     let lock = interlock_of(ctx);
-    let moved = if lock.look() == InterlockState::On {
+    let moved = if lock.state() == InterlockState::On {
         vec![("executable".to_owned(), lock.held)]
     } else {
         Vec::new()
@@ -477,7 +477,7 @@ fn drop_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError>
         return Ok(());
     }
     if old_tree_holds_files(ctx)? {
-        let text = format!("{} still holds files of the old software", shown(&old));
+        let text = format!("{} still holds files of the old software", display_path(&old));
         return Err(StepError::new(Code::UndoFailed, text));
     }
     remove_tree(&*host.disk, &old).map_err(|e| file_error(ctx, Code::UndoFailed, &e))
@@ -493,7 +493,7 @@ fn old_tree_holds_files(ctx: &Context) -> Result<bool, StepError> {
     let found = found.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
     // Whole, or as a life left it that ended while it was written.
     let list = old.join(OPERATIONS);
-    let is_list = |path: &Path| path == list || path == fresh_name(&list);
+    let is_list = |path: &Path| path == list || path == temporary_name(&list);
     Ok(found.iter().any(|f| !f.metadata.is_dir() && !is_list(&old.join(&f.relative))))
 }
 
@@ -527,7 +527,7 @@ fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationLi
         let text = format!(
             "the list of operations {} is not usable: {why}. Without it nobody knows what is replaced already: \
                  `grayfin help when-it-waits.md`, at its end, says how to put the host in order by hand",
-            shown(&path)
+            display_path(&path)
         );
         StepError::new(Code::UpgradeFailed, text)
     };
@@ -576,7 +576,7 @@ fn plan_operations(
     let installation = ctx.installation();
     let ground = upgrade_paths(ctx);
     let lock = interlock_of(ctx);
-    let executable = if lock.look() == InterlockState::On { &lock.held } else { &lock.open };
+    let executable = if lock.state() == InterlockState::On { &lock.held } else { &lock.open };
     let old_names = old_names(host, ctx)?;
     let comparing = DiffInput {
         disk: &*host.disk,

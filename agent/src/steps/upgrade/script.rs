@@ -21,9 +21,9 @@ use crate::{
     backup::Backup,
     files::{
         Attributes, CompareOptions, Copier, Error as FilesError, FileKind, NewEntry, OwnerPolicy,
-        PathExt, RealDisk, TreeEntry, below, create_dir_durably, decode_path, encode_path,
-        make_names_durable, modified_ns, read_own, remove_tree, rename_durably, settle_rename,
-        shown, write_durably,
+        PathExt, RealDisk, TreeEntry, below, create_dir_durably, decode_path, display_path,
+        encode_path, make_names_durable, modified_ns, read_own, remove_tree, rename_durably,
+        sync_rename, write_durably,
     },
     packages::{self, BINARY, StagedPackage},
     process::{Error as ProcessError, launch::Program},
@@ -78,12 +78,12 @@ pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepErro
     if script_dir(ctx).parent() != Some(&installation.server_dir) {
         return refused(format!(
             "{} does not lie in a folder directly below {}: it would replace something else",
-            shown(&installation.upgrade_script),
-            shown(&installation.server_dir)
+            display_path(&installation.upgrade_script),
+            display_path(&installation.server_dir)
         ));
     }
     if !installation.upgrade_script.is_plain_file() {
-        return refused(format!("{} is not there", shown(&installation.upgrade_script)));
+        return refused(format!("{} is not there", display_path(&installation.upgrade_script)));
     }
     Ok("the site's script will replace the software".to_owned())
 }
@@ -96,7 +96,7 @@ pub(super) fn check_script(
 ) -> Result<bool, StepError> {
     dry_run_script(ctx)?;
     Ok(script_began(ctx)?
-        && interlock_of(ctx).look() == InterlockState::On
+        && interlock_of(ctx).state() == InterlockState::On
         && matches!(check_installed(host, ctx, staged, &[])?, Installed::Whole(_)))
 }
 
@@ -192,7 +192,7 @@ fn give_package(
     let digest =
         Copier::new(disk, &control).copy_one(source, target, attributes).map_err(failed)?;
     if !digest.eq_ignore_ascii_case(&ctx.plan().package.sha256) {
-        let text = format!("{} is not the plan's package any more", shown(source));
+        let text = format!("{} is not the plan's package any more", display_path(source));
         return Err(StepError::new(Code::PackageDiffers, text));
     }
     Ok(())
@@ -202,10 +202,10 @@ fn give_package(
 /// the old one was, and the old one into the old tree.
 fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), StepError> {
     let lock = interlock_of(ctx);
-    if lock.look() != InterlockState::Both {
+    if lock.state() != InterlockState::Both {
         let text = format!(
             "the upgrade script ended, but there is no new {}; it said: {said}",
-            shown(&lock.open)
+            display_path(&lock.open)
         );
         return Err(StepError::new(Code::ScriptFailed, text));
     }
@@ -304,7 +304,7 @@ fn restore_package(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
         return Ok(());
     }
     host.disk.rename_over(&kept, &place).map_err(FilesError::at("put back", &place))?;
-    settle_rename(&*host.disk, &kept, &place)
+    sync_rename(&*host.disk, &kept, &place)
 }
 
 /// The old executable is in the interlock again, whatever became of the new one.
@@ -313,7 +313,7 @@ fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError>
     let lock = interlock_of(ctx);
     let kept = old_tree(ctx).join(BINARY);
     let is_kept = kept.is_there();
-    if is_kept || lock.look() == InterlockState::Both {
+    if is_kept || lock.state() == InterlockState::Both {
         remove_tree(disk, &lock.open)?;
     }
     if is_kept {

@@ -403,7 +403,7 @@ impl Host {
             )
             .await?;
         }
-        self.steps.settle(&ctx.work().state_dir, ctx.installation()).await?;
+        self.steps.settle(&ctx.input().state_dir, ctx.installation()).await?;
         match self.steps.precheck(step, &ctx).await {
             Precheck::Refused(error) => return Err(error),
             Precheck::AlreadyDone => {}
@@ -450,7 +450,7 @@ impl Host {
 
     pub(crate) async fn undo(&self, step: Step) -> Result<StepSummary, StepError> {
         let ctx = self.context(step);
-        self.steps.settle(&ctx.work().state_dir, ctx.installation()).await?;
+        self.steps.settle(&ctx.input().state_dir, ctx.installation()).await?;
         self.steps.undo(step, &ctx).await
     }
 

@@ -150,7 +150,7 @@ impl Host {
         let go = ctx.ask_permit(&nodes).await?;
         ctx.going_down(go, Vec::new())?;
         for node in going.iter().chain(with) {
-            ctx.node(&node.parse().unwrap(), "stopping");
+            ctx.report_node(&node.parse().unwrap(), "stopping");
             self.remove(&format!("running.{node}"));
         }
         Ok(())

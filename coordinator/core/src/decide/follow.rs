@@ -52,7 +52,7 @@ impl RolloutDecider<'_> {
                         &run.host,
                         "it brings the host up by itself and takes nothing more down",
                     );
-                } else if let Some((code, why)) = self.view.trouble_of(run, self.now_ms) {
+                } else if let Some((code, why)) = self.view.problem_of(run, self.now_ms) {
                     let remedy = if code == Code::VolumeSilent {
                         "see whether its server runs: the host agent goes on by itself as soon as it answers"
                     } else {
@@ -87,7 +87,7 @@ impl RolloutDecider<'_> {
     /// A tool has given the host back. No timeout halts this wait, so it is recorded: the site gets a notice.
     fn wait_for_nodes(&mut self, run: &HostRun) {
         let findings = gates::after(self.state, self.view, self.rollout, &run.host, self.now_ms);
-        let against = gates::against(&findings).into_iter();
+        let against = gates::failures(&findings).into_iter();
         self.waiting.extend(against.filter(|why| why.code == Code::NodeDown));
     }
 
@@ -127,7 +127,7 @@ impl RolloutDecider<'_> {
     fn soaked(&mut self, run: &HostRun, soak: &Soak) -> Option<u64> {
         // Judged again now: the last sample may have gone stale.
         let findings = gates::after(self.state, self.view, self.rollout, &run.host, self.now_ms);
-        let against = gates::against(&findings);
+        let against = gates::failures(&findings);
         if !against.is_empty() {
             self.waiting.extend(against);
             return None;
@@ -352,7 +352,7 @@ impl View {
 
     /// Notices what time alone changes. Call it before each [`crate::decide::decide()`].
     pub fn tick(&mut self, state: &State, now_ms: u64) {
-        self.pass_time(state, now_ms);
+        self.advance_clock(state, now_ms);
         for rollout in state.unfinished() {
             self.sample(state, &rollout.cluster, now_ms, false);
         }
@@ -360,7 +360,7 @@ impl View {
 
     /// Holds back what a rollout waits for until that has lasted for a moment. Call it after each
     /// [`crate::decide::decide()`] whose commands are proposed.
-    pub fn damp(&mut self, decision: &mut Decision, now_ms: u64) {
+    pub fn debounce(&mut self, decision: &mut Decision, now_ms: u64) {
         let mut since = BTreeMap::new();
         decision.commands.retain(|command| {
             let Cmd::Waiting { rollout, reasons } = command else { return true };
@@ -439,7 +439,7 @@ impl RolloutDecider<'_> {
         proven.extend(self.joined_since());
         let mut input = self.input(GatePhase::End, None);
         input.hosts = &proven;
-        let against = gates::against(&gates::ask_all(&input));
+        let against = gates::failures(&gates::ask_all(&input));
         let ok = against.is_empty();
         let waited_ms = self
             .view

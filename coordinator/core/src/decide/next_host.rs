@@ -46,7 +46,7 @@ impl RolloutDecider<'_> {
         }
         let mut findings =
             gates::before(self.state, self.view, self.rollout, &choice.host, self.now_ms);
-        if is_postponed(&gates::against(&findings)) {
+        if is_postponed(&gates::failures(&findings)) {
             // It is the canary that waits for the rollout now, not the other way round.
             findings.retain(|finding| finding.gate != Gate::Canary.name());
             self.canary_waits(Some(&choice.host));
@@ -56,7 +56,7 @@ impl RolloutDecider<'_> {
         if !self.commands.is_empty() {
             return;
         }
-        self.waiting = gates::against(&findings);
+        self.waiting = gates::failures(&findings);
         if self.waiting.is_empty() {
             let rollout = self.rollout.id.clone();
             self.commands.push(Cmd::AllotToken { rollout, host: choice.host });
@@ -75,7 +75,7 @@ impl RolloutDecider<'_> {
             }
             let input = self.input(GatePhase::After, Some(&run.host));
             let findings = gates::ask([Gate::Versions], &input);
-            let against = gates::against(&findings);
+            let against = gates::failures(&findings);
             if against.is_empty() {
                 self.commands.push(Cmd::SkipDone {
                     rollout: rollout.id.clone(),
@@ -92,7 +92,7 @@ impl RolloutDecider<'_> {
     /// Before anything is written, so that it shows what was there without us.
     pub(crate) fn take_baseline(&mut self) {
         let input = self.input(GatePhase::Grant, None);
-        let against = gates::against(&gates::ask([Gate::ReplicasWhole], &input));
+        let against = gates::failures(&gates::ask([Gate::ReplicasWhole], &input));
         if !against.is_empty() {
             self.waiting.extend(against);
             return;
@@ -109,7 +109,7 @@ impl RolloutDecider<'_> {
                     short.clear();
                 } else if !short.is_empty() {
                     // One that is being recovered is not on the list, though it may have too few afterwards as well.
-                    let unsettled = gates::against(&gates::ask([Gate::ChunksSettled], &input));
+                    let unsettled = gates::failures(&gates::ask([Gate::ChunksSettled], &input));
                     if !unsettled.is_empty() {
                         self.waiting.extend(unsettled);
                         return;
@@ -167,7 +167,7 @@ impl RolloutDecider<'_> {
         }
         self.missing_promises(held);
         let findings = gates::before(self.state, self.view, self.rollout, host, self.now_ms);
-        let against = gates::against(&findings);
+        let against = gates::failures(&findings);
         // Nothing is to stay changed for days.
         if is_postponed(&against) || self.recovery_is_waited_for(token, &against) {
             self.commands.push(Cmd::AbandonToken { rollout, token });

@@ -84,7 +84,7 @@ impl Applier<'_> {
         let fleet = &mut self.state.fleet;
         fleet.declared = Some(declared.into());
         fleet.changes = fleet.changes.saturating_add(1);
-        fleet.calendars = fleet.calendars_anew();
+        fleet.calendars = fleet.reset_calendars();
         Response::Done
     }
 
@@ -408,7 +408,9 @@ const BLOCKED_AGAIN_MS: u64 = 300_000;
 impl Applier<'_> {
     pub(crate) fn fleet(&mut self, cmd: &FleetCmd) -> Response {
         match cmd {
-            FleetCmd::Wish(wish) => self.once(&wish.request_id, |applier| applier.fleet_wish(wish)),
+            FleetCmd::Wish(wish) => {
+                self.idempotent(&wish.request_id, |applier| applier.fleet_wish(wish))
+            }
             FleetCmd::Checked { campaign, cluster, found } => {
                 self.checked(campaign, cluster, found)
             }
@@ -512,7 +514,7 @@ impl Applier<'_> {
     }
 
     /// A rollout has just come to a state: its campaign takes note.
-    pub(crate) fn tell_campaign(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(crate) fn emit_campaign_event(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let Some(campaign) = self.state.fleet.active().map(|campaign| campaign.id.clone()) else {
             return;

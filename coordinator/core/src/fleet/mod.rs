@@ -24,7 +24,7 @@ use grayfin_types::{
 
 use self::eligibility::{CampaignView, Reachability};
 use crate::{
-    gates::{Gate, GateInput, GatePhase, lets_start, nodes_missing},
+    gates::{Gate, GateInput, GatePhase, allows_start, nodes_missing},
     state::{
         Campaign, CampaignMember, CampaignStage, HostRun, State,
         commands::Cmd,
@@ -158,7 +158,7 @@ pub struct PendingPlan {
     pub start: bool,
 }
 
-/// Decides. Only the leader calls it, after [`View::look_after`].
+/// Decides. Only the leader calls it, after [`View::supervise`].
 pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     let Some(campaign) = state.fleet.active() else { return FleetDecision::default() };
     let look = CampaignView::new(state, view, campaign, now_ms);
@@ -182,7 +182,7 @@ pub fn found(answer: &PlanResponse) -> CheckOutcome {
     let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
     let package = answer.findings.iter().find(|it| it.gate == Gate::Package.name());
     // Some checks may wait while a rollout starts: what keeps it from that is named.
-    let stops = |name: &str| answer.findings.iter().any(|it| it.gate == name && !lets_start(it));
+    let stops = |name: &str| answer.findings.iter().any(|it| it.gate == name && !allows_start(it));
     let stopping = preflight.checks.iter().find(|check| stops(&check.name));
     let first = stopping.or_else(|| preflight.checks.first()).filter(|_| !answer.ready);
     let against = first.and_then(|check| {
@@ -227,7 +227,7 @@ fn last_copies(plan: &Plan) -> Option<Reason> {
 
 impl View {
     /// Notices which nodes went down after their upgrade.
-    pub fn look_after(&mut self, state: &State, now_ms: u64) {
+    pub fn supervise(&mut self, state: &State, now_ms: u64) {
         self.fleet.since_ms.get_or_insert(now_ms);
         let members = state.fleet.active().into_iter().flat_map(|campaign| &campaign.members);
         let down: BTreeMap<ClusterId, (NodeAlias, u64)> = members

@@ -43,7 +43,7 @@ pub fn shown(state: &State, view: &View) -> FleetOverview {
                     .take(OPENINGS_SHOWN)
                     .collect(),
             },
-            calendar: windows::calendar_words(fleet, &cluster),
+            calendar: windows::describe_calendar(fleet, &cluster),
             cluster,
         }
     };

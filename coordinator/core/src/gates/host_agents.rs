@@ -149,7 +149,7 @@ fn lock_open(
     let outdated = seen.is_none_or(|position| position < enrolment.ledger_position);
     if token == enrolment.allotted && outdated && enrolment.stale_ledger.is_none() {
         let evidence = format!("its host agent has just closed the lock with token {token}");
-        return why(evidence, operator_actions::looks_again(Some(host)));
+        return why(evidence, operator_actions::reprobes(Some(host)));
     }
     let remedy = operator_actions::unknown_lock(cluster, host);
     why(format!("{works}, which the coordinators do not know"), remedy)

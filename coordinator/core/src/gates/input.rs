@@ -16,7 +16,7 @@ use grayfin_types::{
 
 use crate::{
     gates::Gate,
-    operator_actions::{looks_again, start_agent},
+    operator_actions::{reprobes, start_agent},
     state::{Rollout, State},
     view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},
 };
@@ -125,7 +125,7 @@ impl<'a> GateInput<'a> {
                 Code::FactUnknown,
                 host.to_string(),
                 "waiting for news from its host agent",
-                looks_again(Some(host)),
+                reprobes(Some(host)),
             ));
         };
         self.fresh(seen.at_ms, host.as_str(), Some(host))?;
@@ -140,7 +140,7 @@ impl<'a> GateInput<'a> {
                 Code::FactUnknown,
                 self.cluster.to_string(),
                 "no host agent has looked at the whole cluster yet",
-                looks_again(self.observer()),
+                reprobes(self.observer()),
             ));
         };
         self.fresh(seen.at_ms, self.cluster.as_str(), self.observer())?;
@@ -371,7 +371,7 @@ impl<'a> GateInput<'a> {
                 duration(age_ms),
                 duration(self.policy.fact_age_max_ms)
             ),
-            looks_again(looks),
+            reprobes(looks),
         ))
     }
 
@@ -380,7 +380,7 @@ impl<'a> GateInput<'a> {
             Code::FactStale,
             self.cluster.to_string(),
             format!("{what} is {} old: {why}", duration(age_ms)),
-            looks_again(self.observer()),
+            reprobes(self.observer()),
         )
     }
 }

@@ -54,13 +54,13 @@ fn concerns(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> VersionV
     let mut found = VersionVerdict::Affected;
     let mut all = |standing: VersionVerdict| found = both(found, standing);
     if let Some(range) = &entry.running {
-        all(range.standing(from));
+        all(range.status(from));
     }
     if let Some(range) = &entry.target {
-        all(range.standing(to));
+        all(range.status(to));
     }
     if let Some(range) = &entry.either {
-        all(one(range.standing(from), range.standing(to)));
+        all(one(range.status(from), range.status(to)));
     }
     found
 }
@@ -95,7 +95,7 @@ fn next_clear<'a>(
     let clear = |candidate: &&DdbVersion| {
         let fault = |entry: &ReleaseNote| {
             let of = |range: &grayfin_types::known_problems::VersionRange| {
-                range.standing(candidate) != VersionVerdict::Clear
+                range.status(candidate) != VersionVerdict::Clear
             };
             let here = entry.target.iter().chain(&entry.either).any(of);
             here && from

@@ -32,7 +32,7 @@ pub(crate) use availability::{at_stake, copies_are_down, may_kill};
 pub(crate) use host_agents::{nodes_down, nodes_missing};
 pub(crate) use input::version_of;
 pub use input::{GateInput, GatePhase};
-pub(crate) use software::{WITHOUT_SHOULD, misfits, package_of};
+pub(crate) use software::{WITHOUT_SHOULD, mismatches, package_of};
 
 /// How many reasons one gate gives; beyond, it says how many more there are.
 const REASONS_MAX: usize = 10;
@@ -150,14 +150,14 @@ pub fn passes(finding: &Finding) -> bool {
 }
 
 /// Tells whether a finding lets a rollout start: it passes, or it only waits.
-pub fn lets_start(finding: &Finding) -> bool {
+pub fn allows_start(finding: &Finding) -> bool {
     let waits = matches!(finding.decision, Decision::Wait { .. })
         && Gate::named(&finding.gate).is_some_and(|gate| gate.row().may_wait);
     passes(finding) || waits
 }
 
 /// Returns the reasons of all findings that do not pass.
-pub fn against(findings: &[Finding]) -> Vec<Reason> {
+pub fn failures(findings: &[Finding]) -> Vec<Reason> {
     findings.iter().filter(|f| !passes(f)).flat_map(|f| f.decision.reasons().to_vec()).collect()
 }
 
@@ -420,7 +420,7 @@ gates! {
         => row("package", "S5", &[Start], software::package).for_upgrades(),
     /// There is room for backup, upgrade and ledger.
     Room: "there is room for backup and upgrade"
-        => row("room", "S5", &[Start], software::room).overridable().for_upgrades(),
+        => row("room", "S5", &[Start], software::disk_space).overridable().for_upgrades(),
     /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
         => row("plugins", "S5", &[Start], software::plugins).overridable().for_upgrades(),

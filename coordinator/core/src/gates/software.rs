@@ -318,7 +318,7 @@ pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 
 /// Adds up what would be written on each volume: the backup, and the package unpacked beside the
 /// installation.
-pub(super) fn room(input: &GateInput<'_>) -> GateResult {
+pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     let without = input.overrides.iter().any(|it| it.gate == WITHOUT_SHOULD);
     let least = if without { BackupClass::Must } else { BackupClass::Should };
     Ok(each_host(input, |host, facts, verdict| {
@@ -432,7 +432,7 @@ fn is_unused(host: &HostId, facts: &HostFacts, name: &str, version: &str) -> boo
 
 /// Returns the plugins of a host that neither match a version nor are replaced by its package. The vendor bundles a few
 /// that lag behind: those count unless they are known to be unused.
-pub(crate) fn misfits<'a>(
+pub(crate) fn mismatches<'a>(
     host: &'a HostId,
     facts: &'a HostFacts,
     target: &DdbVersion,
@@ -463,7 +463,7 @@ pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
         }
         // Without a package that was read nobody knows what it brings; that is said where it is missed.
         let is_read = package.is_some_and(|package| package.sha256.known().is_some());
-        let misfits = misfits(host, facts, input.target);
+        let misfits = mismatches(host, facts, input.target);
         for (name, version) in misfits.filter(|(_, version)| is_read || !version.is_empty()) {
             let is = match version {
                 "" => "its description names no version".to_owned(),

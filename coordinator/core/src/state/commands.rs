@@ -373,7 +373,7 @@ pub enum ControlAction {
 
 impl ControlAction {
     /// Returns the word for the event log.
-    pub const fn word(&self) -> &'static str {
+    pub const fn label(&self) -> &'static str {
         match self {
             Self::Pause => "pause",
             Self::Resume => "resume",

@@ -268,7 +268,7 @@ impl Fleet {
 
     /// Returns the calendars that are still meant after settings were applied. DolphinDB is asked for them at once:
     /// whoever applied the settings may have corrected one there.
-    pub(crate) fn calendars_anew(&self) -> SharedMap<ClusterId, MarketCalendar> {
+    pub(crate) fn reset_calendars(&self) -> SharedMap<ClusterId, MarketCalendar> {
         let clusters = self.calendars.keys();
         let meant = clusters.filter_map(|of| Some((of.clone(), self.market_calendar(of)?.clone())));
         meant.map(|(cluster, known)| (cluster, MarketCalendar { asked_ms: 0, ..known })).collect()

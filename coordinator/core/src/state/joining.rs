@@ -266,7 +266,7 @@ pub enum GroupAction {
 
 impl GroupAction {
     /// Returns the word for logs and lists.
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Add => "add",
             Self::Remove => "remove",
@@ -280,7 +280,7 @@ impl GroupAction {
 
 impl fmt::Display for GroupAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.label())
     }
 }
 

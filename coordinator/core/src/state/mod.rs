@@ -275,7 +275,7 @@ pub enum LockStage {
 
 impl LockStage {
     /// Returns the word that `lock show` prints.
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Asking => "asking",
             Self::Held => "held",

@@ -385,7 +385,7 @@ fn missed_at_work(
     });
     let (moment, host) = (GatePhase::After, Some(&run.host));
     let input = GateInput::of_rollout(state, view, rollout, moment, host, now_ms);
-    gates::against(&gates::ask(needed, &input))
+    gates::failures(&gates::ask(needed, &input))
 }
 
 fn gates_now(

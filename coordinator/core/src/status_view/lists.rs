@@ -42,7 +42,7 @@ pub fn list(state: &State, live: Option<(&View, u64)>) -> Vec<RolloutStatus> {
 }
 
 /// The same with what is going on, in words. `wall_ms` is the present time by the wall clock.
-pub fn in_words(
+pub fn describe(
     state: &State,
     of: &Rollout,
     live: Option<(&View, u64)>,
@@ -55,7 +55,7 @@ pub fn in_words(
 
 /// All rollouts, newest first, each with what is going on. Of those that have ended it is said without their
 /// hosts, for there may be many.
-pub fn list_in_words(
+pub fn describe_list(
     state: &State,
     live: Option<(&View, u64)>,
     wall_ms: u64,
@@ -83,7 +83,7 @@ pub fn explained(
 ) -> Option<Explanation> {
     let mut explained = explain(state, view, id, now_ms)?;
     let live = Some((view, now_ms));
-    explained.situation = in_words(state, state.rollouts.get(id)?, live, wall_ms).situation;
+    explained.situation = describe(state, state.rollouts.get(id)?, live, wall_ms).situation;
     Some(explained)
 }
 
@@ -276,7 +276,7 @@ pub fn holds(state: &State) -> Vec<LockStatus> {
                 token: held.map_or(state.last_token, |held| held.token),
                 host: held.map(|held| held.host.clone()),
                 rollout: held.map(|held| held.rollout.clone()),
-                state: held.map_or("none", |held| held.stage.word()).to_owned(),
+                state: held.map_or("none", |held| held.stage.label()).to_owned(),
                 promised: of(true),
                 awaited: if asks { of(false) } else { Vec::new() },
                 debts: state.to_be_restored(&cluster),

@@ -431,7 +431,7 @@ impl LeadersView<'_> {
         }
         let since_ms = self.view.turns.get(id)?.since_ms?;
         // Its agent says for how long it goes on trying.
-        let is_stuck = self.view.trouble_of(run, self.now_ms).is_some() || run.must_soak();
+        let is_stuck = self.view.problem_of(run, self.now_ms).is_some() || run.must_soak();
         let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
             let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
             let undo = goes_back(run.phase(), run.sequence(), self.rollout.state);

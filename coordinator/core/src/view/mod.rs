@@ -247,19 +247,19 @@ impl View {
     /// Takes a passing progress report (position 0, [`ReportKind::Progress`]);
     /// `decide` has one recorded now and then. Other reports are proposed as they come.
     pub fn progress(&mut self, report: Report) {
-        self.said(&report);
+        self.last_report(&report);
         self.progress.insert(report.host.clone(), report);
     }
 
     /// Remembers what a host agent said in passing, for people who watch.
-    pub fn said(&mut self, report: &Report) {
+    pub fn last_report(&mut self, report: &Report) {
         if matches!(report.happened, ReportKind::Progress { .. } | ReportKind::Node { .. }) {
             self.said.insert(report.host.clone(), report.clone());
         }
     }
 
     /// Remembers that a host agent cannot start a node yet. A failure that ends its step is durable, and no trouble.
-    pub fn trouble(&mut self, report: &Report, now_ms: u64) {
+    pub fn record_problem(&mut self, report: &Report, now_ms: u64) {
         if report.position == 0 && matches!(report.happened, ReportKind::Failed { .. }) {
             let seen = Timestamped { at_ms: now_ms, value: report.clone() };
             self.troubles.insert(report.host.clone(), seen);
@@ -270,7 +270,7 @@ impl View {
 
     /// Returns what keeps the nodes of a host from starting: its code and words. The host agent says it again and again
     /// while that lasts.
-    pub(crate) fn trouble_of(&self, run: &HostRun, now_ms: u64) -> Option<(Code, &str)> {
+    pub(crate) fn problem_of(&self, run: &HostRun, now_ms: u64) -> Option<(Code, &str)> {
         let HostPhase::Working { step } = run.phase() else { return None };
         let seen = self.troubles.get(&run.host)?;
         let said = &seen.value;
@@ -341,7 +341,7 @@ impl View {
     }
 
     /// Notices what time alone changes: observers that fall silent, demands that end.
-    pub(crate) fn pass_time(&mut self, state: &State, now_ms: u64) {
+    pub(crate) fn advance_clock(&mut self, state: &State, now_ms: u64) {
         for seen in self.clusters.values_mut() {
             seen.demand.take_if(|demand| demand.until_ms < now_ms);
         }
@@ -469,7 +469,7 @@ pub struct PackageTransfers {
 impl PackageTransfers {
     /// A host agent follows, in a stream with this number, and said this last. What an older stream still
     /// says does not count.
-    pub fn said(&mut self, host: &HostId, stream: u64, all: Vec<PackageTransfer>) {
+    pub fn last_report(&mut self, host: &HostId, stream: u64, all: Vec<PackageTransfer>) {
         if self.by_host.get(host).is_none_or(|(known, _)| *known <= stream) {
             self.by_host.insert(host.clone(), (stream, all));
         }

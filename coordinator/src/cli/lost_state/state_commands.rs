@@ -157,7 +157,7 @@ fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) ->
     if recover.yes {
         return Ok(());
     }
-    if !output.can_ask() {
+    if !output.is_interactive() {
         return Err(Error::no_terminal("add `--yes` to do it without a question"));
     }
     if output.ask(&format!("Type `{word}` to do this: "))? == word {
@@ -193,7 +193,9 @@ fn recovery_act(
         grayfin_proto::recovery_act::sign(operator, &recovery_act).map_err(|e| failed(&e))?;
     // A signature that host agents would not accept must not end the old incarnation.
     grayfin_proto::recovery_act::verify(&config.tls.ca, &signed).map_err(|e| failed(&e))?;
-    stopped.go_on_alone(config.id, act, &recovery_act, signed, &by).map_err(|e| failed(&e))?;
+    stopped
+        .force_single_member(config.id, act, &recovery_act, signed, &by)
+        .map_err(|e| failed(&e))?;
     Ok((recovery_act, by))
 }
 
@@ -251,7 +253,7 @@ fn print_result(
         ));
     }
     let document = json!({
-        "act": act.word(), "coordinator": config.id, "group": recovery_act.group,
+        "act": act.label(), "coordinator": config.id, "group": recovery_act.group,
         "from": recovery_act.from, "to": recovery_act.to, "by": by,
     });
     output.either(&document, || {

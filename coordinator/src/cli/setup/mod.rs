@@ -364,14 +364,14 @@ fn next(asked: &SetupArgs, made: &SetupResult) -> String {
 async fn answers(client: &Client, address: &str, log: &str) -> Result<(), Error> {
     let end = tokio::time::Instant::now() + STARTS_WITHIN;
     let why = loop {
-        match client.greet(address).await {
+        match client.handshake(address).await {
             Ok(_) => return Ok(()),
             Err(why) if tokio::time::Instant::now() >= end => break why,
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     };
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
-    if client.greet(&format!("127.0.0.1:{port}")).await.is_ok() {
+    if client.handshake(&format!("127.0.0.1:{port}")).await.is_ok() {
         let error = format!("the coordinator runs, but does not answer at `{address}`");
         return Err(Error::refused(Code::Unreachable, error).cause(why).hint(
             "check the firewall; if the address is wrong, correct `advertise` in coordinator.toml and restart grayfin-coordinator",
@@ -537,7 +537,7 @@ fn greet(
     output: Output,
 ) -> Result<Result<Greeting, String>, Error> {
     let client = Client::with(access.clone(), output)?;
-    Ok(runtime()?.block_on(client.greet(&config.advertise)))
+    Ok(runtime()?.block_on(client.handshake(&config.advertise)))
 }
 
 /// Puts the coordinator's address into an access that knows others only, if none of them answers: somebody has corrected
@@ -564,7 +564,7 @@ fn follow(
 
 fn somebody_answers(access: &ClientConfig, output: Output) -> Result<bool, Error> {
     let (client, runtime) = (Client::with(access.clone(), output)?, runtime()?);
-    Ok(access.addresses.iter().any(|known| runtime.block_on(client.greet(known)).is_ok()))
+    Ok(access.addresses.iter().any(|known| runtime.block_on(client.handshake(known)).is_ok()))
 }
 
 fn good_until(life: Option<Validity>) -> String {

@@ -34,7 +34,7 @@ fn ensure_fits(drawn: impl Fn(usize) -> String) {
 /// Checks that a screen is Chinese for its reader, in lines that fit.
 pub(crate) fn ensure_fits_in_chinese(draw: impl Fn(usize) -> Text) {
     for width in [60, 80, 200] {
-        let text = Language::Chinese.speaking(|| draw(width)).paint(false);
+        let text = Language::Chinese.with_language(|| draw(width)).paint(false);
         assert!(!text.is_ascii(), "{text}");
         // A digest is never broken.
         let has_digest =

@@ -184,10 +184,10 @@ fn chinese_letters_take_two_columns_and_a_name_is_never_translated() {
     let named = super::changed(running(), |now| now.hosts[0].host = "backup".parse().unwrap());
     for width in [60, 80, 200] {
         for status in [&named, &waiting(), &halted(), &hundred()] {
-            let text = Language::Chinese.speaking(|| drawn(status, width));
+            let text = Language::Chinese.with_language(|| drawn(status, width));
             assert!(text.lines().all(|line| line.width() <= width), "{width} columns:\n{text}");
         }
-        let text = Language::Chinese.speaking(|| drawn(&named, width));
+        let text = Language::Chinese.with_language(|| drawn(&named, width));
         let column = |row: &str, cell: &str| {
             let line = text.lines().find(|line| line.starts_with(row)).expect(&text);
             line.split_once(cell).expect(&text).0.width()

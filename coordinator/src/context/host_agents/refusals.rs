@@ -120,7 +120,7 @@ impl Refusals {
             let lately = said.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
             found.extend(lately.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
         }
-        let turned = self.door.get().map(server::TlsServer::turned_away).unwrap_or_default();
+        let turned = self.door.get().map(server::TlsServer::rejected).unwrap_or_default();
         found.extend(turned.iter().filter_map(|it| by_tls(it, state, config)));
         for (host, code, detail) in found {
             let known = lines.iter_mut().find(|line| line.host == host);

@@ -6,7 +6,7 @@ use grayfin_coordinator::windows::openings;
 use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State, View, apply,
     fleet::{FleetDecision, PendingPlan, decide, status},
-    gates::{Gate, GateInput, GatePhase, against, ask},
+    gates::{Gate, GateInput, GatePhase, ask, failures},
     state::{
         CloseAs, Rollout, StagingProgress,
         commands::Enrol,
@@ -208,7 +208,7 @@ impl World {
             self.renewed = (self.state.fleet.changes, self.now_ms + 24 * HOUR);
         }
         self.view.fleet.wall_ms = self.now_ms;
-        self.view.look_after(&self.state, self.now_ms);
+        self.view.supervise(&self.state, self.now_ms);
         // The next stage is decided on what has just been applied.
         for _ in 0..3 {
             let decision = decide(&self.state, &self.view, self.now_ms);
@@ -364,6 +364,6 @@ impl World {
         let input =
             GateInput::of_rollout(state, view, rollout, GatePhase::Grant, host, self.now_ms);
         let gates = [Gate::Window, Gate::Partners, Gate::Campaign];
-        against(&ask(gates, &input)).is_empty()
+        failures(&ask(gates, &input)).is_empty()
     }
 }

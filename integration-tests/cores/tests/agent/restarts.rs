@@ -90,7 +90,7 @@ fn a_ledger_in_which_it_was_closed_at_once_is_read() {
     driver.event(Event::HostRestarted { boot_id: "boot-2".to_owned() });
     let mut close = order(7, 5, Task::Close);
     close.authority = authority(1, 1);
-    let answer = OrderResponse::yes(Some(SequenceState::Closed));
+    let answer = OrderResponse::accept(Some(SequenceState::Closed));
     let body = EntryBody::Ordered { order: Box::new(close), answer, boot_id: "boot-2".to_owned() };
     driver.entries.push(LedgerEntry { at_ms: 7, body });
     driver.crash();

@@ -31,7 +31,7 @@ fn writer(world: &World) -> Option<&CanaryOrder> {
 
 fn status(world: &World) -> RolloutStatus {
     let live = Some((&world.view, world.now_ms));
-    lists::in_words(&world.state, &world.state.rollouts[&world.id], live, world.now_ms)
+    lists::describe(&world.state, &world.state.rollouts[&world.id], live, world.now_ms)
 }
 
 fn set_window(world: &mut World, is_open: bool) {

@@ -38,7 +38,7 @@ fn abort(world: &mut World) {
 
 fn status(world: &World) -> RolloutStatus {
     let live = Some((&world.view, world.now_ms));
-    lists::in_words(&world.state, &world.state.rollouts[&world.id], live, 0)
+    lists::describe(&world.state, &world.state.rollouts[&world.id], live, 0)
 }
 
 fn is_blocked(world: &mut World) -> bool {

@@ -77,7 +77,7 @@ fn launched() -> World {
 fn next_stage(world: &mut World) -> Option<CampaignStage> {
     let now_ms = world.now_ms;
     world.view.fleet.wall_ms = 1_700_000_000_000 + now_ms;
-    world.view.look_after(&world.state, now_ms);
+    world.view.supervise(&world.state, now_ms);
     let decided = decide(&world.state, &world.view, now_ms);
     decided.commands.iter().find_map(|cmd| match cmd {
         Cmd::Fleet(FleetCmd::Advance { to, .. }) => Some(*to),

@@ -43,7 +43,7 @@ fn add(world: &mut World, file: &str, digest: &str) -> Response {
 
 fn says(bench: &mut Bench, number: usize, file: &str, arrival: TransferState) {
     let one = PackageTransfer { cluster: cluster(), file: file.to_owned(), arrival };
-    bench.world.view.packages.said(&host(number), 1, vec![one]);
+    bench.world.view.packages.last_report(&host(number), 1, vec![one]);
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn wall_ms(world: &World) -> u64 {
 fn now(world: &World) -> StatusView {
     let rollout = &world.state.rollouts[&world.id];
     let live = Some((&world.view, world.now_ms));
-    let status = lists::in_words(&world.state, rollout, live, wall_ms(world));
+    let status = lists::describe(&world.state, rollout, live, wall_ms(world));
     let read = serde_json::from_str(&serde_json::to_string(&status).unwrap()).unwrap();
     assert_eq!(status, read, "it survives its way to a reader");
     status.situation.unwrap()
@@ -117,7 +117,7 @@ fn a_node_that_does_not_start_needs_a_person_while_it_is_still_tried() {
         chain: String::new(),
         at_ms: 0,
     };
-    world.view.trouble(&report(0), world.now_ms);
+    world.view.record_problem(&report(0), world.now_ms);
     let waits = decide(&world.state, &world.view, world.now_ms).waiting.remove(&world.id).unwrap();
     let found = waits.iter().find(|it| it.code == Code::StartFailed).unwrap();
     assert_eq!(found.evidence, why);
@@ -129,7 +129,7 @@ fn a_node_that_does_not_start_needs_a_person_while_it_is_still_tried() {
     };
     assert!(!waits(&world, later), "nobody has said it again for long");
     assert!(waits(&world, world.now_ms));
-    world.view.trouble(&report(7), world.now_ms);
+    world.view.record_problem(&report(7), world.now_ms);
     assert!(!waits(&world, world.now_ms), "the step has ended");
 }
 

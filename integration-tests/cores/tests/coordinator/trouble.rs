@@ -433,7 +433,7 @@ fn a_host_is_not_done_by_a_scan_of_the_chunks_from_before_it_was_up() {
         let host = soak.host.clone();
         let rollout = &world.state.rollouts[&id];
         let against =
-            gates::against(&gates::after(&world.state, &world.view, rollout, &host, now_ms));
+            gates::failures(&gates::after(&world.state, &world.view, rollout, &host, now_ms));
         against.iter().any(|why| why.evidence.contains("the host has come up since"))
     };
     assert!(!is_stale(1_999), "while it soaks, the last scan has to do");

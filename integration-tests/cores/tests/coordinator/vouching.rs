@@ -66,7 +66,7 @@ fn each_host_needs_a_word_of_its_own_and_its_agent_is_told_under_its_lock() {
         }
         let logged = |body: &&EventBody| matches!(body, EventBody::Operator { action, reason } if action.contains("???") && reason == "checked by hand");
         assert_eq!(world.bodies().filter(logged).count(), 3);
-        let now = lists::in_words(&world.state, rollout, None, 0).situation.unwrap().now;
+        let now = lists::describe(&world.state, rollout, None, 0).situation.unwrap().now;
         assert!(now.ends_with("; an operator vouched for db2, db3, db1"), "{now}");
     }
 }

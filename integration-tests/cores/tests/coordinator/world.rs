@@ -354,7 +354,7 @@ impl World {
                 agent.order(&wanted.order, plan, self.now_ms);
             }
             if self.damped {
-                self.view.damp(&mut decision, self.now_ms);
+                self.view.debounce(&mut decision, self.now_ms);
             }
             if decision.commands.is_empty() {
                 return;

@@ -37,9 +37,9 @@ fn every_entry_is_whole_and_names_only_known_settings() {
         let concerns = !entry.change.is_empty() || ranges.iter().any(|range| range.is_some());
         assert!(concerns, "{id} concerns no version");
         for range in ranges.into_iter().flatten() {
-            assert_eq!(range.standing(&range.since), VersionVerdict::Affected, "{id}: {range:?}");
+            assert_eq!(range.status(&range.since), VersionVerdict::Affected, "{id}: {range:?}");
             for fixed in &range.fixed {
-                assert_eq!(range.standing(fixed), VersionVerdict::Clear, "{id}: {fixed}");
+                assert_eq!(range.status(fixed), VersionVerdict::Clear, "{id}: {fixed}");
             }
         }
         for condition in &entry.when {

@@ -246,7 +246,7 @@ impl<W: World> Agent<W> {
 
     /// Makes a connection, which begins with its first call, and pings no sooner than this.
     pub fn channel(&self, ping_after: Duration) -> Channel {
-        let caller = self.files.caller().unwrap().pinging_after(ping_after);
+        let caller = self.files.caller().unwrap().with_keepalive(ping_after);
         caller.channel_without(&self.address, Arc::default()).unwrap()
     }
 

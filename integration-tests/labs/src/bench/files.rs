@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use grayfin_agent::{
-    backup::{BackupHeader, BackupRequest, BackupStore, PrecopyRequest, copy_before_stop, take},
+    backup::{
+        BackupHeader, BackupRequest, BackupStore, PrecopyRequest, copy_before_stop, create_backup,
+    },
     files::{DiskSpace, IoControl, RealDisk},
     host::state_folders::{BackupSource, InstallationSource, NodeSource, select},
 };
@@ -283,7 +285,7 @@ impl Place {
             parts: Vec::new(),
         };
         let begun = Instant::now();
-        take(&BackupRequest {
+        create_backup(&BackupRequest {
             disk: &RealDisk,
             control: &control,
             backup_dir: &backups,

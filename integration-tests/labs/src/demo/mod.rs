@@ -154,7 +154,7 @@ async fn once(arguments: &Arguments) -> anyhow::Result<Outcome> {
         hosts: 4,
         time_scale: arguments.time_scale,
         web: arguments.web,
-        language: Language::spoken(),
+        language: Language::current_language(),
         ..Options::default()
     };
     site::configure(&mut options);
@@ -258,7 +258,7 @@ async fn rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutSta
         "--rate",
         CANARY_RATE,
         "--lang",
-        Language::spoken().code(),
+        Language::current_language().code(),
     ];
     let mut out = String::new();
     let code = lab.stream(&arguments, ROLLOUT_LIMIT, |line| {

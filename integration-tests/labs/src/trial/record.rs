@@ -218,7 +218,7 @@ impl Trial {
             text.extend(lines.iter().map(|line| format!("- {line}\n")));
         }
         // Somebody else has sent it.
-        grayfin_proto::command_line::harmless(&text).into_owned()
+        grayfin_proto::command_line::sanitize(&text).into_owned()
     }
 
     /// Returns what was seen, in the form of `beliefs.txt`.

@@ -236,7 +236,7 @@ impl World {
         let group = &mut self.groups[0];
         let Some(campaign) = group.state.fleet.active().map(|it| it.id.clone()) else { return };
         let view = &mut group.replicas[r].view;
-        view.look_after(&group.state, self.now_ms);
+        view.supervise(&group.state, self.now_ms);
         let decision = decide(&group.state, view, self.now_ms);
         for command in decision.commands {
             if self.propose(0, command).is_none() {

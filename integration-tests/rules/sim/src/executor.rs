@@ -56,7 +56,7 @@ impl World {
             }
             return;
         }
-        let turned = self.lock(h).is_some_and(HostLock::must_turn_round);
+        let turned = self.lock(h).is_some_and(HostLock::must_roll_back);
         let gone = call.what != CallKind::Stage && self.lock(h).is_none();
         let life = self.agents[h].life;
         let flow = if gone {

@@ -252,7 +252,7 @@ impl World {
             view.tick(&group.state, self.now_ms);
             let mut decision = decide(&group.state, view, self.now_ms);
             self.send_wanted(g, r, &decision, None);
-            self.groups[g].replicas[r].view.damp(&mut decision, self.now_ms);
+            self.groups[g].replicas[r].view.debounce(&mut decision, self.now_ms);
             self.leave_to_others((g, r), &mut decision);
             if decision.commands.is_empty() {
                 break;

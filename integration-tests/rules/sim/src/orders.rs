@@ -81,7 +81,7 @@ impl World {
 
     /// Judges an order and writes it down. None if the host agent dies of it.
     pub(crate) fn decide_order(&mut self, h: usize, order: &Order) -> Option<OrderResponse> {
-        let no = |code, why: String| OrderResponse::no(code, why);
+        let no = |code, why: String| OrderResponse::reject(code, why);
         Some(if self.agents[h].trust == LedgerTrust::StaleLedger {
             no(Code::StaleLedger, "an old copy".to_owned())
         } else {
