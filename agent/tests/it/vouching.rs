@@ -7,7 +7,12 @@ use crate::common::{Host, OLD};
 
 /// As the ledger has it after the order.
 fn vouch(host: &Host, fact: VouchedFact) {
-    host.context(Step::Join).capture(&fact.key(), &"ann".to_owned()).unwrap();
+    host.context(Step::Join)
+        .capture(
+            &grayfin_agent::step_context::Key::new("").with_suffix(&fact.key()),
+            &"ann".to_owned(),
+        )
+        .unwrap();
 }
 
 fn table() -> MemoryObject {

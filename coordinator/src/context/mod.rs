@@ -194,7 +194,7 @@ mod tests {
         }
         assert_eq!(order, ["ann", "wall", "wall", "wall"]);
         drop(turns.take(&risk, "ann").await);
-        assert_eq!(turns.lines.lock().unwrap().len(), 2, "lines end");
+        assert_eq!(turns.lines.lock().len(), 2, "lines end");
     }
 
     #[tokio::test]

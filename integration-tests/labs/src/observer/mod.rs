@@ -9,11 +9,12 @@ mod leaders;
 mod report;
 mod sample;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use identify::Watched;
@@ -54,7 +55,7 @@ impl Observer {
         let shared = observer.report.clone();
         observer.spawn("observer-leaders", move || leaders::run(clusters, &shared, stopped))?;
         let started = Instant::now();
-        while locked(&observer.report).samples == 0 {
+        while observer.report.lock().samples == 0 {
             if started.elapsed() >= FIRST_LOOK_LIMIT {
                 let (what, missing) = ("the observer to look".to_owned(), "no look yet".to_owned());
                 return Err(PastDeadline { what, limit: FIRST_LOOK_LIMIT, missing }.into());
@@ -72,7 +73,7 @@ impl Observer {
 
     /// What was seen until now.
     pub fn report(&self) -> Report {
-        locked(&self.report).clone()
+        self.report.lock().clone()
     }
 
     /// What it sees, for somebody who looks at it later.
@@ -99,14 +100,6 @@ impl Observer {
 impl Drop for Observer {
     fn drop(&mut self) {
         self.end();
-    }
-}
-
-/// Takes the report even if a thread panicked with it: what it holds is still true.
-fn locked(report: &Shared) -> MutexGuard<'_, Report> {
-    match report.lock() {
-        Ok(report) => report,
-        Err(poisoned) => poisoned.into_inner(),
     }
 }
 
