@@ -183,9 +183,6 @@ impl AgentConfig {
     }
 }
 
-// ----
-// Why a configuration is not accepted.
-
 /// Why the configuration is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -252,9 +249,6 @@ impl Error {
         }
     }
 }
-
-// ----
-// `agent.toml` as it stands in the file, and how it is checked.
 
 /// Faster looks would only burn the host; slower ones than a minute make every gate stale.
 const LOOK_INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 50..=60_000;
@@ -481,9 +475,6 @@ fn line_of(text: &str, span: &Range<usize>) -> usize {
     let upto = span.start.min(text.len());
     1 + text.as_bytes().iter().take(upto).filter(|byte| **byte == b'\n').count()
 }
-
-// ----
-// `[installation.hooks]`: what the site runs around the upgrade of this host.
 
 /// For a load balancer to let connections run out.
 const TIMEOUT_MS: u64 = 120_000;

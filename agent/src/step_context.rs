@@ -569,9 +569,6 @@ fn from_json<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, StepErro
     })
 }
 
-// ----
-// Telling a running step to stop.
-
 /// Why a step is cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CancelReason {
@@ -623,9 +620,6 @@ impl Canceller {
     }
 }
 
-// ----
-// Waiting for something to become true.
-
 /// The shortest pause: what is started often answers within milliseconds.
 const SHORTEST: Duration = Duration::from_millis(5);
 /// The longest pause: what takes seconds may be noticed a fifth of a second late.
@@ -675,9 +669,6 @@ impl Poller {
         Ok(ctx.with_deadline(tokio::time::timeout_at(now + next, line)).await?.is_ok())
     }
 }
-
-// ----
-// The coordinators' permission to take nodes down.
 
 /// A permit older than this is not used: the cluster may have changed. The S4 probes between the
 /// answer and the act take well under a second on a healthy cluster. With slow controllers, or a host that is down,

@@ -45,7 +45,6 @@ pub const BESIDE_SERVER: [&str; 4] = [
     "Web_Third_Party_Software_License.txt",
 ];
 
-// ----
 // A disk that fails on demand, for tests: full, broken, or gone together with its power.
 //
 // It works on real folders. Every operation that changes something has a number; one of them can
@@ -451,9 +450,6 @@ impl Disk for FaultyDisk {
     }
 }
 
-// ----
-// A disk that forgets: what was not synced is lost, in whole or in part, when the test says so.
-
 /// An in-memory file that can lose unsynced writes, as in a power failure. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct LossyFile(Arc<Mutex<Content>>);
@@ -642,9 +638,6 @@ impl Storage for LossyFile {
         Ok(())
     }
 }
-
-// ----
-// Doubles for the tests of steps: a ledger in memory, coordinators that say what the test wants.
 
 /// An installation of cluster `trade` with everything below `dir`, and nothing there yet.
 pub fn installation(dir: &Path) -> Installation {

@@ -106,9 +106,6 @@ pub(crate) fn new_id(state: &State) -> RolloutId {
     }
 }
 
-// ----
-// Who calls, proven by the certificate, and what that role may do.
-
 /// Returns who calls.
 pub fn identity<T>(request: &Request<T>) -> Result<Identity, Status> {
     certificates::of_peer(request)
@@ -203,7 +200,6 @@ pub fn host_agent<T>(request: &Request<T>) -> Result<(HostId, Generation), Statu
     }
 }
 
-// ----
 // What stands before each service: who may call it, and how many calls of one client are under way at once. Both are
 // decided before anything of a request is read: some services take messages of many megabytes. Whoever is refused,
 // here or by the call itself, is in the log.

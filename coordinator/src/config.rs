@@ -509,7 +509,6 @@ fn shown(line: &str) -> String {
     if line.is_empty() { String::new() } else { format!(" (`{line}`)") }
 }
 
-// ----
 // The shipped unit lets the service write into its own folders alone. Whoever keeps something elsewhere learns how that
 // folder is opened.
 

@@ -268,7 +268,6 @@ async fn halt_all(
     Ok(Some(TICK))
 }
 
-// ----
 // A large fleet at rest: some host agent says something every millisecond, and waking up for it costs more than what it
 // says. So what arrives is left to gather for a moment, as network cards do it.
 
@@ -286,7 +285,6 @@ pub(crate) fn doze() {
     }
 }
 
-// ----
 // How soon to look again: a rollout that waits for something to be seen must not lose time to the
 // look interval, and one that waits for hours must not be looked at ten times a second.
 //

@@ -224,9 +224,6 @@ pub(crate) fn joined(waits: &[Wait]) -> String {
     words.join("; ")
 }
 
-// ----
-// Words that the terminal and the page share.
-
 pub(crate) fn title(status: &RolloutStatus) -> String {
     match &status.turn {
         Some(turn) => format!("{}, {turn}", status.cluster),

@@ -47,7 +47,6 @@ use crate::{
     raft::{StoreRefusal, sha256_hex},
 };
 
-// ----
 // The one call that needs no certificate: somebody joins with a token.
 //
 // It has a server of its own, which knows nothing else, and connections that TLS has kept apart from all
@@ -455,9 +454,6 @@ impl Joining for JoiningService {
         }
     }
 }
-
-// ----
-// Who may join, who leaves, and what the coordinators think of a caller.
 
 /// A token that lies around for longer is forgotten by everybody but the one who finds it.
 const VALID_MAX: Duration = Duration::from_hours(30 * 24);

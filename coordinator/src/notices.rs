@@ -232,9 +232,6 @@ fn start_deliveries(
     over
 }
 
-// ----
-// Trying whether the site can be told.
-
 /// The `Notices` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct NoticeService {

@@ -466,9 +466,6 @@ impl Operator for OperatorService {
     }
 }
 
-// ----
-// Event streams: from any number on, each event once and in order, until the final one.
-
 /// Events read from the store at once.
 const READ_MAX: usize = 256;
 

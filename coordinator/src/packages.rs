@@ -330,9 +330,6 @@ impl Packages for PackageService {
     }
 }
 
-// ----
-// Host agents follow: they are told which packages there are, and say how far each one is.
-
 /// Lists that wait for a host agent to read them: the newest one says it all.
 const QUEUE: usize = 2;
 
@@ -430,9 +427,6 @@ fn wanted(shared: &CoordinatorContext, host: &HostId) -> PackagesWanted {
     };
     PackagesWanted { packages: offered.into_iter().map(one).collect() }
 }
-
-// ----
-// Every coordinator has every package: what this one lacks it fetches from another one.
 
 /// For one piece; its sender may let it wait in line.
 const PIECE_MAX: Duration = Duration::from_secs(30);
@@ -615,7 +609,6 @@ async fn on_shelf<T: Send + 'static>(
     done.unwrap_or_else(|e| Err(Error::Bad(format!("the work broke off: {e}"))))
 }
 
-// ----
 // Packages for host agents that are too old to fetch them in pieces: from the coordinator's `package_dir`,
 // and those that were added by command.
 

@@ -278,9 +278,6 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
     }
 }
 
-// ----
-// The port of calls: operators, host agents and the other coordinators, all over mTLS.
-
 /// A silent connection is asked whether it lives after this time. That is for processes that hang: a machine that is gone
 /// is noticed sooner, by the kernel. Each connection is woken so often, also one that is not silent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(11);

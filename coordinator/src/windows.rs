@@ -157,9 +157,6 @@ fn format_time(at_ms: u64, tz: &TimeZone, zone: &str) -> String {
     })
 }
 
-// ----
-// Tells the view what time it is, and when hosts of each cluster may be taken down.
-
 /// Clusters that appear are noticed, and openings that are over left out, after this time.
 const RENEWED_AFTER: Duration = Duration::from_mins(5);
 
@@ -210,9 +207,6 @@ pub(crate) fn update_view(view: &mut View, openings: Option<OpenWindows>) {
         view.fleet.openings = openings;
     }
 }
-
-// ----
-// Calendars that clusters tell themselves: host agents ask which are wanted, and say what DolphinDB answered.
 
 /// Two years and a month have fewer days.
 const DAYS_MAX: usize = 800;

@@ -39,9 +39,6 @@ pub(crate) const fn is_of_another_ca(why: &CertificateError) -> bool {
     matches!(why, CertificateError::UnknownIssuer | CertificateError::BadSignature)
 }
 
-// ----
-// mTLS for both ends: one private CA, and files that are read again when they are renewed.
-
 /// Ping a silent peer after this; with [`KEEPALIVE_TIMEOUT`] a dead one is noticed in 5 s.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -211,9 +208,6 @@ impl rustls::server::ResolvesServerCert for Reloadable {
     }
 }
 
-// ----
-// Whether certificate, key and CA belong together: found out before anybody is called.
-
 /// How certificate, key and CA fail to match.
 #[derive(Debug, thiserror::Error)]
 pub enum CertMismatch {
@@ -303,9 +297,6 @@ fn is_issued(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) ->
     let verified = verifier.verify_client_cert(own, rest, at);
     !matches!(verified, Err(rustls::Error::InvalidCertificate(why)) if is_of_another_ca(&why))
 }
-
-// ----
-// How long a certificate is still good, and putting a renewed one in its place.
 
 /// A day, in milliseconds.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;

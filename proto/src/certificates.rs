@@ -17,9 +17,6 @@ use rcgen::{
 };
 use sha2::{Digest, Sha256};
 
-// ----
-// A private CA and the certificates of all parties; `grayfin pki` is its command line.
-
 /// Why a certificate could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -224,9 +221,6 @@ fn write_new(file: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
     };
     handle.write_all(content).and_then(|()| handle.sync_all()).map_err(failed)
 }
-
-// ----
-// Who a certificate says its owner is: `urn:grayfin:<role>:<id>[:<generation>]`.
 
 /// What a URI name begins with that names a cluster for which a host agent may speak.
 const CLUSTER: &str = "urn:grayfin:cluster:";

@@ -217,7 +217,6 @@ fn late() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
-// ----
 // Why a coordinator cannot be spoken to, in words that name what to mend.
 //
 // TLS tells each side something else: who refuses knows why, and the other side gets a number. Both are
@@ -401,9 +400,6 @@ impl ConnectErrorContext {
         self.refused(why)
     }
 }
-
-// ----
-// Where the names of coordinators lead. A host agent has to find them also while a DNS server is slow or away.
 
 /// For a name that was never found: if the first DNS server is dead, the next one is asked after five seconds. Callers
 /// give up after eight, and should hear before that it is the name.

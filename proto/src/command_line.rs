@@ -43,9 +43,6 @@ impl LanguageOption {
     }
 }
 
-// ----
-// Secrets, asked for or read from where others cannot see them: never from an argument, which `ps` shows.
-
 /// The environment variable that holds a token.
 pub const TOKEN: &str = "GRAYFIN_TOKEN";
 

@@ -8,9 +8,6 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use self::encoding::{DecodedText, decode};
 use crate::v1::Document;
 
-// ----
-// Documents: typed JSON inside the gRPC envelope.
-
 /// Why a document could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -92,9 +89,6 @@ pub fn read_request<T: DeserializeOwned>(
         None => request.map_err(|source| Error::Malformed { what, source }),
     }
 }
-
-// ----
-// How large an operator's request may be: whoever sends one finds out before a coordinator refuses it.
 
 /// The largest one, in bytes. Settings of thousands of clusters fit, and so does any plan's request.
 pub const REQUEST_MAX: usize = 1 << 20;

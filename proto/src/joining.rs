@@ -204,7 +204,6 @@ impl ServerCertVerifier for PinnedCaVerifier {
     }
 }
 
-// ----
 // What somebody joins with who has no certificate yet: one short text.
 //
 // It says where the coordinators are and how to know them, and carries a secret that is good for one

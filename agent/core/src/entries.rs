@@ -383,7 +383,6 @@ pub enum Event {
     },
 }
 
-// ----
 // What the coordinator is told about each entry. A pure function of the entry, so that after a
 // reconnect the same reports are sent again.
 

@@ -217,9 +217,6 @@ impl HostLock {
     }
 }
 
-// ----
-// What entries of the host sequence do to an open lock.
-
 impl HostLock {
     /// Tells whether the lock may be closed: the host is up with the new version, or was never disturbed,
     /// or is up again with the old one (S3). Whether the machine was restarted since is for
@@ -561,7 +558,6 @@ impl HostLock {
     }
 }
 
-// ----
 // The host sequence: what comes next, from the ledger's state and what was seen last.
 //
 // `next` is called again and again by the runner, and after a crash by the next life of it. It

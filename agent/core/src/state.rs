@@ -25,9 +25,6 @@ pub struct RecordedSettings {
     pub changed: Vec<TemporarySetting>,
 }
 
-// ----
-// What the ledger amounts to.
-
 /// Everything that a host agent knows durably.
 ///
 /// A compacted ledger stores it as it is. So a new field here, or in one of its parts, needs `#[serde(default)]`.
@@ -172,9 +169,6 @@ impl State {
         self.lock.as_ref().map(|lock| lock.token)
     }
 }
-
-// ----
-// Folding: how each entry changes the state, and which entries are illegal.
 
 /// A ledger entry that is invalid in the current state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -232,7 +232,6 @@ pub fn required_space(parts: &[BackupPart], least: BackupClass) -> u64 {
     bytes.saturating_add(bytes / 8).saturating_add(1 << 20)
 }
 
-// ----
 // The early copy: what of a backup can be copied while the nodes still run.
 //
 // ```text

@@ -126,9 +126,6 @@ fn bad_manifest(name: &str) -> impl FnOnce(ManifestError) -> Error + '_ {
     move |error| Error::Bad { name: name.to_owned(), why: client::error_chain(&error) }
 }
 
-// ----
-// Backups that exist: listed, verified, restored, thinned out.
-
 /// The folder that holds an installation's backups.
 #[derive(Debug)]
 pub struct BackupStore<'a> {
@@ -577,9 +574,6 @@ fn free_name(path: &Path) -> PathBuf {
 pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Error> {
     Ok(create_dirs_durably(disk, folder, 0o700)?)
 }
-
-// ----
-// What a restore writes: the entries of a copy, in another place.
 
 /// Names the first entry that does not lie in a folder of the same manifest. Through a link it would go anywhere.
 fn outside_folders(entries: &[TreeEntry]) -> Option<&str> {

@@ -524,9 +524,6 @@ fn report(cluster: &ClusterId, order: &CanaryOrder, status: &CanaryStatus) -> v1
     }
 }
 
-// ----
-// What a writer has done so far. Pure: time is an input.
-
 /// Latencies below this many milliseconds have a class each; above it there are eight classes per
 /// doubling, so a class is never off by more than an eighth.
 const EXACT_MS: u64 = 16;

@@ -291,9 +291,6 @@ const fn epochs_of_rollout(epoch: i64) -> (i64, i64) {
     (epoch & !0xffff, epoch | 0xffff)
 }
 
-// ----
-// Reads acknowledged rows back.
-
 /// Row numbers per question: the answer has at most this many rows of 16 bytes. Each question looks through the whole
 /// table, and the coordinator asks again after a minute: there must be few, even after days.
 const WINDOW: u64 = 500_000;

@@ -579,9 +579,6 @@ fn turns_away(error: &Error) -> bool {
         || matches!(error.tag(), Some(RedirectTag::NotLeader | RedirectTag::NotReady))
 }
 
-// ----
-// One writer for each storage engine that the site's data is in, shown to others as one canary.
-
 /// The engine that an order's rows go to, if nobody says another one: none for a table of the site.
 pub(super) fn name_of<'a>(order: &CanaryOrder, engine: &'a str) -> &'a str {
     if engine.is_empty() && matches!(order.spec, CanarySpec::New { .. }) { OLAP } else { engine }

@@ -91,9 +91,6 @@ fn needs_root(script: &str) -> bool {
     !commands.iter().any(asks) && commands.iter().any(changes)
 }
 
-// ----
-// What starts a node again, word by word: the command of its unit or of `agent.toml`, and the scripts that it names.
-
 /// A start script is smaller.
 const SCRIPT_MAX: u64 = 1 << 20;
 
@@ -146,7 +143,6 @@ impl<'a> StartMethod<'a> {
     }
 }
 
-// ----
 // What would run as root. A node is started again as whom it ran, perhaps because somebody started it by hand, and the
 // site's other scripts run as the account of its nodes. As root that has to be meant, and it is refused where others
 // can change the script. It is found here, while everything runs: with the nodes down it would be too late.
@@ -234,7 +230,6 @@ fn against(
     Some((Code::MayNotRestart, why))
 }
 
-// ----
 // Whether `su` still lets root become the account that it starts a node as.
 //
 // What starts a node is not what runs now: since then the account's password may have expired, and `su` says so only

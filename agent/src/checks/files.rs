@@ -47,7 +47,6 @@ impl User {
     }
 }
 
-// ----
 // Whether the user that a node runs as can still use its files.
 //
 // A process keeps the files that it has open, whoever owns them now; the next one has to open them.
@@ -122,7 +121,6 @@ fn closed(node: &RunningNode, user: &User, file: &Path) -> Problem {
     )
 }
 
-// ----
 // Whether the folders of a node's state are still those that it works in.
 //
 // Whoever renames a folder and puts another one in its place does not disturb a process that has its
@@ -216,7 +214,6 @@ pub(super) fn moved_to(folder: &Path, file: &Path) -> Option<PathBuf> {
     (renamed && place.is_dir() && file != place).then_some(place)
 }
 
-// ----
 // Whether the volumes that a node writes to would be mounted after a reboot.
 //
 // A volume that somebody mounted by hand is there until the machine restarts. Nodes that are started without it
@@ -285,9 +282,6 @@ pub(super) fn unit_of(place: &Path) -> String {
     name + ".mount"
 }
 
-// ----
-// Whether a node can write when it starts: bytes and inodes on every volume that it uses.
-
 /// A start writes logs, locks and a checkpoint or two: some dozens of files, some megabytes. Below this a
 /// running node is near its end as well.
 const FILES_MIN: u64 = 1_000;
@@ -327,7 +321,6 @@ fn short(node: &RunningNode, place: PathBuf) -> Option<Problem> {
     Some(problem(&place, detail))
 }
 
-// ----
 // Whether a node could open again what it has open for writing, or make it anew where it was removed: its log, the
 // file that takes its output, its data.
 //

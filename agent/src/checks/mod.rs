@@ -171,9 +171,6 @@ fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
     Some(changed > started_ms(process)?.saturating_add(START_KNOWN_MS))
 }
 
-// ----
-// Data and compute nodes that somebody started by hand. What starts them again is their DolphinDB agent.
-
 /// Says which running nodes nobody could start again, for this host has no DolphinDB agent. `own` are all nodes of
 /// this host.
 pub fn by_hand(own: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
@@ -234,7 +231,6 @@ fn other_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
     is_other.then_some(given)
 }
 
-// ----
 // What somebody else is asked anew before a node is stopped: the resolver, and `su`. Both may say something else by now
 // than when the node started.
 

@@ -21,7 +21,6 @@ use crate::{
     process::{self, installation::describe},
 };
 
-// ----
 // Whether somebody else listens where a node has to when it starts.
 //
 // A node that listens on its port proves that it can. One whose port was changed since it started, or whose
@@ -93,7 +92,6 @@ pub(super) fn listeners(table: impl BufRead) -> Vec<Listener> {
     sockets.take_while(|it| it.state == TcpState::Listen).map(listener).collect()
 }
 
-// ----
 // Whether an outgoing connection may get the port of a node while the node is down.
 //
 // The kernel gives each connection a port from a range. Most nodes have ports below it.
@@ -150,7 +148,6 @@ fn written(ports: &[u16]) -> String {
     runs.map(run).collect::<Vec<String>>().join(",")
 }
 
-// ----
 // Whether a name still means the address on which its node listens, and whether this machine still has that address.
 //
 // A process listens on where its name led when it started, and old connections live on: neither shows that somebody has

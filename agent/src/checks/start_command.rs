@@ -23,7 +23,6 @@ use crate::{
     shell::{self, ShellCommand, Word, WordPart},
 };
 
-// ----
 // Whether a node would be started in the way in which it runs.
 //
 // What was not changed since it started would start it in the same way again. What was is compared with the
@@ -364,9 +363,6 @@ fn other_surroundings(words: &[String], runs_with: &ProcessSnapshot) -> Option<S
     }
 }
 
-// ----
-// Nodes that a person started by typing their command, as the vendor's manual has it, and that no script starts.
-
 /// Makes a start command of what a node was started with, to be run in `work_dir`, where it works. None if an argument
 /// may be a secret: the command is written down and shown.
 pub(crate) fn typed_command(
@@ -388,7 +384,6 @@ pub(crate) fn typed_command(
     Some([&[program][..], arguments].concat())
 }
 
-// ----
 // Whether a node would get the open files that it has now.
 //
 // Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its own. Data
@@ -428,9 +423,6 @@ pub(super) fn smaller(has: Option<u64>, could_get: Option<u64>) -> Option<String
         None => Some(format!("only {most}")),
     }
 }
-
-// ----
-// Whether what a node loads would be there for its next start: libraries of the site's own.
 
 /// Where distributions keep the loader that starts programs.
 const LOADERS: [&str; 4] = ["/lib/", "/lib64/", "/usr/lib/", "/usr/lib64/"];
@@ -495,7 +487,6 @@ pub(super) fn has_successor(file: &Path) -> bool {
     beside.into_iter().flatten().flatten().any(|it| alike(&it.file_name().to_string_lossy()))
 }
 
-// ----
 // Whether a node would start with other settings than it runs with.
 //
 // That is often meant so, and then the upgrade brings them into force. But until its host's turn a node may
@@ -574,9 +565,6 @@ pub(super) fn same_value(one: &str, other: &str) -> bool {
     };
     plain(one) == plain(other)
 }
-
-// ----
-// Whether the log of a controller can have the line that is waited for after its start.
 
 /// Levels that leave the line out.
 const QUIET: [&str; 2] = ["WARNING", "ERROR"];

@@ -35,7 +35,6 @@ pub(super) fn problem(installation: &Installation, nodes: &[RunningNode]) -> Opt
     Some(Problem { code: refused.code, subject: "stop_script".to_owned(), detail: refused.message })
 }
 
-// ----
 // How far a stop script reaches.
 //
 // The vendor's script ends every process whose line in `ps` contains some words, whatever it is: an
@@ -162,7 +161,6 @@ fn line_of(folder: &Path, names: &mut BTreeMap<u32, String>) -> Option<String> {
     Some(format!("{own} {pid} 0 {}", shown.join(" ")))
 }
 
-// ----
 // How a stop script chooses what it ends.
 //
 // It is understood if it ends only processes that `ps` lists and `grep` picks by words, and if nothing else in it could
@@ -387,9 +385,6 @@ impl ProcessSelection<'_> {
 fn name_of(program: &[Word]) -> Option<String> {
     program.first()?.text()?.rsplit('/').next().map(str::to_owned)
 }
-
-// ----
-// What a `grep` looks for, as far as it needs no regular expression.
 
 /// Some texts, of which a line must have one.
 #[derive(Debug, Clone, PartialEq, Eq)]

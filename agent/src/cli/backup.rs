@@ -138,9 +138,6 @@ fn verify(names: &[String], chosen: &InstallationArgs) -> Result<(), CliError> {
     }
 }
 
-// ----
-// `grayfin-agent backup restore`. What somebody else may have written is shown, and restored only after a yes.
-
 /// What is restored, and where to.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -263,9 +260,6 @@ fn account(installation: &Installation) -> Result<Owner, String> {
     let owner = Owner::of_file(&installation.executable_path()).or_else(|_| Owner::of_file(&held));
     owner.map_err(|e| error_chain(&e))
 }
-
-// ----
-// `grayfin-agent backup move`: backups go to another folder from now on.
 
 /// Where backups are to go.
 #[derive(Debug, Args)]

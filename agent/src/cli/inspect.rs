@@ -25,9 +25,6 @@ use crate::{
     terminal::{CliError, InstallationArgs, choose, plain_output, probers, runtime},
 };
 
-// ----
-// `grayfin-agent doctor`.
-
 /// What to look at: the cluster of this host, unless a folder or a report is named.
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
@@ -116,9 +113,6 @@ fn show(findings: &Findings, as_json: bool) -> Result<(), CliError> {
     let words = format!("{bad} of {all} checks failed: no rollout can start before they pass");
     Err(CliError { exit: 1, code: None, words })
 }
-
-// ----
-// `grayfin-agent canary check`: reads acknowledged rows back, without the coordinator.
 
 /// What to do about the canary.
 #[derive(Debug, Subcommand)]

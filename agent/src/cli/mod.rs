@@ -164,9 +164,6 @@ fn print_document(document: &serde_json::Value) -> Result<(), CliError> {
     Ok(writeln!(io::stdout(), "{}", command_line::sanitize_json(&line))?)
 }
 
-// ----
-// `grayfin-agent run`.
-
 /// What runs when the program is told to end gets this long; then it ends all the same. Whatever it
 /// was doing, the next start goes on from the ledger.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
@@ -235,9 +232,6 @@ fn hands(
         },
     }
 }
-
-// ----
-// `grayfin-agent check-config`: whether the file can be read, and whether what it says works.
 
 /// Prints what holds, warns of what is not there yet, and fails for what cannot work.
 fn check_config(file: &Path) -> Result<(), CliError> {

@@ -424,7 +424,6 @@ impl Dialler {
     }
 }
 
-// ----
 // A second host agent with the certificate and the ledger of this one: its server is a copy of this one, or this one
 // is a copy of that.
 //
@@ -460,9 +459,6 @@ impl DuplicateAgent {
         })
     }
 }
-
-// ----
-// What the link asks of others: looks and the canary.
 
 /// Writes and checks the canary. Everything may be called again with the same order.
 pub trait Canary: Send + Sync + 'static {

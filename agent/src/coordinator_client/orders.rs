@@ -226,9 +226,6 @@ fn code_and_why(refusal: Option<&Refusal>) -> (String, String) {
     refusal.map_or_else(Default::default, |r| (r.code.to_string(), r.why.clone()))
 }
 
-// ----
-// Asking for a permit, and fetching the package: what a running step needs of the coordinators.
-
 /// How long one request waits for its answer before it is sent again, perhaps to another
 /// coordinator. The coordinator confirms that it leads (one round among coordinators) and may wait
 /// for a fresh look of the observer.

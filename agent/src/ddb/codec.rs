@@ -9,9 +9,6 @@ use crate::ddb::{
     values::{Data, DataType, Dictionary, NULL, NULL_REAL, Table, Value, Vector, widened},
 };
 
-// ----
-// Reads replies: bounded, and never more memory than has already arrived calls for.
-
 /// Bytes that one read asks for at most: memory grows with what has arrived, not with what was
 /// announced.
 const STRIDE: usize = 64 * 1024;
@@ -486,9 +483,6 @@ fn real(bytes: [u8; 4]) -> f64 {
 fn uuid_text(id: u128) -> String {
     if id == 0 { String::new() } else { uuid::Uuid::from_u128(id).to_string() }
 }
-
-// ----
-// Writes arguments, always little endian.
 
 /// Forms on the wire.
 const SCALAR: u8 = 0;

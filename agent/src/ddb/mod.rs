@@ -61,9 +61,6 @@ impl Default for ReplyLimits {
     }
 }
 
-// ----
-// What can go wrong in a call, and whose fault it is.
-
 /// Where a node listens.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {

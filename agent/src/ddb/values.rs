@@ -316,9 +316,6 @@ pub(super) fn widened<T: Into<i64> + PartialEq>(number: T, null: T) -> i64 {
     if number == null { NULL } else { number.into() }
 }
 
-// ----
-// Data types, by the numbers that the wire has for them.
-
 /// A data type of DolphinDB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(u8)]

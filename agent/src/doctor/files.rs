@@ -257,9 +257,6 @@ impl FolderInspection {
     }
 }
 
-// ----
-// What a person should know of a cluster's files although each line of them can be read.
-
 /// Lists it. `nodes` are all that the files name, `files` all settings by file.
 fn remarks(
     configured: &DdbConfig,

@@ -126,9 +126,6 @@ fn replace(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
     }
 }
 
-// ----
-// Masks in one text.
-
 /// Words that may stay.
 const WORDS: &str = include_str!("mask_words.txt");
 /// A name is not longer.

@@ -30,9 +30,6 @@ use crate::probe::{ApiCheckResult, Prober};
 pub use mask::masked;
 pub use rows::{Row, RowCategory, evaluate};
 
-// ----
-// What a look at a cluster found: everything that is judged, in one document.
-
 /// The form of this document; one with a higher number is refused.
 const FORM: u32 = 1;
 
@@ -94,9 +91,6 @@ impl DoctorReport {
         own.chain(live).filter_map(|(alias, version)| Some((alias, version.known()?))).collect()
     }
 }
-
-// ----
-// Reports: records without names in a file.
 
 /// A report of the largest clusters has a few megabytes.
 const FILE_MAX: u64 = 64 << 20;
@@ -188,9 +182,6 @@ pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<DoctorReport, Error> {
     serde_json::from_slice(bytes).map_err(other)
 }
 
-// ----
-// Findings for people and for programs.
-
 /// Widths of the columns: together they fit 80 characters.
 const WIDTHS: [usize; 4] = [2, 26, 22, 24];
 /// Where the details of a row begin.
@@ -272,9 +263,6 @@ impl Findings {
         Ok(())
     }
 }
-
-// ----
-// Lists as people read them, and tables that fit a terminal.
 
 /// Names that a list has; more are counted.
 const LISTED_MAX: usize = 4;

@@ -106,9 +106,6 @@ pub fn evaluate(record: &DoctorReport) -> Vec<Row> {
     rows
 }
 
-// ----
-// Rows about this host: files, processes, logs, units, folders, licence.
-
 /// One row for each thing.
 fn host_rows(record: &DoctorReport) -> Vec<Row> {
     let host = &record.host;
@@ -315,9 +312,6 @@ fn packages(host: &HostFacts) -> Row {
     Row::good(RowCategory::Host, "packages", "the vendor's zips, if any", came)
 }
 
-// ----
-// Rows about the cluster as its leading controller and its nodes tell it.
-
 /// One row for each thing.
 fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     let fact =
@@ -408,9 +402,6 @@ fn chunks(found: &ChunkFacts) -> String {
     let took = duration(found.scan_ms);
     format!("{} chunks, {more}{} not settled, in {took}", found.total, found.unsettled.len())
 }
-
-// ----
-// Rows about single questions to DolphinDB.
 
 /// Nodes that are named one by one; more are counted.
 const NAMED_MAX: usize = 4;

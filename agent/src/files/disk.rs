@@ -57,9 +57,6 @@ pub(super) fn too_small(places: &[ResolvedRequirement<'_>], floor_bytes: u64) ->
     volumes.into_values().filter(|volume| volume.missing_bytes() > 0).collect()
 }
 
-// ----
-// The port to the disk: every operation that changes one, and the reads that can fail.
-
 /// A disk. No operation follows a link at the last name of its path; on the way there, only links that
 /// can lead nobody where he may not go himself.
 pub trait Disk: fmt::Debug + Send + Sync {
@@ -267,9 +264,6 @@ fn listed(path: &Path) -> io::Result<File> {
     Ok(rustix::fs::openat(folder::open(path)?, ".", flags, Mode::empty())?.into())
 }
 
-// ----
-// Small durable changes: a file replaced as a whole, a rename, a folder, a tree removed.
-
 /// Writes a file so that after a crash it has either its old or its new content, durably.
 pub fn write_durably(disk: &dyn Disk, path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
     replace_durably(disk, path, bytes, mode).map(drop)
@@ -377,7 +371,6 @@ fn unless_gone(removed: io::Result<()>) -> io::Result<()> {
     }
 }
 
-// ----
 // Folders and links that belong to somebody else from the beginning.
 //
 // Made by name and given away in a second step, they are root's for a moment, in a folder that others can change. They

@@ -190,9 +190,6 @@ fn names(path: &Path) -> impl Iterator<Item = OsString> {
     })
 }
 
-// ----
-// Paths as text, without loss: file names are bytes, documents are UTF-8.
-
 /// Writes a path as text: what is not UTF-8, control characters and `%` become `%XX`.
 pub fn encode_path(path: &Path) -> String {
     // Nearly all: letter by letter would take longer than the look at the file.
@@ -244,9 +241,6 @@ fn escape(out: &mut String, byte: u8) {
         out.push(char::from_digit(u32::from(digit), 16).unwrap_or('0'));
     }
 }
-
-// ----
-// Listing a tree without following links.
 
 /// More entries than this in one tree are not ours to handle: 10 million names would need gigabytes
 /// of memory, and metadata trees have thousands.
@@ -436,9 +430,6 @@ fn list(
     Ok(all)
 }
 
-// ----
-// What belongs to a file besides its bytes: owner, mode, time, extended attributes.
-
 /// The largest value of one extended attribute (the kernel's own limit).
 const XATTR_BYTES_MAX: usize = 1 << 16;
 
@@ -617,7 +608,6 @@ fn whole(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
     }
 }
 
-// ----
 // Looks at names.
 //
 // A look says what was there a moment ago. Where others can change a folder it may be another thing by now, so nothing

@@ -170,9 +170,6 @@ impl<'a> Lines<'a> {
     }
 }
 
-// ----
-// Comparing a tree with what a manifest says about it.
-
 /// More differences than this say nothing that these do not.
 const DIFFERENCES_MAX: usize = 1000;
 

@@ -468,7 +468,6 @@ fn confirm_unchanged(tree: &Tree<'_>, before: &[WalkEntry]) -> Result<(), Error>
     Ok(())
 }
 
-// ----
 // Copying a tree that is still worked in. What a file had in it while it was copied means nothing for later:
 // whoever uses the copy compares its source by content.
 

@@ -190,9 +190,6 @@ fn in_parallel_with<T: Sync, S, E: Send>(
     error.into_inner().map_or(Ok(()), Err)
 }
 
-// ----
-// Stopping, watching and slowing down work with files.
-
 /// How long a paced wait lasts before it is looked whether to stop.
 const PIECE: Duration = Duration::from_millis(50);
 
@@ -320,9 +317,6 @@ impl Throttle {
     }
 }
 
-// ----
-// What a thread keeps from one file to the next.
-
 /// A worker's buffer and its last open folders. With many small files, setting these up would cost more than the
 /// reading.
 #[derive(Debug)]
@@ -366,9 +360,6 @@ impl Opened {
         Ok(&self.0.insert(now).1)
     }
 }
-
-// ----
-// Texts that people write for DolphinDB, read and decoded.
 
 /// Reads a file of at most so many bytes; none if it is not there.
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>> {

@@ -103,9 +103,6 @@ pub(crate) fn remote() -> Vec<PathBuf> {
     own_mounts().into_iter().filter(is_remote).map(|it| it.place).collect()
 }
 
-// ----
-// Room on volumes, with needs on the same volume added up.
-
 /// Free and total bytes of one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {

@@ -315,9 +315,6 @@ fn read(path: &Path) -> Result<Option<DecodedText>, BadLine> {
         .map_err(|error| BadLine::unread(path, format!("it cannot be read: {error}")))
 }
 
-// ----
-// `cluster.nodes`, from the file or from a controller.
-
 /// The nodes that `cluster.nodes` lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfiguredNodes {
@@ -413,7 +410,6 @@ fn node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
     Ok(NodeSpec { compute_group: field(2).to_owned(), ..site.spec(role) })
 }
 
-// ----
 // The example files of the vendor's package.
 //
 // They describe a cluster of one machine, `localhost`. Whoever sets up a larger one writes the files
@@ -467,9 +463,6 @@ fn set_aside(configured: &mut DdbConfig, places: &ConfigPaths) {
         leave_out(&places.ddb_agent);
     }
 }
-
-// ----
-// `host:port:alias`, and the words for what a node is.
 
 /// `host:port:alias`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -529,9 +522,6 @@ pub fn role(word: &str) -> Option<NodeRole> {
         _ => None,
     }
 }
-
-// ----
-// Lines as people write them: comments, and what is wrong with a line.
 
 /// Of a line that is quoted in an error at most so many letters.
 const QUOTED_MAX: usize = 80;
@@ -622,9 +612,6 @@ fn without_comment(line: &str) -> &str {
     comment.and_then(|at| line.get(..at)).unwrap_or(line).trim_end()
 }
 
-// ----
-// `.cfg` files: `key=value` on each line.
-
 /// Keys and values of a `.cfg` file, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Properties {
@@ -708,7 +695,6 @@ fn pair(line: &str) -> Result<(&str, &str), String> {
     Ok((key, value.trim()))
 }
 
-// ----
 // What `cluster.cfg` says for one node, for nodes that cannot be asked.
 //
 // A running node's own answers come first everywhere; in HA mode the file may be out of date. For a
@@ -768,7 +754,6 @@ fn matches(pattern: &str, text: &str) -> bool {
     pattern.get(p..).unwrap_or_default().iter().all(|c| *c == '%')
 }
 
-// ----
 // Files that came from another host.
 //
 // A new host is often made of a copy of an old one: its whole folder is copied, and only the file of the node that will

@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 
 use crate::{files::open_file, host::started_ms, process};
 
-// ----
 // A node's own words: what its log says last, masked of secrets.
 //
 // Nobody who reads that a node did not start should have to look for the reason on another machine. Logs
@@ -176,7 +175,6 @@ pub fn masked(line: &str) -> String {
     }
 }
 
-// ----
 // The start marker in a controller's log: followed by inode and offset, so that each byte is read
 // once.
 //
@@ -458,9 +456,6 @@ fn start(process: &ProcessIdentity, position: LogPosition, complete: bool) -> Lo
     }
 }
 
-// ----
-// A log's lines: their time, and reading a part of a file line by line.
-
 /// Both wordings of "start complete": since 2.00.11, and before.
 pub const MARKERS: [&str; 2] =
     ["Job scheduler initialization completed", "Job schedule initialized successfully"];
@@ -532,7 +527,6 @@ fn read_lines(
     }
 }
 
-// ----
 // Where in its logs a process began, for a host agent that begins later.
 //
 // A controller may have been up for months, and its marker lies a gigabyte back or in an archive: a

@@ -358,7 +358,6 @@ fn dirs(node: &NodeSource, key: &str) -> Vec<PathBuf> {
     all.map(|folder| node.home.join(folder)).collect()
 }
 
-// ----
 // What belongs into a backup: pure, from each node's own running configuration. `nodes` says
 // where a node keeps its state; here it is put together with the software.
 
@@ -705,7 +704,6 @@ fn software(
     parts.push(part);
 }
 
-// ----
 // Folders where a node may keep state that no part accounts for.
 //
 // The manual does not name every folder, and the next version may have another one. What is found here is

@@ -17,9 +17,6 @@ use crate::{
     threads::may_block_in,
 };
 
-// ----
-// Taking an operator's readmission in, between two steps (S8).
-
 /// Before one that did not succeed is tried again.
 const AGAIN: Duration = Duration::from_secs(2);
 
@@ -95,9 +92,6 @@ impl<E: Executor> Runner<E> {
         }
     }
 }
-
-// ----
-// What the coordinators say about this ledger, and waiting for it (S8).
 
 /// How long work that was open when the host agent started waits for a coordinator to say whether this
 /// ledger is the newest one. It is long enough to find a coordinator that runs (a connect of 2 s, a

@@ -467,9 +467,6 @@ fn passing_report(
     }
 }
 
-// ----
-// The ledger and the coordinator's ear, as a step sees them.
-
 /// At most so often is progress reported: five times a second is smooth for a person's eye.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -569,9 +566,6 @@ impl Reporting for ProgressReporter {
         }
     }
 }
-
-// ----
-// The log of a sequence: each change of state is told here, and only here.
 
 /// Logs a change of the sequence.
 fn log_change(token: Token, event: &Event) {

@@ -151,9 +151,6 @@ async fn wait(changed: &mut watch::Receiver<u64>) {
     }
 }
 
-// ----
-// The small folders that sequences work in, and what is cleaned up after them.
-
 /// Where the work folders are, below the state folder.
 const WORK: &str = "work";
 

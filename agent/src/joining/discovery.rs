@@ -210,9 +210,6 @@ impl DiscoveredInstallation {
     }
 }
 
-// ----
-// Which processes are DolphinDB's nodes, and where they are installed.
-
 /// The host agent's own unit.
 const OWN_UNIT: &str = "grayfin-agent.service";
 
@@ -377,9 +374,6 @@ fn uid(place: &Path) -> Option<u32> {
     line.split_ascii_whitespace().next()?.parse().ok()
 }
 
-// ----
-// What starts a node: a systemd unit, the vendor's script, or one of the site's own.
-
 /// No unit and no start script is larger.
 const SCRIPT_MAX: u64 = 1 << 20;
 
@@ -495,9 +489,6 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     files.sort();
     files
 }
-
-// ----
-// Server folders on the disk, running or not: where sites put them, and no deeper.
 
 /// Folders of the system, in which nobody installs a database.
 const SYSTEM: [&str; 16] = [

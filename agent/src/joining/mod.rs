@@ -325,9 +325,6 @@ fn refused(code: &str, why: String) -> CliError {
     CliError { exit: 1, code: Some(code), words: why }
 }
 
-// ----
-// The host agent is started, and what a person reads then.
-
 /// A host agent that was just started is connected within a second or two.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
 

@@ -287,9 +287,6 @@ fn shown(found: &DiscoveredInstallation) -> String {
     text
 }
 
-// ----
-// The database accounts: asked for, written down, and tried at once.
-
 /// Each try may be two wrong passwords to DolphinDB, which can lock an account after five.
 const TRIES_MAX: u32 = 2;
 

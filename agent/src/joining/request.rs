@@ -154,7 +154,6 @@ fn firewall(port: &str) -> String {
     )
 }
 
-// ----
 // A host that is configured already, and whose certificate is of no use any more: it gets a new one, and keeps
 // its configuration.
 
@@ -240,9 +239,6 @@ fn with_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
     let all = Value::Array(coordinators.iter().cloned().map(Value::from).collect());
     Some(format!("{before}{all}{after}"))
 }
-
-// ----
-// What the coordinators say to this host: for `check-config`, `join` and `leave`.
 
 /// For an answer that needs nobody else, and before it for a DNS server that does not answer at once.
 const GREETING_MAX: Duration = Duration::from_secs(8);
@@ -366,7 +362,6 @@ impl<'a> AgentClient<'a> {
     }
 }
 
-// ----
 // What this host agent has begun. Nothing of it may be open when the host joins anew or leaves, or when Grayfin is
 // removed.
 

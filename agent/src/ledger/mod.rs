@@ -417,9 +417,6 @@ fn append(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Error> {
     Ok(position)
 }
 
-// ----
-// Reading a ledger that somebody else may be writing.
-
 /// Reads the state as it was written last, without changing anything; an empty state if there is no
 /// ledger. For the command line beside a running host agent.
 pub fn peek(state_dir: &Path) -> Result<State, Error> {
@@ -441,9 +438,6 @@ fn contents(state_dir: &Path) -> Result<Contents, Error> {
     };
     log::read(&file, &bytes)
 }
-
-// ----
-// Only one host agent works on a host (S8): it locks the state folder and each installation.
 
 /// Locks that last as long as this value, or until the process dies.
 #[derive(Debug)]

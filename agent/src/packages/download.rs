@@ -191,9 +191,6 @@ fn is_left_over(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
     })
 }
 
-// ----
-// The packages that this host agent has fetched itself: only these does it remove again.
-
 /// Its name in the state folder.
 const NAME: &str = "fetched.json";
 

@@ -21,9 +21,6 @@ use crate::{
     packages::{BINARY, Error, TOP, open_package},
 };
 
-// ----
-// Unpacking a package beside the installation.
-
 /// Mode of files for which the zip has none.
 const FILE_MODE: u32 = 0o644;
 /// Mode of folders for which the zip has none.
@@ -133,7 +130,6 @@ fn set(disk: &dyn Disk, path: &Path, attributes: &Attributes) -> Result<(), File
         .map_err(FilesError::at("set owner and mode of", path))
 }
 
-// ----
 // The unpacked package, before it takes the installed software's place.
 //
 // ```text

@@ -248,9 +248,6 @@ impl ApiChecker<'_> {
     }
 }
 
-// ----
-// Whether the two database accounts work, found out at once by whoever sets a host up.
-
 /// What came of trying them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accounts {

@@ -234,9 +234,6 @@ fn small(value: &Observed<u64>) -> Observed<u32> {
     }
 }
 
-// ----
-// The cluster as its leading controller sees it.
-
 /// Bytes in one GiB, the unit of `maxMemSize`.
 const GIB: f64 = 1_073_741_824.0;
 /// The setting that says how many replicas a new chunk gets; with zones, each has its own.
@@ -534,9 +531,6 @@ fn raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
     Ok(groups)
 }
 
-// ----
-// What only the leading controller knows.
-
 /// `dfsReplicationFactor` where nothing is set.
 const DEFAULT_FACTOR: u64 = 2;
 /// After this time DolphinDB copies the chunks of a node that is away; never if it is 0.
@@ -780,9 +774,6 @@ fn merged(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
     }
     Observed::Known(nodes)
 }
-
-// ----
-// Who leads DolphinDB's controllers: whom a majority of the configured ones names.
 
 /// What controllers say about the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]

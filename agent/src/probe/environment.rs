@@ -326,9 +326,6 @@ pub(super) fn without_comments(text: &str) -> String {
     lines.fold(String::new(), |text, line| text + line + "\n")
 }
 
-// ----
-// Settings that an upgrade depends on: exactly those that the knowledge about releases names.
-
 /// The longest value that is reported.
 const VALUE_MAX: usize = 200;
 

@@ -49,9 +49,6 @@ use crate::{
     },
 };
 
-// ----
-// Everything about this host.
-
 /// What is remembered between looks.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
@@ -560,9 +557,6 @@ fn nothing_own(server_dir: &Path) -> Problem {
     }
 }
 
-// ----
-// What this host's nodes would be started again with, and what stands against it (S14).
-
 /// What stands against a start, by the check that says so before a rollout.
 pub(super) struct Obstacles {
     /// `host-checks`.
@@ -676,7 +670,6 @@ impl Prober {
     }
 }
 
-// ----
 // What is asked anew before a node is stopped, because it may say something else by now than when the node started:
 // where names lead, whether `su` still works, and whether a node takes new connections.
 

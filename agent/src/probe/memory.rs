@@ -378,7 +378,6 @@ fn engine_names(stat: &Value) -> Vec<String> {
         .collect()
 }
 
-// ----
 // Subscriptions of nodes that do not tell them: from 3.00.5 on a node that publishes nothing, which is the default, says
 // nothing of streaming at all. Those that publish name their subscribers.
 

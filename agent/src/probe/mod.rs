@@ -463,9 +463,6 @@ async fn result_of<T>(ended: Result<T, JoinError>) -> T {
     }
 }
 
-// ----
-// How the link sees what is looked at.
-
 /// The [`FactSource`] over all installations of this host.
 #[derive(Debug, Clone)]
 pub struct Probers {
@@ -525,7 +522,6 @@ impl FactSource for Probers {
     }
 }
 
-// ----
 // The version of the program on disk: a process that runs this very file tells it. It is kept in the state
 // folder, for a host whose nodes are all down when its agent is started again.
 
@@ -592,9 +588,6 @@ impl Inner {
         self.state_dir.join(format!("installed-{}.json", self.installation.cluster))
     }
 }
-
-// ----
-// Where nodes log, and what one that ended said last.
 
 impl Inner {
     /// The log of a node: as its process says, or said when it last ran, or where the package's own scripts

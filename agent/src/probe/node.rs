@@ -33,9 +33,6 @@ use crate::{
     process::units::UNITS,
 };
 
-// ----
-// Asking one node: its version, whether it is ready, and whom a controller follows.
-
 /// A node's version, readiness and leader, as it reports them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeResponse {
@@ -242,7 +239,6 @@ fn version_in(answer: &str) -> Option<DdbVersion> {
     DdbVersion::from_answer(&format!("{version} {}", words.join(" "))).ok()
 }
 
-// ----
 // Where each own node keeps its state, and with it what a backup of this host would contain.
 //
 // Every node is asked for its own running configuration; only one that does not answer is worked
@@ -377,7 +373,6 @@ fn unit_files(installation: &Installation) -> Vec<PathBuf> {
     units.filter_map(found).collect()
 }
 
-// ----
 // Whether the account that stops and starts nodes may do so: found out before it is needed. A host
 // whose data nodes were stopped and cannot be started again is the worst that a missing right can do.
 

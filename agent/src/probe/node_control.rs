@@ -157,9 +157,6 @@ pub trait NodeControl: Send + Sync + 'static {
     ) -> Boxed<'a, NodeSelfReport>;
 }
 
-// ----
-// How the steps see what is looked at.
-
 /// Gates that an operator may set aside.
 const CAPACITY_GATE: &str = "partition-capacity";
 const CHECKS_GATE: &str = "host-checks";

@@ -188,7 +188,6 @@ impl ExecutableLocations {
     }
 }
 
-// ----
 // What came of a start command: whether it, or anything that it started, still lives.
 //
 // A start script may wait before its node appears: for a volume, for the site's own checks. Started a

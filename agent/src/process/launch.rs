@@ -240,7 +240,6 @@ async fn give(child: &mut Child, order: &LaunchRequest) -> Result<(), Error> {
     Ok(())
 }
 
-// ----
 // The small program between the host agent and what it starts.
 //
 // It is single-threaded until it starts what it was asked for (the supervising one then has a

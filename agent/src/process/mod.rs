@@ -166,9 +166,6 @@ impl Error {
     }
 }
 
-// ----
-// What the kernel says about processes, read from `/proc`.
-
 /// Where the kernel shows processes.
 const PROC: &str = "/proc";
 
@@ -319,9 +316,6 @@ pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
-// ----
-// Which process it is.
-
 /// Whether a process that was seen earlier is still there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Presence {
@@ -400,9 +394,6 @@ fn stat_or_error(pid: u32) -> Result<Option<Stat>, Error> {
 fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
-
-// ----
-// Ending exactly one process, and waiting until it is gone.
 
 /// Between two looks at a process on kernels that cannot tell us of its end (before 5.3).
 const POLL: Duration = Duration::from_millis(5);

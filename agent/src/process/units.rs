@@ -391,9 +391,6 @@ impl Systemctl {
     }
 }
 
-// ----
-// What a unit starts, as systemd has it.
-
 /// How a file with variables is called: by systemd 219, and by later versions.
 const WITH_VARIABLES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
 

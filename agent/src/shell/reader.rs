@@ -287,9 +287,6 @@ impl ShellParser {
     }
 }
 
-// ----
-// What each letter of a script means, where it stands.
-
 impl ShellParser {
     /// Outside of quotes.
     fn plain(&mut self, letter: char) {

@@ -402,7 +402,6 @@ fn measured(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
     (control, expected)
 }
 
-// ----
 // Metadata that have changed since the backup (S6).
 //
 // If undoing fails, somebody may start the old version by hand before an operator retries. The first start of the new

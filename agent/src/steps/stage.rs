@@ -415,9 +415,6 @@ fn names_in(folder: &Path) -> Vec<String> {
     all.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-// ----
-// The volume of the backups: whether it answers, and is fast enough.
-
 /// Bytes per second that an early copy may move beside nodes that serve; each is written and read back. A
 /// disk of the slowest kind that databases run on does as much.
 pub(super) const COPY_PACE: u64 = 128 << 20;

@@ -260,9 +260,6 @@ fn endings(nodes: &[LocalNode]) -> Vec<StopTarget> {
     nodes.iter().filter_map(one).collect()
 }
 
-// ----
-// Ending processes: by identity, with patience, and with force only where it is allowed.
-
 /// What is left of the step's limit for SIGKILL to take effect and for looking again.
 const KILL_MARGIN: Duration = Duration::from_secs(30);
 
@@ -368,7 +365,6 @@ fn names(processes: &[StopTarget]) -> String {
     names.join(", ")
 }
 
-// ----
 // Nodes that were told to end and may still be on their way down (S4).
 //
 // A node that has its signal goes on answering until it has written out what it holds, for minutes on a

@@ -274,9 +274,6 @@ impl Applier<'_> {
     }
 }
 
-// ----
-// The event log's chain: each event's hash covers the event and the hash of the one before.
-
 /// Computes an event's hash; the event's own `hash` field does not count, nor do the facts of its reasons.
 pub fn hash(event: &Event, hasher: Hasher<'_>) -> String {
     let mut bare = Event { hash: String::new(), ..event.clone() };
@@ -323,7 +320,6 @@ pub fn verify(
     Ok(())
 }
 
-// ----
 // A state that is older than what has happened: it was restored from a backup, or is what one
 // coordinator has left of a group's.
 

@@ -198,9 +198,6 @@ impl Applier<'_> {
     }
 }
 
-// ----
-// Where the canary writes, and when it moves.
-
 impl RolloutDecider<'_> {
     /// Keeps a writer running at the full rate, on a host that is neither held nor about to be.
     pub(crate) fn canary(&mut self, avoid: Option<&HostId>) {

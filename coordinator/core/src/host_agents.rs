@@ -23,9 +23,6 @@ use crate::{
     },
 };
 
-// ----
-// The group's name, the lease, and host agents that say hello.
-
 impl Applier<'_> {
     pub(crate) fn found(&mut self, group: &str, incarnation: Incarnation) -> Response {
         if !self.state.group.is_empty() && incarnation <= self.state.incarnation {
@@ -295,9 +292,6 @@ fn amnesia(known: &Enrolment, hello: &Enrol) -> Option<String> {
     let pending = known.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.proven());
     pending.map(|_| "its ledger has not taken the token floor yet".to_owned())
 }
-
-// ----
-// Host agents' answers to orders.
 
 impl Applier<'_> {
     pub(crate) fn order_answered(&mut self, answer: &OrderAnswered) -> Response {

@@ -234,9 +234,6 @@ impl Applier<'_> {
     }
 }
 
-// ----
-// Changes of the coordinators' own group, recorded before the engine is told.
-
 impl Applier<'_> {
     pub(crate) fn coordinators(&mut self, wish: &GroupChangeRequest) -> Response {
         let group = &mut self.state.coordinators;

@@ -23,9 +23,6 @@ use crate::{
     windows,
 };
 
-// ----
-// The lock's arithmetic: what it covers, who must promise, what stands against it (S1, S2).
-
 /// Returns every cluster that would be disturbed with a host: a machine that serves two clusters
 /// has one lock over both.
 pub fn covers(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<ClusterId> {
@@ -120,9 +117,6 @@ pub(crate) fn refresh(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
         refusal: None,
     }));
 }
-
-// ----
-// Tokens, promises, grants, permits and releases (S1 to S3).
 
 impl Applier<'_> {
     pub(crate) fn allocate_token(&mut self, rollout: &RolloutId, host: &HostId) -> Response {

@@ -27,9 +27,6 @@ use crate::{
     view::View,
 };
 
-// ----
-// Whether a host's state is proven, so that an operator may readmit it (S8).
-
 /// Judges whether a host can be readmitted now. Returns the operator's act, to be proposed, or what stands
 /// against it. The host agent itself makes sure that nothing it began still runs, before it takes the act
 /// in.
@@ -155,9 +152,6 @@ fn not_connected(state: &State, host: &HostId, what: &str) -> Reason {
     )
 }
 
-// ----
-// Readmitting a host whose ledger is old, or that has a lock open which nobody here knows (S8).
-
 impl Applier<'_> {
     /// Takes an operator's word that a host's state is proven. Its agent takes it in at its next
     /// hello, and goes on when it has said so.
@@ -272,7 +266,6 @@ impl Applier<'_> {
     }
 }
 
-// ----
 // What an operator does about a host that nobody can bring up any more: break its lock, or declare the
 // host dead (S2, S3).
 

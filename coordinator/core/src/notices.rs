@@ -245,9 +245,6 @@ fn text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String
     }
 }
 
-// ----
-// What the site is to be told is stored with what happened, so that no change of the leader loses it.
-
 impl Applier<'_> {
     pub(crate) fn notice(&mut self, act: &NoticeAction) -> Response {
         match act {

@@ -330,9 +330,6 @@ const fn of_role(role: NodeRole) -> &'static str {
     }
 }
 
-// ----
-// What clears a wait.
-
 /// Says how a host agent comes back that is not connected.
 pub(crate) fn start_agent(host: &HostId) -> String {
     format!(

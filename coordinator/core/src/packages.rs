@@ -85,9 +85,6 @@ pub(crate) fn coming(input: &GateInput<'_>) -> Option<Package> {
     Some(Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes })
 }
 
-// ----
-// Packages are added and removed.
-
 /// Packages that are there at the same time: a handful are needed.
 const ADDED_MAX: usize = 50;
 

@@ -409,7 +409,6 @@ fn stays(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
     }
 }
 
-// ----
 // What people of the site notice while a host is down, although every check passes. A plan says it, so that nobody
 // learns it from a program that has stopped.
 

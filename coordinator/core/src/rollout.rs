@@ -23,9 +23,6 @@ use crate::{
     windows::partner_busy,
 };
 
-// ----
-// A rollout's beginning, its waits, and its end.
-
 impl Applier<'_> {
     pub(crate) fn start(&mut self, start: &RolloutStart) -> Response {
         let cluster = &start.plan.cluster;
@@ -289,9 +286,6 @@ impl Applier<'_> {
         Response::Done
     }
 }
-
-// ----
-// Host agents' reports about sequences, and what follows from them.
 
 /// So many units of a host that did not start again are kept by name.
 const UNITS_MAX: usize = 16;

@@ -143,7 +143,6 @@ impl Applier<'_> {
     }
 }
 
-// ----
 // Preparing hosts, so that it disturbs nobody (S15): first the baseline is taken, then one host is prepared
 // and its nodes are watched, and only then the others are.
 

@@ -230,9 +230,6 @@ pub(crate) fn fills_others(state: &State, view: &View, cluster: &ClusterId, host
     used.fold(0, u64::saturating_add) > free.fold(0, u64::saturating_add)
 }
 
-// ----
-// Temporary settings of DolphinDB's controllers: what host agents are asked for (S10).
-
 impl Applier<'_> {
     /// Takes other settings for a cluster's controllers.
     pub(crate) fn set_temporary(

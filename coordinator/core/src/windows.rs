@@ -194,9 +194,6 @@ pub(crate) fn is_postponed(reasons: &[Reason]) -> bool {
     reasons.iter().any(|why| is_for_later(why.code))
 }
 
-// ----
-// Whether something fits into what is left of a window.
-
 /// Beyond what is predicted, so much of it is kept free: a fourth.
 const MARGIN_PART: u64 = 4;
 
@@ -226,9 +223,6 @@ pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) ->
     }
     WindowFit::Never
 }
-
-// ----
-// What is known of a cluster's calendar, in words.
 
 /// How far a trading calendar reaches, or why there is none.
 struct CalendarCoverage {

@@ -265,9 +265,6 @@ fn document(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde_j
     })
 }
 
-// ----
-// The group of coordinators.
-
 fn role(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
     match (one.id == answer.leader, one.voter) {
         _ if one.diverged => "diverged",

@@ -29,9 +29,6 @@ use crate::cli::{
 };
 use crate::event_text::cluster_label;
 
-// ----
-// `fleet`, `freeze` and `window`: many clusters, upgraded in waves and within their windows.
-
 /// Runs a verb of `fleet`.
 pub(crate) async fn run(
     client: &Client,
@@ -60,9 +57,6 @@ pub(crate) async fn run(
         FleetCommand::Stop(act) => steer(client, CampaignAction::Stop, None, act, output).await,
     }
 }
-
-// ----
-// Options of `fleet`, `freeze` and `window`.
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FleetCommand {
@@ -152,9 +146,6 @@ impl FleetPlanArgs {
         }
     }
 }
-
-// ----
-// `fleet plan`, `start`, `status` and `report`.
 
 /// Every host of every cluster reads its package through, some clusters at a time.
 const PLAN_MAX: Duration = Duration::from_mins(15);
@@ -275,9 +266,6 @@ async fn report(client: &Client, which: &CampaignArg, output: Output) -> Result<
     Ok(Exit::Done)
 }
 
-// ----
-// Verbs that steer a campaign.
-
 /// Steers the campaign that is under way.
 async fn steer(
     client: &Client,
@@ -332,9 +320,6 @@ fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, Stri
     };
     (word, outcome.to_owned())
 }
-
-// ----
-// `fleet watch`: a live view on a terminal; elsewhere a line, or a document, whenever something has changed.
 
 /// Between two questions where no terminal is.
 const AGAIN: Duration = Duration::from_secs(2);

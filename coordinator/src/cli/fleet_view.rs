@@ -88,9 +88,6 @@ fn remedy(before: usize, who: Responsible, remedy: &str) -> Option<TableRow> {
     (who != Responsible::Itself && !remedy.is_empty()).then(|| TableRow::of(Tone::Plain, cells))
 }
 
-// ----
-// What a campaign would do.
-
 /// Draws a plan: wave by wave, each with its clusters.
 pub(crate) fn plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
@@ -224,9 +221,6 @@ fn frozen(out: &mut Text, plan: &FleetPlan, width: usize) {
     }
 }
 
-// ----
-// What became of a campaign: how long clusters took, and who did what.
-
 /// Draws a report.
 pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
@@ -303,9 +297,6 @@ fn acts(out: &mut Text, status: &CampaignStatus, zone: &TimeZone, width: usize) 
     }
     out.table(&rows, 3, width);
 }
-
-// ----
-// Where a campaign stands.
 
 /// Width, row limit and time zone of the fleet's screens.
 #[derive(Debug, Clone)]

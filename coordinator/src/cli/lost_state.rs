@@ -13,9 +13,6 @@ use crate::cli::{
     rollout, show,
 };
 
-// ----
-// `lock break`, `host declare-dead` and `host readmit`: what nobody should do by mistake.
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {
     /// Show the lock of each cluster

@@ -290,9 +290,6 @@ fn serve_error(error: &crate::serve::Error) -> Error {
     told
 }
 
-// ----
-// The command line, as `--help` shows it. The options of a verb are beside what it does.
-
 /// Rolling upgrades of DolphinDB clusters, one host at a time, while they are being written to.
 #[derive(Debug, Parser)]
 #[command(

@@ -149,9 +149,6 @@ fn write(out: &mut impl Write, text: &str) -> Result<(), Error> {
     }
 }
 
-// ----
-// What goes wrong, as a person sees it: `error:`, `cause:`, `hint:`, and an exit code.
-
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {

@@ -268,7 +268,6 @@ async fn change(
     accepted(answer, message)
 }
 
-// ----
 // An upload: the file is checked as far as it can be from here, then sent piece by piece to whoever leads. It
 // goes on where it stopped.
 
@@ -514,9 +513,6 @@ impl Drop for ProgressLine {
         }
     }
 }
-
-// ----
-// Packages, and where they are.
 
 /// Writes packages: how many coordinators and hosts have each, and what keeps the others.
 fn draw_list(lines: &[PackageLine], width: usize) -> Text {

@@ -38,9 +38,6 @@ use crate::{
     config,
 };
 
-// ----
-// `preflight`, `plan`, `rollout start`: what a rollout would do, and what speaks against it.
-
 /// The coordinator looks for up to 45 s (a package is hashed and read through) and then answers.
 const PLAN_MAX: Duration = Duration::from_secs(75);
 
@@ -237,9 +234,6 @@ pub(crate) fn not_started(asked: &PlanRequest, findings: &[Finding]) -> Error {
     error
 }
 
-// ----
-// What is asked for when planning or starting: options, and the request that they make.
-
 /// What is asked for when planning or starting.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PlanArgs {
@@ -392,9 +386,6 @@ fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
         turn: None,
     }
 }
-
-// ----
-// A plan: on one screen, or with every folder.
 
 /// When the way back ends.
 const NO_RETURN: &str = "After the new version has started on a host, this host cannot go back";

@@ -160,9 +160,6 @@ pub(crate) async fn run(
     }
 }
 
-// ----
-// Commands that change a running rollout.
-
 /// A command waits up to 5 s for a majority.
 pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(12);
 

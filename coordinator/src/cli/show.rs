@@ -214,9 +214,6 @@ pub(crate) async fn explanation(
         .await
 }
 
-// ----
-// Lists of rollouts, explanations, locks.
-
 pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
     let head = ["ID", "CLUSTER", "TARGET", "STATE", "HOSTS", "STARTED", "TIME", "BY"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
@@ -337,9 +334,6 @@ pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
     }
     out
 }
-
-// ----
-// Hosts, their agents and nodes.
 
 /// A host agent looks every 5 s by default: three looks are missing then.
 const OLD_MS: u64 = 15_000;

@@ -250,9 +250,6 @@ pub(super) fn actions(out: &mut Text, now: &StatusView, frame: StatusLayout) {
     }
 }
 
-// ----
-// What the checks before a rollout say.
-
 /// Draws every check, those that block or wait first, and the result.
 pub(crate) fn draw_preflight(answer: &PlanResponse, width: usize) -> Text {
     let preflight = preflight_of(answer);
@@ -316,7 +313,6 @@ fn checks(out: &mut Text, checks: &[Check], width: usize) {
     out.table(&rows, 2, width);
 }
 
-// ----
 // Answers of coordinators that are older than this program: they do not say what is going on in words, so as
 // much is made of them as they tell.
 

@@ -311,9 +311,6 @@ fn cut(line: &str, columns: usize) -> String {
     line.chars().take_while(fits).collect()
 }
 
-// ----
-// Results as people read them. Nothing here talks to anybody: values in, text out.
-
 /// Writes the time of day of a wall clock's milliseconds.
 pub(crate) fn clock(ms: u64, zone: &TimeZone) -> String {
     formatted(ms, zone, "%H:%M:%S").unwrap_or_else(|| "--:--:--".to_owned())

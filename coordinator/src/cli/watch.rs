@@ -349,9 +349,6 @@ impl EventFormat {
     }
 }
 
-// ----
-// Live views on a terminal: what the coordinator says is going on, drawn anew each second.
-
 /// Between two questions, and between two drawings while an answer is awaited.
 const NEXT_DRAWING: Duration = Duration::from_secs(1);
 
@@ -492,9 +489,6 @@ impl WatchTarget for RolloutStatus {
         parting(&self.id, Some(self.state))
     }
 }
-
-// ----
-// Events as plain lines, for logs and pipes.
 
 /// Writes an event as one line without its end.
 pub(crate) fn event_line(event: &Event, zone: &TimeZone) -> String {

@@ -203,9 +203,6 @@ fn windows(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width: usize) -
     text
 }
 
-// ----
-// Moments as people write them.
-
 /// A time from the command line, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimeArg {
@@ -247,9 +244,6 @@ impl TimeArg {
         })
     }
 }
-
-// ----
-// What is declared of a fleet, and when hosts may be taken down.
 
 /// Draws what was declared, and what follows from it now.
 pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Text {

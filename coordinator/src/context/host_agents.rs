@@ -500,9 +500,6 @@ pub(crate) fn committed(position: u64) -> Box<ToHost> {
     to_host(Message::Committed(v1::ReportsCommitted { position }))
 }
 
-// ----
-// From the core's words to the wire's: looks, promise requests, orders.
-
 /// Asks for a look. The scan of the chunks with this number is known here.
 fn observe(look: &ProbeDemand, known_scan: u64) -> Message {
     let list = look.list.as_ref();

@@ -380,9 +380,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
-// ----
-// How fast packages are sent: all who fetch share one limit, and nobody waits in line for long.
-
 /// So much may be on its way to all hosts together. On a slow line more would hold up the pings behind it, and the
 /// host agents would lose their connections.
 const UNDER_WAY: usize = 2 << 20;

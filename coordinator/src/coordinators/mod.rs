@@ -437,9 +437,6 @@ async fn record(
     if answer.accepted { Ok(()) } else { Err(StoreRefusal::Group(answer.why)) }
 }
 
-// ----
-// Asking another coordinator who it is, and whether it is there at all.
-
 /// For the answer of a peer that lives: it needs no disk.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 

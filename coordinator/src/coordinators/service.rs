@@ -301,9 +301,6 @@ impl Group for GroupService {
     }
 }
 
-// ----
-// Callers that this coordinator does not know: added while it was away, or never.
-
 /// For one member's answer, from its memory.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
@@ -402,7 +399,6 @@ impl PeerLookup {
     }
 }
 
-// ----
 // Finding out that this coordinator was removed from its group.
 //
 // The others send a removed coordinator nothing more, not even the news of its removal. Without an answer

@@ -285,9 +285,6 @@ fn at(file: &Path, text: &str, span: &Range<usize>, why: String) -> Error {
     Error::Line { file: file.to_owned(), line: line + 1, text, why }
 }
 
-// ----
-// What a site declares of its fleet: read from a file, and turned into times.
-
 /// Checks what the core cannot: zones and dates.
 pub(crate) fn check(settings: &FleetConfig) -> Result<(), SettingsError> {
     settings.check()?;

@@ -286,9 +286,6 @@ impl Fleet for FleetService {
     }
 }
 
-// ----
-// Drives campaigns: plans for clusters whose turn has come, a few at a time, and proposes their rollouts.
-
 /// A campaign takes hours, and its clusters some minutes each.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 

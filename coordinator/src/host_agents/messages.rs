@@ -37,9 +37,6 @@ use crate::{
     raft::{StoreRefusal, monotonic_ms},
 };
 
-// ----
-// From the wire's words to the core's: everything a host agent says is checked here.
-
 /// Texts of host agents are cut at this many bytes before they are stored.
 const WHY_MAX: usize = 4_096;
 
@@ -336,9 +333,6 @@ fn cut(text: &str, max: usize) -> String {
     text.get(..text.floor_char_boundary(max)).unwrap_or_default().to_owned()
 }
 
-// ----
-// What a host agent says for good, committed in the order in which it was said.
-
 /// The most items taken at once; their commands become one log entry.
 const BATCH_MAX: usize = 256;
 
@@ -533,9 +527,6 @@ fn no_go(ask: &permit::Request, refused: &StoreRefusal) -> Reason {
 fn changes_the_cluster(command: &Cmd) -> bool {
     matches!(command, Cmd::Reported { report } if report.happened.changes_the_cluster())
 }
-
-// ----
-// Host agents that are not let in, though their certificates are good: what they say would lead the others astray.
 
 /// A certificate that names no clusters is good for those with which its host enrolled. Whether it may speak for
 /// another one, an operator says with a new certificate.

@@ -41,9 +41,6 @@ use crate::{
     windows,
 };
 
-// ----
-// The service that host agents call.
-
 /// Messages that wait for one host agent to read them. Orders and promise requests are few, looks
 /// are asked for three times a second at most: a host agent that is so far behind does not read.
 const QUEUE: usize = 256;
@@ -132,9 +129,6 @@ impl HostAgentLink for HostAgentLinkService {
         windows::calendars_received(&self.shared, &host, request.get_ref()).await.map(Response::new)
     }
 }
-
-// ----
-// One host agent's session, from its hello to its end.
 
 /// A hello comes right away.
 const HELLO_MAX: Duration = Duration::from_secs(5);

@@ -135,9 +135,6 @@ async fn authorities(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-// ----
-// What goes out.
-
 /// What happened, and how things stand when it is sent: that may be hours later.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Message {
@@ -203,9 +200,6 @@ impl Message {
             .collect()
     }
 }
-
-// ----
-// `[notify]` of the configuration.
 
 /// Limits of one try, in milliseconds.
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 100..=300_000;

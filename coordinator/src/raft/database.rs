@@ -397,9 +397,6 @@ fn sql_at(path: &Path, source: rusqlite::Error) -> Error {
     }
 }
 
-// ----
-// SHA-256 for the events' hash chain, which the core builds and checks.
-
 /// Returns the SHA-256 of bytes in hex: the hasher that the core is given everywhere.
 pub fn sha256_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(bytes))

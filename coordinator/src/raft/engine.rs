@@ -458,9 +458,6 @@ fn follow_leadership(
     receiver
 }
 
-// ----
-// Changes of the group: a coordinator joins, moves, leaves, or hands over the lead.
-
 /// A newcomer must have caught up in this time. Otherwise it stays a learner, and the engine goes on sending.
 const LEARN_MAX: Duration = Duration::from_mins(1);
 

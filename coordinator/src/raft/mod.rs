@@ -280,9 +280,6 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal>;
 }
 
-// ----
-// The Raft engine's type parameters: what an entry carries and what applying it answers.
-
 /// Commands that were proposed close together and share one log entry and one fsync.
 ///
 /// The engine waits for each entry's fsync before it takes the next one, so commands that arrive
@@ -342,9 +339,6 @@ pub type Membership = openraft::StoredMembership<u64, NodeInfo>;
 /// The engine's storage error.
 pub type EngineError = openraft::StorageError<u64>;
 
-// ----
-// The two clocks: wall time for display only, monotonic time for every age and deadline.
-
 /// The monotonic clock begins at one day, so that what was seen before this process started (a
 /// scan that is minutes old when it arrives) has a time too.
 const ORIGIN_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -361,7 +355,6 @@ pub fn monotonic_ms() -> u64 {
     millis(since).saturating_add(ORIGIN_MS)
 }
 
-// ----
 // Fail points: the named places of the coordinator. What can be done at them, and how, is in
 // `grayfin_proto::failpoint`.
 //

@@ -30,9 +30,6 @@ use tonic::{Code, Status, transport::Channel};
 
 use crate::raft::{LogId, NodeInfo, StateMachine, TypeConfig};
 
-// ----
-// The calling side: how this coordinator reaches the others of its group.
-
 /// A snapshot's piece; gRPC frames and the receiver's memory stay small.
 const PIECE: usize = 1 << 20;
 
@@ -336,9 +333,6 @@ impl RaftNetwork<TypeConfig> for Peer {
         Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
     }
 }
-
-// ----
-// The Raft engine's messages in our envelope: a version byte, JSON, and both ends' instance ids.
 
 /// The form of the messages: they carry what is stored, so it is the same one.
 const VERSION: u8 = FORM;

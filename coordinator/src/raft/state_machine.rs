@@ -603,7 +603,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-// ----
 // A snapshot: the state on the first line, then one event a line, sealed as a whole.
 //
 // Events travel as the texts that were stored, so that hashes stay what they are.

@@ -509,9 +509,6 @@ impl AsyncWrite for ClientConnection {
     }
 }
 
-// ----
-// Who was turned away by TLS, and why: otherwise only the other side would know, in a log that nobody reads.
-
 /// Whoever was not seen for so long does not try any more. A host agent that is refused tries at least every
 /// half minute.
 const REMEMBERED: Duration = Duration::from_secs(150);

@@ -116,7 +116,6 @@ impl ClusterFacts {
     }
 }
 
-// ----
 // Where a cluster's chunks lie, and which of them would be without a replica if a host went down (S4).
 //
 // A cluster can have ten million chunks, and a million different places for them. Host agents list the places
@@ -473,9 +472,6 @@ fn size(count: u32) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
-// ----
-// Raft groups of data and compute nodes: they keep stream tables and MVCC tables.
-
 /// A Raft group of data nodes: streaming or MVCC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftGroup {
@@ -516,7 +512,6 @@ pub struct LaggingMember {
     pub needs: i64,
 }
 
-// ----
 // What must stay up while a host is down (S4). Coordinators ask it of what the cluster's observer saw, and the host
 // agent of what it has just seen itself. Neither believes the other, and both go by these rules.
 //

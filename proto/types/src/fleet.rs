@@ -60,9 +60,6 @@ pub struct WindowStatus {
     pub next: Vec<Span>,
 }
 
-// ----
-// What a site declares of its clusters, and in which order it upgrades them.
-
 /// The clusters, strategies and calendars that a site declares. It is applied as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetConfig {
@@ -259,9 +256,6 @@ impl From<Selector> for String {
     }
 }
 
-// ----
-// Where a campaign stands.
-
 /// How a campaign stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -440,9 +434,6 @@ pub struct ActionRecord {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
 }
-
-// ----
-// What a campaign would do, before it starts.
 
 /// What somebody asks for who plans or starts a campaign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -161,9 +161,6 @@ pub fn controller_outlives_sigterm(
     })
 }
 
-// ----
-// What must be so in a node's configuration.
-
 /// The setting that limits a node's memory, in GB.
 pub const MEMORY: &str = "maxMemSize";
 
@@ -282,9 +279,6 @@ fn gigabytes(text: &str) -> Option<f64> {
     text.trim().parse().ok().filter(|size: &f64| size.is_finite() && *size >= 0.0)
 }
 
-// ----
-// Which versions an entry speaks of.
-
 /// The affected versions: from one on, until the fix.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -339,7 +333,6 @@ pub fn has_release(brought: &[DdbVersion], version: &DdbVersion) -> bool {
     newest.is_some_and(|newest| version.numbers() > newest.numbers())
 }
 
-// ----
 // A risk assessment of an upgrade path: what is known to speak against it, with evidence from the
 // cluster.
 

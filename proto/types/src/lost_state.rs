@@ -39,9 +39,6 @@ impl Readmit {
     }
 }
 
-// ----
-// The operator's act that raises the incarnation of a group of coordinators (S2).
-
 /// What an operator signs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryAct {

@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::reason::Observed;
 
-// ----
-// What is known about two versions of DolphinDB in one cluster, and whose word it is.
-
 /// What is known about a rolling upgrade between two versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compatibility {
@@ -64,9 +61,6 @@ pub enum EvidenceKind {
     /// An operator's, who accepted the risk.
     Operator,
 }
-
-// ----
-// What a cluster uses of DolphinDB: whether an upgrade is proven depends on it.
 
 /// The storage engines and features of a cluster, which both versions must support side by side.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

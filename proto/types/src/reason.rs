@@ -65,7 +65,6 @@ impl Responsible {
     }
 }
 
-// ----
 // Error codes. Each has a page `docs/errors/GFnnnn.md`; a test compares this list with the folder.
 //
 // Groups: 01 configuration and identity, 02 looking (facts), 03 gates before a rollout, 04 gates
@@ -263,7 +262,6 @@ impl<'de> Deserialize<'de> for Code {
     }
 }
 
-// ----
 // Gates: named checks that pass, wait or block, always with reasons.
 //
 // What is done about a reason depends on its `Code` and on what is seen, never on its texts: those are for people.

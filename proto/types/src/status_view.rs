@@ -154,7 +154,6 @@ pub struct StatusView {
     pub unsent: Vec<String>,
 }
 
-// ----
 // What a preflight comes to: made by the coordinator, drawn by every view in the same words. See
 // the head of this file for what that means.
 

@@ -13,9 +13,6 @@ pub fn cut(text: &str) -> std::borrow::Cow<'_, str> {
     format!("{head}…").into()
 }
 
-// ----
-// Amounts as people read them.
-
 /// Up to this length a time and its limit are both written in seconds: `6 of 16 s`.
 const SECONDS_MAX_MS: u64 = 120_000;
 
@@ -105,9 +102,6 @@ fn scaled(count: u64) -> (String, &'static str) {
     (format!("{}.{}", tenths / 10, tenths % 10), name)
 }
 
-// ----
-// Lengths of time: as the milliseconds of plans and documents, and as people read them.
-
 /// Returns whole milliseconds; what does not fit is the largest number.
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -125,7 +119,6 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-// ----
 // Letters that only look like those of a command: a Chinese keyboard makes them, and chat programs and word processors
 // put them in the place of what somebody wrote.
 

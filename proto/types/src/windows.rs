@@ -207,9 +207,6 @@ pub struct Span {
     pub until_ms: u64,
 }
 
-// ----
-// Calendars that clusters tell themselves.
-
 /// What the DolphinDB of a cluster says of the days on which a market trades.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CalendarFacts {

@@ -10,9 +10,6 @@ use crate::ddb::{
     },
 };
 
-// ----
-// The canary's table: made, written, read back.
-
 /// The canary's own database.
 pub const OWN_DATABASE: &str = "dfs://grayfin_canary";
 pub const OWN_TABLE: &str = "rows";
@@ -156,9 +153,6 @@ pub fn count_canary_rows(database: &str, table: &str, epoch: i64, from: u64, to:
     Script::new(&LOAD_TABLE, &[], source)
 }
 
-// ----
-// What the leading controller says about the cluster.
-
 /// Without one of these.
 const UNKNOWN_CLUSTER: &str = "the cluster's nodes are unknown, and no host goes down";
 
@@ -254,9 +248,6 @@ pub fn recovery_tasks() -> Script {
     let source = "select count(*) as n from getRecoveryTaskStatus() group by Status, Dest";
     Script::new(&GET_RECOVERY_TASK_STATUS, &[], source)
 }
-
-// ----
-// What a data or compute node holds, much of it only in memory.
 
 /// Without one of these.
 const UNKNOWN_MEMORY: &str = "what lives only in memory is unknown, and no rollout starts";
@@ -500,9 +491,6 @@ fn told_of_tables(names: &[&String], key: &str) -> Script {
     Script::new(&GET_PERSISTENCE_META, &[&OBJ_BY_NAME], format!("[{}]", all.join(", ")))
 }
 
-// ----
-// What a node says about itself.
-
 /// Without one of these.
 const UNKNOWN_NODE: &str =
     "a node's version, readiness or leader is unknown, and no host goes down";
@@ -658,9 +646,6 @@ pub(super) const NODE: &[&Function] = &[
     &GET_MARKET_CALENDAR,
 ];
 
-// ----
-// What steps have DolphinDB do, and what is set for the whole cluster while a host is down.
-
 /// Without one of these.
 const NO_START: &str = "data nodes cannot be started again, and no host goes down";
 /// Without one of these.
@@ -794,9 +779,6 @@ pub fn in_time(function: &'static Function, arguments: &str) -> Script {
 pub fn whenever(function: &'static Function, arguments: &str) -> Script {
     Script::new(function, &[], format!("{function}({arguments})"))
 }
-
-// ----
-// What a cluster keeps its data in.
 
 /// Who a licence of the stand-in for tests was made out to. A cluster with it proves nothing for a real one.
 pub const STAND_IN: &str = "Grayfin's stand-in for tests";

@@ -179,9 +179,6 @@ pub fn functions() -> impl Iterator<Item = &'static Function> {
     [NODE, CLUSTER, MEMORY, USED, ORDERS, CANARY_TABLE].into_iter().flatten().copied()
 }
 
-// ----
-// The forms of answers, as far as Grayfin reads them.
-
 /// The return type that is expected of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReturnShape {
@@ -390,9 +387,6 @@ fn check_table(found: &[SchemaField], columns: &[Column]) -> Result<(), String> 
     Ok(())
 }
 
-// ----
-// What an answer looks like, without what is in it: enough to judge it by, and to send to somebody else.
-
 /// Names that are told of a table or a dictionary.
 const NAMES_MAX: usize = 12;
 
@@ -506,9 +500,6 @@ impl fmt::Display for ResponseSchema {
         }
     }
 }
-
-// ----
-// Texts that run on a node.
 
 /// A script, with the functions in it.
 #[derive(Debug, Clone, PartialEq, Eq)]

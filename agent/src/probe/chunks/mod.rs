@@ -161,9 +161,6 @@ impl Scanner {
     }
 }
 
-// ----
-// Adds up where chunks lie.
-
 /// Takes an answer for a table.
 fn table(value: &Value) -> Result<&Table, String> {
     value.table().ok_or_else(|| "the chunk scan answered no table".to_owned())
@@ -290,9 +287,6 @@ impl<'a> Placements<'a> {
         self.groups.into_iter().map(group).collect()
     }
 }
-
-// ----
-// One scan: which questions are asked in which order, and how much of the answers is sent.
 
 /// Memory for one answer.
 const REPLY_BYTES: usize = 64 << 20;
@@ -539,9 +533,6 @@ impl SpreadGroups {
         (!groups.is_empty()).then(|| UnlistedChunks { groups, nodes: up.to_vec() })
     }
 }
-
-// ----
-// The chunks that are not as they should be: being recovered, in construction, or short of replicas.
 
 /// Of chunks in construction so many times more are looked through than are listed.
 const LOOKED_THROUGH: usize = 10;

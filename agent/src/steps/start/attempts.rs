@@ -246,7 +246,6 @@ async fn wait_for_answer(
     }
 }
 
-// ----
 // Who has the port of a node that does not start.
 //
 // It need not be a server: while a node is down, any outgoing connection of the host may get its port, if the kernel

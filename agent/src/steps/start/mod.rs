@@ -515,9 +515,6 @@ fn alive(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> {
     Ok(alive.then(|| identity.clone()))
 }
 
-// ----
-// How a start goes on: whether its command still lives, and what the node itself says.
-
 /// Between two words about a node that still starts.
 const STILL: Duration = Duration::from_secs(10);
 
@@ -743,7 +740,6 @@ impl StartProgress {
     }
 }
 
-// ----
 // Whether a start that has failed for good changed anything (S12).
 //
 // A shell that may not write its log, a port that is taken, an expired password: often the new version never ran, and

@@ -306,9 +306,6 @@ fn is_replaced(part: &BackupSource) -> bool {
     matches!(part.id.as_str(), "software" | "executable")
 }
 
-// ----
-// The unpacked package, which somebody may have removed, or some of it, with the host still down.
-
 /// Makes sure that the package is there for an operator who retries. If it is not whole, what was installed of it
 /// is taken back, and it is unpacked anew.
 async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
@@ -359,9 +356,6 @@ fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
         Err(error) => Err(package_error(ctx, &error)),
     }
 }
-
-// ----
-// Native mode: the software replaced by ourselves.
 
 /// What the old trees' names begin with.
 pub(super) const OLD_PREFIX: &str = ".grayfin-old-";

@@ -320,9 +320,6 @@ fn soaking(run: &HostRun, evidence: String) -> Reason {
     )
 }
 
-// ----
-// What is judged whenever something is seen: how long everything has been well after a host (S7).
-
 /// A wait is told when it has lasted so long: promises come and looks follow within milliseconds,
 /// and nobody wants to read about these.
 const WAIT_TOLD_AFTER_MS: u64 = 400;
@@ -421,7 +418,6 @@ impl View {
     }
 }
 
-// ----
 // The end: every configured node of every role answers with the target version, by its own host
 // agent's fresh facts.
 

@@ -371,9 +371,6 @@ fn rate(rollout: &Rollout) -> u64 {
     }
 }
 
-// ----
-// What to ask host agents for: it follows from the durable state and from who is connected.
-
 /// Tells whether every host agent that a lock concerns has said hello to this leader. Each one's hello
 /// says for whom it has promised tokens away: only when all have spoken is it known that none of those
 /// who are asked is a host that was held while these coordinators, or its ledger, were restored (S8). All

@@ -233,7 +233,6 @@ impl RolloutDecider<'_> {
     }
 }
 
-// ----
 // Which host is next: first those without the leading DolphinDB controller, last the one that has it. If
 // nodes of a host are down and an operator wants it upgraded as it is, it comes before all others, for
 // beside it no other host may go down.

@@ -25,9 +25,6 @@ use crate::{
     },
 };
 
-// ----
-// What operators do with fleets.
-
 /// What is recorded of operators in one campaign: a year of daily acts.
 const ACTS_KEPT: usize = 400;
 
@@ -395,9 +392,6 @@ impl Applier<'_> {
         })
     }
 }
-
-// ----
-// How campaigns go on: their clusters' checks and rollouts.
 
 /// What may clear by itself is looked at again after this time.
 const AGAIN_MS: u64 = 60_000;

@@ -278,9 +278,6 @@ fn missing<'a>(
     missing
 }
 
-// ----
-// When clusters would be done, with windows and freezes taken into account.
-
 /// What is known of a cluster before a campaign starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Candidate {

@@ -134,9 +134,6 @@ pub const fn speaks(code: Code, started: bool) -> FailureBlame {
     }
 }
 
-// ----
-// What comes next in a campaign.
-
 /// A node of an upgraded host that has been gone for so long did not only restart.
 const NODE_GONE_AFTER_MS: u64 = 60_000;
 

@@ -250,9 +250,6 @@ pub(super) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-// ----
-// Controllers that do not end when they are told to, by the vendor's release notes.
-
 /// Says why a DolphinDB controller of a cluster with several goes on running after SIGTERM; none if it ends.
 /// Where `lanCluster` is unknown, either value counts.
 fn outlives(version: &DdbVersion, lan_cluster: Option<bool>) -> Option<&'static ReleaseNote> {

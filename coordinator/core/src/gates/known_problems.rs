@@ -20,9 +20,6 @@ use crate::gates::{GateInput, version_of};
 /// What to do where a cluster cannot be upgraded host by host.
 pub(crate) const WHOLE_CLUSTER: &str = "stop writing, stop every node in good order, back up the metadata of all hosts, replace the software everywhere and start again; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
 
-// ----
-// Which entries concern a pair of versions.
-
 /// Tells whether servers of the two versions refuse to talk to each other: they do if the first
 /// number differs (error S00014).
 pub fn is_other_line(from: &DdbVersion, to: &DdbVersion) -> bool {
@@ -108,9 +105,6 @@ fn next_clear<'a>(
     };
     named.filter(clear).min_by_key(|version| (!is_read(version), version.numbers()))
 }
-
-// ----
-// What the nodes are configured with, compared with conditions.
 
 /// The settings of every node of the cluster.
 pub(crate) struct ClusterNodeSettings<'a> {
@@ -275,7 +269,6 @@ fn unreported_by(host: &HostId, why: &str) -> Evidence {
     Evidence { host: Some(host.clone()), subject: "settings".to_owned(), value: why.to_owned() }
 }
 
-// ----
 // What DolphinDB publishes about rolling upgrade between two versions, as data.
 //
 // DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling
@@ -434,7 +427,6 @@ fn push(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
     steps.push((format!("{}.{:02}.{}", release[0], release[1], release[2]), level));
 }
 
-// ----
 // Assesses the risk of an upgrade path: what the vendor's notes say about it, held against what this
 // cluster is configured with.
 //

@@ -261,7 +261,6 @@ impl GateVerdict {
     }
 }
 
-// ----
 // The one list of gates. A row says everything about a gate: its comment, what people read when it passes, its name,
 // the safety rule that it serves, when it is asked, its function, and whether it can be set aside or waited for.
 

@@ -547,9 +547,6 @@ fn numbers(text: &str) -> Vec<u16> {
     first.split('.').map_while(|part| part.parse().ok()).collect()
 }
 
-// ----
-// A host without the package: it comes by itself once an operator added it.
-
 /// For people; packages have some hundred of them.
 const MIB: u64 = 1 << 20;
 

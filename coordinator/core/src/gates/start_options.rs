@@ -329,9 +329,6 @@ pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-// ----
-// Gates about many clusters: their windows, partners and campaigns.
-
 fn pass_unless(against: Option<Reason>) -> GateResult {
     against.map_or_else(|| Ok(GateVerdict::default()), Err)
 }

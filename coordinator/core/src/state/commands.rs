@@ -422,9 +422,6 @@ pub struct PermitDecision {
     pub reasons: Vec<Reason>,
 }
 
-// ----
-// What comes of commands.
-
 /// What came of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "response")]
@@ -485,9 +482,6 @@ impl Response {
     }
 }
 
-// ----
-// What operators do with packages.
-
 /// An operator's request to add or remove a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackageRequest {
@@ -517,9 +511,6 @@ pub enum PackageAction {
     Remove,
 }
 
-// ----
-// What becomes of notices to the site.
-
 /// A change to the queue of notifications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "notice")]
@@ -533,9 +524,6 @@ pub enum NoticeAction {
     /// These were told, or given up.
     Told { ids: Vec<String> },
 }
-
-// ----
-// What host agents say that becomes part of the state.
 
 /// A host agent's hello.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -361,9 +361,6 @@ impl Campaign {
     }
 }
 
-// ----
-// What operators do with fleets, and what becomes of campaigns.
-
 /// A command about fleets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

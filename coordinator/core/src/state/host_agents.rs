@@ -205,7 +205,6 @@ impl Enrolment {
     }
 }
 
-// ----
 // Every enrolled host, with an index: which hosts a cluster has, and for which there are orders.
 //
 // With ten thousand hosts most questions are about three of them. The index follows each change by itself, and

@@ -124,9 +124,6 @@ impl State {
     }
 }
 
-// ----
-// Who may join, and who leaves.
-
 /// Something about who may join, or who leaves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "admission")]
@@ -191,9 +188,6 @@ pub enum Joiner {
     /// A coordinator, with the number that it gets.
     Coordinator(u64),
 }
-
-// ----
-// The group of coordinators itself: what operators did to it, and who may never come back.
 
 /// Acts that are remembered; a group changes a few times in its life.
 const ACTS_KEPT: usize = 200;
@@ -283,9 +277,6 @@ impl fmt::Display for GroupAction {
         f.write_str(self.label())
     }
 }
-
-// ----
-// What an operator wishes of the group of coordinators.
 
 /// An operator's request to change the coordinator group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

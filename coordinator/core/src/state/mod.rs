@@ -336,9 +336,6 @@ pub struct BrokenLock {
     pub settled: bool,
 }
 
-// ----
-// The temporary settings of each cluster's DolphinDB controllers (S10).
-
 /// The temporary settings that a cluster's DolphinDB controllers should have. Each host agent applies and restores them
 /// locally.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -381,9 +378,6 @@ fn read_temporary<'de, D: Deserializer<'de>>(
     Ok(out)
 }
 
-// ----
-// Packages that operators added. The files lie on the coordinators' disks; here is only what they are.
-
 /// An added package; its file name is the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackageRecord {
@@ -396,9 +390,6 @@ pub struct PackageRecord {
     /// When, milliseconds since 1970.
     pub at_ms: u64,
 }
-
-// ----
-// What the site is to be told. It is kept here until it was told, whoever leads then.
 
 /// Notices that wait; a site that cannot be told for so long is told of the newest.
 pub const WAITING_MAX: usize = 100;

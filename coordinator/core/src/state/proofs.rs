@@ -118,9 +118,6 @@ impl Proofs {
     }
 }
 
-// ----
-// What is seen of an upgrade that may prove that two versions work side by side.
-
 /// An observation about an upgrade that may prove a version pair.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialObservation {

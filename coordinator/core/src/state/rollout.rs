@@ -151,9 +151,6 @@ pub struct StagingWatch {
     pub restarted: bool,
 }
 
-// ----
-// The canary of a rollout: who writes, and what came of it.
-
 /// Where the canary stands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "phase")]

@@ -24,9 +24,6 @@ use crate::{
     view::View,
 };
 
-// ----
-// Where each host stands.
-
 /// Says as much as a status tells.
 pub(super) fn bare(run: &HostStatus, status: &RolloutStatus) -> HostSummary {
     HostSummary {
@@ -263,9 +260,6 @@ fn checks(seen: &LeadersView<'_>, line: &mut HostSummary) {
     line.step = format!("up, healthy for {}", part(done.min(total), total, "ms"));
     line.progress = Some(Progress { done: done.min(total), total, unit: "ms".to_owned() });
 }
-
-// ----
-// Why things stand as they do, and what leads on.
 
 /// Explains a rollout: why nothing happens, which host is next, whether there is a way back.
 pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Option<Explanation> {

@@ -24,9 +24,6 @@ use crate::{
     view::cluster::{Topology, join_there},
 };
 
-// ----
-// What `status`, `hosts` and `lock show` print.
-
 /// A rollout's status. `live` is what a leader sees now, with the present time: it adds what is newer than
 /// the log. Without it the status is marked as stale.
 pub fn rollout(state: &State, rollout: &Rollout, live: Option<(&View, u64)>) -> RolloutStatus {
@@ -286,9 +283,6 @@ pub fn holds(state: &State) -> Vec<LockStatus> {
         .chain(broken)
         .collect()
 }
-
-// ----
-// What a preflight comes to, in words: a line for each check, and how long a rollout would take.
 
 /// Says what an answer comes to.
 pub(crate) fn preflight_of(state: &State, answer: &PlanResponse) -> Preflight {

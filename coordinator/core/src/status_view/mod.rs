@@ -477,9 +477,6 @@ impl LeadersView<'_> {
     }
 }
 
-// ----
-// What stands in the way, a line for each kind.
-
 /// So many are named; beyond, it is said how many more there are.
 const NAMES_MAX: usize = 4;
 
@@ -547,9 +544,6 @@ fn timed(reason: &Reason, so_far: &Progress) -> Option<String> {
         None
     }
 }
-
-// ----
-// What an operator may do now, and what it does.
 
 /// Lists the commands that are accepted now, the most likely one first.
 fn actions_of(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {

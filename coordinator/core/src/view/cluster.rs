@@ -288,9 +288,6 @@ fn is_led(facts: &ClusterFacts) -> bool {
     is_majority(votes_for(facts, leader, &controllers), controllers.len())
 }
 
-// ----
-// Which node runs on which host, proven by the host agents that see the processes (S1).
-
 /// Which host each node belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Topology {
@@ -397,9 +394,6 @@ pub(crate) fn join_there(addresses: &BTreeSet<&str>) -> String {
         named.join(", ")
     )
 }
-
-// ----
-// Which chunks have too few replicas, and whether coordinators list them themselves.
 
 /// Lists the chunks that have fewer replicas than the factor.
 pub(crate) fn short_of_replicas(chunks: &ChunkFacts, factor: u32) -> Vec<&UnsettledChunk> {

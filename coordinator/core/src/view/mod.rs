@@ -457,9 +457,6 @@ fn note<T: PartialEq>(
     }
 }
 
-// ----
-// How far packages are on their way, as host agents say.
-
 /// The latest download status that each host agent reported.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PackageTransfers {
@@ -490,9 +487,6 @@ impl PackageTransfers {
     }
 }
 
-// ----
-// What a coordinator sees of a fleet beyond single clusters.
-
 /// A period in which a cluster's hosts may be taken down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenWindow {
@@ -515,9 +509,6 @@ pub struct FleetView {
     /// In each cluster of a campaign one node that is down after its upgrade, since when by the view's clock.
     pub down: BTreeMap<ClusterId, (NodeAlias, u64)>,
 }
-
-// ----
-// How long everything has been well after a host (S7).
 
 /// The soak of the host that is up and waits for the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -204,7 +204,6 @@ pub(super) fn not_set_up(missing: &[&str]) -> Error {
         .hint("run `sudo grayfin setup` on the coordinator's machine; to work from another machine, copy `~/.config/grayfin` there")
 }
 
-// ----
 // The command line remembers which certificates were revoked, for each account: whoever has a coordinator's
 // stolen key must not fool it either.
 
@@ -255,9 +254,6 @@ fn remember(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
     let file = File::options().append(true).create(true).open(revoked.file())?;
     file.set_modified(SystemTime::now())
 }
-
-// ----
-// Accounts of this machine: whoever typed the command, and the one that a service runs as.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnixAccount {

@@ -68,9 +68,6 @@ fn assessment_verdict(assessment: &Assessment) -> Exit {
     }
 }
 
-// ----
-// A risk assessment, for people.
-
 /// How many places, and how many different things there, are shown for one risk; `--json` has all.
 const SHOWN: usize = 5;
 

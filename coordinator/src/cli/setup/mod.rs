@@ -412,9 +412,6 @@ async fn take_in(
     Ok(Exit::Done)
 }
 
-// ----
-// What `grayfin setup` says if a coordinator is already set up.
-
 /// Reports. It makes only what may be missing: the caller's own access, and the service, if an earlier run was cut off
 /// before that.
 fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit, Error> {

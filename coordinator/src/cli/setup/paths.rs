@@ -248,9 +248,6 @@ pub(super) fn program(place: &SetupPaths) -> Result<PathBuf, Error> {
     Ok(program)
 }
 
-// ----
-// Where other machines reach this one.
-
 /// What the kernel knows of this machine's own addresses.
 const TRIE: &str = "/proc/net/fib_trie";
 
@@ -411,9 +408,6 @@ fn own_addresses(trie: &str) -> Vec<IpAddr> {
     }
     found
 }
-
-// ----
-// `grayfin relied`: who needs the coordinator of this server. The script that removes Grayfin asks before it does so.
 
 /// So many hosts are named.
 const NAMES_MAX: usize = 8;
