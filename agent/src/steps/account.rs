@@ -13,7 +13,6 @@ use crate::{
     config::Installation,
     process::{LaunchSpec, Owner, launch::Program, launch_spec::account_environment},
     step_context::{Context, StepError, process_error},
-    steps::HostSteps,
     steps::quiesce::launch_specs,
 };
 

@@ -595,22 +595,22 @@ mod tests {
         // Somebody has run the old version by hand.
         interlock_of(&upgrade).turn_off(&*steps.disk).unwrap();
         fs::write(raft.join("raftWAL"), "newer").unwrap();
-        assert_eq!(back_up_again(&steps, &upgrade).await.unwrap(), "", "undoing has not failed");
+        assert_eq!(back_up_again(steps, &upgrade).await.unwrap(), "", "undoing has not failed");
         assert_eq!((interlock_of(&upgrade).state(), host.count()), (InterlockState::Off, 1));
         host.double.set_backup_may_be_old(true);
-        let seen = back_up_again(&steps, &upgrade).await.unwrap();
+        let seen = back_up_again(steps, &upgrade).await.unwrap();
         assert!(seen.contains("backup `trade-"), "{seen}");
         assert_eq!((interlock_of(&upgrade).state(), host.count()), (InterlockState::On, 2));
-        assert_eq!(back_up_again(&steps, &upgrade).await.unwrap(), "", "it has them now");
+        assert_eq!(back_up_again(steps, &upgrade).await.unwrap(), "", "it has them now");
 
         // The way back is still open only with the metadata of before.
-        let first = open_manifest(&steps, &upgrade).unwrap().unwrap();
+        let first = open_manifest(steps, &upgrade).unwrap().unwrap();
         assert_eq!(first.bytes(), 3);
         // So the step `backup`, if it has to be done again, backs up everything anew.
-        let found = BackupStep::precheck(&steps, &host.backup).await.unwrap();
+        let found = BackupStep::precheck(steps, &host.backup).await.unwrap();
         assert_eq!(found, Precheck::Ready);
         fs::remove_dir_all(&raft).unwrap();
-        let seen = back_up_again(&steps, &upgrade).await.unwrap();
+        let seen = back_up_again(steps, &upgrade).await.unwrap();
         assert!(seen.contains("0 files"), "moved away, {seen}");
     }
 

@@ -4,12 +4,7 @@
 //! attempts are spread over minutes. But a start command that ended with an error has started nothing, and waiting for
 //! its node would help nobody.
 
-use std::{
-    fs::File,
-    io::{BufRead, BufReader},
-    net::IpAddr,
-    time::Duration,
-};
+use std::{fs::File, io::BufReader, net::IpAddr, time::Duration};
 
 use grayfin_proto::backoff::Backoff;
 use grayfin_types::{

@@ -159,7 +159,7 @@ async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepE
     mark_logs(host, ctx).await?;
     put_executable_back(host, ctx).await?;
 
-    ctx.blocking(move |ctx| ensure_executable(ctx)).await?;
+    ctx.blocking(ensure_executable).await?;
     fail_point("step.start.unlocked");
     unmask_units(ctx).await?;
     start_controlling_nodes(host, ctx).await?;

@@ -201,10 +201,7 @@ impl Lab {
 
     /// Keeps a machine on for as long as this program runs.
     pub(super) fn keep(&self, owner: UnixStream) {
-        match self.owned.lock() {
-            Ok(mut owned) => owned.push(owner),
-            Err(poisoned) => poisoned.into_inner().push(owner),
-        }
+        self.owned.lock().push(owner);
     }
 
     /// Cuts a host's power and switches it on again. Its agent runs then, with more variables in its

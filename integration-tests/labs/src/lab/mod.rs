@@ -104,7 +104,7 @@ impl Lab {
 
     /// Lets the lab live on without its maker.
     pub async fn leave_running(mut self) -> anyhow::Result<()> {
-        let owned = self.owned.get_mut().map(std::mem::take).unwrap_or_default();
+        let owned = std::mem::take(self.owned.get_mut());
         for mut stream in owned {
             hostns::disown(&mut stream).await?;
         }

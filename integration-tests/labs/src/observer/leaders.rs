@@ -7,7 +7,7 @@ use grayfin_types::text::millis;
 use standin::config::Role;
 use tokio::sync::watch;
 
-use super::{ASK_EVERY, Shared, locked};
+use super::{ASK_EVERY, Shared};
 use crate::ddb::Ddb;
 use crate::topology::Cluster;
 
@@ -30,7 +30,7 @@ pub(super) fn run(clusters: Vec<Cluster>, report: &Shared, mut stop: watch::Rece
                 let leader = named_by_majority(cluster).await;
                 let at = millis(started.elapsed());
                 if let Some(leader) = leader {
-                    locked(report).add_leader(at, &cluster.name, &leader);
+                    report.lock().add_leader(at, &cluster.name, &leader);
                 }
             }
             tokio::select! {

@@ -7,7 +7,7 @@ use grayfin_types::text::millis;
 use tokio::sync::watch;
 
 use super::identify::{Found, Watched, identify};
-use super::{SAMPLE_EVERY, Shared, locked};
+use super::{SAMPLE_EVERY, Shared};
 use crate::processes::{self, ProcessId};
 use crate::wait;
 
@@ -31,7 +31,7 @@ pub(super) fn run(watched: &[Watched], report: &Shared, stop: &watch::Receiver<b
         let begun = Instant::now();
         let seen = sampler.look_at_once(watched);
         let at = millis(started.elapsed());
-        locked(report).add_sample(at, &seen);
+        report.lock().add_sample(at, &seen);
         if last {
             return;
         }

@@ -104,7 +104,7 @@ impl World {
             staging::StagingAction::Run { intent, .. } => {
                 match self.append(h, write(intent)) {
                     WriteOutcome::Yes => {
-                        self.begin(h, CallKind::Stage, Step::Stage, false, now.number)
+                        self.begin(h, CallKind::Stage, Step::Stage, false, now.number);
                     }
                     // No room: looked at again when there is.
                     WriteOutcome::Full => self.wake(h, 100),

@@ -258,8 +258,6 @@ impl Parser<'_> {
         Ok(alias)
     }
 
-    // ----- SQL
-
     fn select(&mut self) -> Result<Expr> {
         let sql = std::mem::replace(&mut self.sql, true);
         let select = self.deeper(Self::select_clauses);

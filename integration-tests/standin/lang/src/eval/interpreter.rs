@@ -201,8 +201,6 @@ impl<'h> Interpreter<'h> {
         outcome
     }
 
-    // ----- limits
-
     /// Goes one level deeper; every level must be left again.
     pub(super) fn enter(&mut self) -> Result<()> {
         if self.session.nesting >= self.limits.depth {
@@ -238,8 +236,6 @@ impl<'h> Interpreter<'h> {
         }
         Ok(())
     }
-
-    // ----- names
 
     /// Returns a column's or variable's value.
     pub(super) fn lookup(&self, name: &str) -> Option<Value> {
@@ -343,8 +339,6 @@ impl<'h> Interpreter<'h> {
         }
         Err(Fault::Token { line, token: name.to_owned() })
     }
-
-    // ----- expressions
 
     /// Evaluates an expression.
     pub(super) fn eval<'e>(&'e mut self, expr: &'e Expr) -> BoxFuture<'e, Result<Value>> {

@@ -77,8 +77,6 @@ impl<'s> Parser<'s> {
         Ok(Self { source, tokens, at: 0, depth: 0, limit, sql: false })
     }
 
-    // ----- tokens
-
     pub(super) fn peek(&self) -> &Kind {
         self.peek_at(0)
     }
@@ -184,8 +182,6 @@ impl<'s> Parser<'s> {
         self.depth -= 1;
         result
     }
-
-    // ----- statements
 
     fn statements(&mut self) -> Result<Vec<Statement>> {
         let mut statements = Vec::new();
@@ -347,8 +343,6 @@ impl<'s> Parser<'s> {
         self.sql = sql;
         Ok(statements)
     }
-
-    // ----- functions
 
     /// Reads `def [name](parameters){…}`; returns the name, the definition and its text.
     pub(super) fn def(&mut self) -> Result<(String, Definition, &'s str)> {

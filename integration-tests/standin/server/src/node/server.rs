@@ -94,8 +94,6 @@ async fn connection(node: Arc<Node>, stream: TcpStream, remote: SocketAddr) -> R
     outcome
 }
 
-// ----- clients
-
 async fn client(
     node: &Arc<Node>,
     mut stream: BufReader<TcpStream>,
@@ -218,8 +216,6 @@ async fn hang_if_told(node: &Node, is_client: bool) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
-
-// ----- other nodes
 
 async fn peer(node: &Arc<Node>, stream: BufReader<TcpStream>) -> Result<(), Error> {
     let (mut reader, mut writer) = tokio::io::split(stream);
