@@ -268,6 +268,7 @@ struct RawAgentConfig {
     installation: Option<Vec<Spanned<RawInstallation>>>,
 }
 
+/// An `[[installation]]` of `agent.toml`, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawInstallation {
@@ -493,6 +494,7 @@ pub struct Hooks {
     pub limit: Duration,
 }
 
+/// The site's hook commands in `agent.toml`, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawHooks {

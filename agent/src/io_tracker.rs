@@ -30,6 +30,7 @@ pub struct IoTracker {
     locks: Option<Weak<Locks>>,
 }
 
+/// The file operations of one step call that have not returned yet.
 #[derive(Debug, Default)]
 struct IoState {
     is_over: bool,

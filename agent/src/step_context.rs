@@ -48,6 +48,7 @@ impl<T: Into<String>> From<T> for StepSummary {
     }
 }
 
+/// Why a step failed: an error code and a message for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct StepError {

@@ -139,6 +139,7 @@ struct RawConfig {
     cluster: BTreeMap<ClusterId, RawClusterConfig>,
 }
 
+/// One cluster's section of `coordinator.toml`, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawClusterConfig {
@@ -148,12 +149,14 @@ struct RawClusterConfig {
     policy: Policy,
 }
 
+/// `[metrics]` of `coordinator.toml`, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawMetricsConfig {
     listen: String,
 }
 
+/// `[web]` of `coordinator.toml`, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawWebConfig {

@@ -24,6 +24,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConnectInfo(Arc<Mutex<Client>>);
 
+/// One HTTP connection, and the slots that it holds in the connection limits.
 #[derive(Debug, Default)]
 struct Client {
     is_known: bool,

@@ -50,6 +50,7 @@ const PAUSES: [Duration; 8] = [
 /// A notifier's index and name, and the result of its delivery.
 type DeliveryResult = (usize, String, Result<(), DeliveryError>);
 
+/// What the sender of notifications needs: the configuration, past failures and the rendering.
 struct DeliveryContext<'a> {
     settings: &'a NotifyConfig,
     unsent: &'a DeliveryFailures,

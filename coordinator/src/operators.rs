@@ -505,6 +505,7 @@ async fn start_watch(
 /// Without a known leader for so long nothing new can come here; another coordinator may have it.
 const LEADERLESS_MAX: Duration = Duration::from_secs(6);
 
+/// Streams one rollout's events to one gRPC client.
 struct Watcher {
     shared: Arc<CoordinatorContext>,
     rollout: RolloutId,

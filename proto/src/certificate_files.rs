@@ -193,6 +193,7 @@ impl TlsFiles {
     }
 }
 
+/// A TLS certificate that can be reloaded from its files while the server runs.
 #[derive(Debug)]
 pub(crate) struct Reloadable {
     pub(crate) files: TlsFiles,

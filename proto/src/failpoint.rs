@@ -32,6 +32,7 @@ pub const TARGET: &str = "grayfin_failpoint";
 /// In this time a process that was sent SIGSTOP has stopped.
 const STOPS_WITHIN: Duration = Duration::from_millis(500);
 
+/// A fail point that a test has enabled, with the passes left until it fires.
 struct ArmedFailPoint {
     name: String,
     left: AtomicU32,

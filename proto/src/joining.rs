@@ -70,6 +70,7 @@ impl ResolvesServerCert for ChainResolver {
     }
 }
 
+/// The error of a join that has reached no coordinator, with each one's reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", listed(.0))]
 pub struct UnreachableCoordinators(pub Vec<String>);

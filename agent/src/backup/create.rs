@@ -295,6 +295,7 @@ impl std::fmt::Debug for PrecopyRequest<'_> {
     }
 }
 
+/// How much of a backup was copied before the nodes stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PrecopySummary {
     /// Number of files.

@@ -59,6 +59,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(500);
 /// `3.journal`, `3.tsdb.journal`. So older host agents find what they know.
 const SUFFIX: &str = ".journal";
 
+/// The time limits of the canary's calls to DolphinDB.
 #[derive(Debug, Clone)]
 pub struct CanaryTimeouts {
     /// To connect and log in.

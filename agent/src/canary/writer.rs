@@ -82,6 +82,7 @@ pub(super) struct SharedWriterState {
     pub(super) news: Arc<Notify>,
 }
 
+/// The canary writer's live counters, from which its status is made.
 #[derive(Debug)]
 struct WriterState {
     tally: Tally,

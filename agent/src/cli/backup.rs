@@ -342,11 +342,13 @@ fn usual(settings: &AgentConfig, installation: &Installation) -> PathBuf {
     roomiest(data, &installation.server_dir).join(installation.cluster.as_str())
 }
 
+/// The part of `agent.toml` that says where backups are.
 #[derive(Debug, Deserialize)]
 struct InstallationArg {
     installation: Vec<BackupLocation>,
 }
 
+/// One cluster's backup directory in `agent.toml`.
 #[derive(Debug, Deserialize)]
 struct BackupLocation {
     cluster: String,

@@ -45,6 +45,7 @@ impl Welcome {
     }
 }
 
+/// What the ledger queue returns to the session for one job.
 #[derive(Debug)]
 pub(super) enum LedgerJobResult {
     Welcomed,

@@ -82,6 +82,7 @@ impl ProbeKind {
     }
 }
 
+/// The facts that a probe of the host or of the cluster has collected.
 #[derive(Debug)]
 pub(super) enum ProbeResult {
     /// The session knows how much of it has to be told.

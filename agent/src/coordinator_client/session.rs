@@ -104,6 +104,7 @@ struct NewLeader {
     temporary: Vec<v1::TemporarySettings>,
 }
 
+/// The host agent's end of its gRPC stream to the leading coordinator.
 pub(super) struct Session<'a, L> {
     link: &'a Arc<Link>,
     looks: &'a Arc<ProbeScheduler<L>>,

@@ -72,6 +72,7 @@ struct AccountsFile {
     operate: AccountEntry,
 }
 
+/// A DolphinDB login, as written in the credentials file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AccountEntry {
@@ -82,6 +83,7 @@ struct AccountEntry {
 /// File metadata that shows whether the credentials file has changed.
 type AccountsFileStamp = Option<(u64, u64, i64, i64)>;
 
+/// The DolphinDB logins last read from the credentials file, and how each has fared.
 struct CredentialsState {
     /// None before the first read.
     stamp: Option<AccountsFileStamp>,
@@ -105,6 +107,7 @@ impl Default for CredentialsState {
     }
 }
 
+/// Whether DolphinDB has accepted or refused a login, and when it may be tried again.
 #[derive(Default, Clone)]
 struct AccountState {
     proven: bool,

@@ -23,6 +23,7 @@ const ARRAY_BIT: u8 = 64;
 /// Set in the type byte of a SYMBOL vector: the base comes along.
 const SYMBOL_BASE_BIT: u8 = 128;
 
+/// Why a DolphinDB reply could not be decoded.
 #[derive(Debug)]
 pub(super) enum DecodeError {
     /// The stream broke.

@@ -29,6 +29,7 @@ pub enum Data {
     Unread(usize),
 }
 
+/// A DolphinDB vector: values of one data type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Vector {
     /// The type of the elements.
@@ -37,6 +38,7 @@ pub struct Vector {
     pub data: Data,
 }
 
+/// A DolphinDB dictionary.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Dictionary {
     /// Its keys, in the order in which they came.

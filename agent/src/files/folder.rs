@@ -260,6 +260,7 @@ pub struct TreeEntry {
     pub attributes: Attributes,
 }
 
+/// The type of a manifest entry, with the size and hash of a regular file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum FileKind {

@@ -49,18 +49,21 @@ pub enum ManifestError {
     },
 }
 
+/// The first line of a manifest file: format version and header.
 #[derive(Serialize, Deserialize)]
 struct FirstLine<H> {
     form: u32,
     header: H,
 }
 
+/// The count and hash of a manifest's entries, to detect truncation.
 #[derive(Serialize, Deserialize)]
 struct Checksum {
     entries: usize,
     sha256: String,
 }
 
+/// The trailer of a manifest file.
 #[derive(Serialize, Deserialize)]
 struct LastLine {
     end: Checksum,
@@ -173,6 +176,7 @@ impl<'a> Lines<'a> {
 /// More differences than this say nothing that these do not.
 const DIFFERENCES_MAX: usize = 1000;
 
+/// How a directory tree is compared with a manifest.
 pub struct CompareOptions<'a> {
     /// Where the tree is.
     pub disk: &'a dyn Disk,

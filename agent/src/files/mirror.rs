@@ -51,6 +51,7 @@ impl std::fmt::Debug for Tree<'_> {
 /// changed since.
 pub type CopyCache<'a> = &'a dyn Fn(usize, &WalkEntry, &Metadata) -> Option<Content>;
 
+/// The manifest entries and the size of a copied tree.
 #[derive(Debug, Clone, Default)]
 pub struct Copied {
     /// Every name with its attributes and hash, parents before children; the root is the first.

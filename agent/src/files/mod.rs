@@ -347,6 +347,7 @@ impl WorkerBuffer {
     }
 }
 
+/// Caches the parent directory that was opened last.
 #[derive(Debug, Default)]
 struct Opened(Option<(PathBuf, Folder)>);
 

@@ -214,6 +214,7 @@ fn ms_since_1970(ticks: u64) -> Option<i64> {
     boot.checked_add(after)
 }
 
+/// A running DolphinDB node of this host: its configuration, process and systemd unit.
 #[derive(Debug, Clone)]
 pub struct RunningNode {
     /// Which node, and where it keeps its state.

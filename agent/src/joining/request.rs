@@ -222,6 +222,7 @@ fn own_addresses(settings: &AgentConfig) -> BTreeSet<String> {
     own.map(|node| node.address).collect()
 }
 
+/// The part of `agent.toml` that lists the coordinators' addresses.
 #[derive(Debug, Deserialize)]
 struct CoordinatorList {
     coordinators: Spanned<Vec<String>>,

@@ -327,6 +327,7 @@ impl Default for ScanResult {
     }
 }
 
+/// The framing in front of each record in the ledger file.
 struct RecordHeader {
     length: usize,
     crc: u32,

@@ -32,6 +32,7 @@ pub trait Storage: fmt::Debug + Send {
     fn sync(&mut self) -> io::Result<()>;
 }
 
+/// The ledger's storage on a real file system.
 #[derive(Debug)]
 pub struct RealFile {
     file: fs::File,

@@ -28,6 +28,7 @@ const FOLDER_MODE: u32 = 0o755;
 /// Mode of every link.
 const LINK_MODE: u32 = 0o777;
 
+/// The disk, cancellation and file owner for unpacking a package.
 #[derive(Debug)]
 pub struct UnpackOptions<'a> {
     /// Where to.

@@ -39,6 +39,7 @@ pub struct ApiCheckResult {
     pub outcome: ApiCheckOutcome,
 }
 
+/// Whether a DolphinDB function that Grayfin relies on has answered, and in which shape.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ApiCheckOutcome {

@@ -67,6 +67,7 @@ impl Default for UsageCache {
     }
 }
 
+/// The cached probe of which DolphinDB features the cluster uses.
 #[derive(Debug, Default)]
 struct UsageState {
     /// When it was asked for last, and why that failed, if it did.

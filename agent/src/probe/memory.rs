@@ -298,6 +298,7 @@ pub(super) async fn pending_transactions(
     })
 }
 
+/// Collects what one node holds only in memory, and would lose in a restart.
 struct ObjectCollector<'a> {
     spec: &'a NodeSpec,
     provides: &'a (dyn Fn(&str, &str) -> bool + Sync),

@@ -204,6 +204,7 @@ pub enum Depth {
 #[derive(Debug, Clone)]
 pub struct Prober(Arc<Inner>);
 
+/// The state that all clones of a prober share.
 #[derive(Debug)]
 struct Inner {
     host: HostId,

@@ -78,6 +78,7 @@ pub(super) struct CatchUpTracker {
     members: BTreeMap<NodeAlias, MemberProgress>,
 }
 
+/// Whether a member of a DolphinDB Raft group has caught up with its leader's log.
 #[derive(Debug, Default)]
 struct MemberProgress {
     /// What the leader had, and when it was asked. It stays the same until the member has reached it.

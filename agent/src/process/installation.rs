@@ -23,6 +23,7 @@ pub const HELD: &str = ".grayfin-held";
 /// What the names of Grayfin's own folders beside and in an installation begin with.
 pub const OWN_PREFIX: &str = ".grayfin-";
 
+/// A process that runs a DolphinDB installation's executable, known node or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstallationProcess {
     /// Tells this process from any other one, before and after.

@@ -398,6 +398,7 @@ fn text(path: &Path) -> String {
 /// Between two looks at a process on kernels that cannot tell us of its end (before 5.3).
 const POLL: Duration = Duration::from_millis(5);
 
+/// SIGTERM or SIGKILL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopSignal {
     /// SIGTERM: a node finishes its transactions and flushes.

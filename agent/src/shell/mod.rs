@@ -51,9 +51,11 @@ pub(crate) struct ShellCommand {
     pub(crate) words: Vec<Word>,
 }
 
+/// One word of a shell command, before expansion.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Word(pub(crate) Vec<WordPart>);
 
+/// A literal, a variable or a command substitution within a shell word.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WordPart {
     Text(String),

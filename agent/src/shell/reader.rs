@@ -72,6 +72,7 @@ enum RedirectTarget {
     Document(bool),
 }
 
+/// Parses a site's shell script without running it.
 #[derive(Debug)]
 struct ShellParser {
     text: Vec<char>,

@@ -48,6 +48,7 @@ impl Tone {
     }
 }
 
+/// A row of a table on the terminal.
 #[derive(Debug, Clone)]
 pub(crate) struct TableRow {
     tone: Tone,

@@ -94,6 +94,7 @@ impl Sent {
     }
 }
 
+/// The sending half of one host agent's session, with what was sent over it.
 #[derive(Debug)]
 struct Link {
     /// Unique within this process; a session id is the host agent's word.
@@ -108,6 +109,7 @@ struct Link {
     seat: Option<OwnedSemaphorePermit>,
 }
 
+/// The open sessions of host agents, behind the registry's lock.
 #[derive(Debug, Default)]
 struct Inner {
     serial: u64,

@@ -395,6 +395,7 @@ pub(crate) fn piece_for(hosts: usize) -> usize {
 /// Who would have to wait longer comes again: a call that is open costs both sides more than a new one.
 const LINE_MAX: Duration = Duration::from_secs(3);
 
+/// Limits the rate at which packages are sent.
 #[derive(Debug)]
 pub(crate) struct BandwidthLimiter {
     bytes_per_second: u64,

@@ -27,6 +27,7 @@ use toml::{Spanned, de::DeTable};
 
 use crate::config::{Duration, Error, read_text};
 
+/// The fleet file, before validation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawFleet {
@@ -38,6 +39,7 @@ struct RawFleet {
     calendar: BTreeMap<String, RawCalendar>,
 }
 
+/// A cluster's labels and maintenance windows in the fleet file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawCluster {
@@ -50,6 +52,7 @@ struct RawCluster {
     never_with: BTreeSet<ClusterId>,
 }
 
+/// A weekly maintenance window in the fleet file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawWindow {
@@ -69,12 +72,14 @@ enum CalendarRef {
     Market(String),
 }
 
+/// A trading calendar that the fleet file names by its market.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawMarket {
     market: String,
 }
 
+/// A list of trading days in the fleet file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawCalendar {
@@ -83,12 +88,14 @@ struct RawCalendar {
     file: Option<Spanned<PathBuf>>,
 }
 
+/// The waves of a fleet rollout in the fleet file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawStrategy {
     waves: Vec<RawWave>,
 }
 
+/// A group of clusters that are upgraded together, in the fleet file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawWave {

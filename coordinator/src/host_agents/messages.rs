@@ -385,6 +385,7 @@ pub(crate) async fn commit_in_order(
     Status::cancelled("the session ended")
 }
 
+/// Commits what one host agent reports to the Raft log, in order.
 struct Committer {
     shared: Arc<CoordinatorContext>,
     peer: Peer,

@@ -363,6 +363,7 @@ async fn send(out: &Outgoing, message: Box<ToHost>) -> Result<(), Status> {
     out.send(Ok(message)).await.map_err(|_| Status::cancelled("the host agent is gone"))
 }
 
+/// The coordinator's end of one host agent's gRPC stream.
 struct AgentSession {
     shared: Arc<CoordinatorContext>,
     peer: Peer,

@@ -14,6 +14,7 @@ use crate::notifiers::{
 /// WeCom takes no longer text, in bytes. It is enough for a phone.
 const TEXT_MAX: usize = 2_048;
 
+/// A chat service that gets notifications by webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChatService {
     DingTalk,

@@ -15,6 +15,7 @@ use serde::Deserialize;
 
 use crate::notifiers::{DeliveryError, FieldError, Message, authorities, secret};
 
+/// How the connection to the mail server is encrypted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum SmtpSecurity {

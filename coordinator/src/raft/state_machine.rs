@@ -60,6 +60,7 @@ pub(crate) struct Health {
     failed: bool,
 }
 
+/// The Raft state machine in memory: the replicated state, and how far it is applied and stored.
 #[derive(Debug, Clone)]
 struct LiveState {
     state: Arc<State>,

@@ -47,6 +47,7 @@ pub(super) type Feed = watch::Receiver<Option<Arc<RenderedPage>>>;
 
 type PageKey = (String, bool, String);
 
+/// Live updates of web pages: each page is rendered once for all its viewers.
 #[derive(Debug, Default)]
 pub(super) struct Feeds(Mutex<BTreeMap<PageKey, watch::Sender<Option<Arc<RenderedPage>>>>>);
 

@@ -41,6 +41,7 @@ impl Principal {
     }
 }
 
+/// Issues and checks the web page's login links and cookies.
 #[derive(Debug)]
 pub(super) struct Logins {
     secret: Arc<KeyMaterial>,

@@ -142,6 +142,7 @@ async fn serve_plain(
 #[derive(Debug, Clone)]
 pub struct WebService(Arc<WebContext>);
 
+/// The state that all handlers of the web page share.
 #[derive(Debug)]
 struct WebContext {
     shared: Arc<CoordinatorContext>,

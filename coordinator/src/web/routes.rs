@@ -55,6 +55,7 @@ const HEADERS: [(HeaderName, &str); 5] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
+/// The axum state of the web page's routes.
 #[derive(Debug, Clone)]
 struct RouterState {
     pages: WebService,

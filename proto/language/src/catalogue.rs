@@ -34,6 +34,7 @@ pub struct CatalogueFile {
     pub composed: BTreeMap<String, Translation>,
 }
 
+/// A catalogue entry: the Chinese text, or a mark that there is none.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 pub enum Translation {

@@ -131,6 +131,7 @@ fn begins<'a>(text: &'a str, letters: &str) -> Option<&'a str> {
 /// A text, the punctuation behind it in Chinese, and what follows.
 type Conjunction<'a> = (&'a str, &'a str, &'a str);
 
+/// Matches an English line against the catalogue's templates, to translate it.
 struct LineParser<'a> {
     templates: Vec<&'static Template>,
     /// Parts that were read, and whether as a whole sequence or as one sentence.

@@ -7,6 +7,7 @@ use grayfin_types::text;
 /// Where coordinators listen unless somebody chooses.
 pub const PORT: u16 = 7430;
 
+/// Why a typed `host:port` address is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AddressError(String);

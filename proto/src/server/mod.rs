@@ -530,6 +530,7 @@ pub enum RejectionReason {
     RefusesUs,
 }
 
+/// A client whose TLS handshake was refused, and how often.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RejectedClient {
     /// From where.

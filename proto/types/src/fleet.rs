@@ -366,6 +366,7 @@ pub struct CampaignStatus {
     pub acts: Vec<ActionRecord>,
 }
 
+/// One wave of a fleet rollout, as status shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaveStatus {
     pub name: String,

@@ -58,6 +58,7 @@ impl SequenceState {
     }
 }
 
+/// What a host agent reports: a step's start, progress or end, or a change of a node or of the sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum ReportKind {
@@ -178,6 +179,7 @@ impl Report {
     }
 }
 
+/// The name and size of a backup that was read back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedBackup {
     /// Its folder's name.

@@ -194,6 +194,7 @@ pub enum SettingPredicate {
     WithoutMemoryLimit,
 }
 
+/// Whether the condition of a known problem holds for a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConditionResult {
     /// It holds.

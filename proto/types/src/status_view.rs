@@ -191,6 +191,7 @@ pub enum CheckResult {
     Other,
 }
 
+/// One cluster check and its result, as status shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     /// The gate's name, as `--override` takes it.

@@ -15,6 +15,7 @@ use crate::{ClusterId, reason::Observed};
 #[serde(try_from = "String", into = "String")]
 pub struct Selector(BTreeMap<String, String>);
 
+/// Why a text is not a label selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no selector: use LABEL=VALUE, several with commas, such as `env=prod,region=sh`")]
 pub struct BadSelector(String);
@@ -138,6 +139,7 @@ pub struct TimeOfDay {
     pub minute: u8,
 }
 
+/// Why a text is not a time of day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no time of day: use HH:MM, from 00:00 to 23:59")]
 pub struct BadTime(String);

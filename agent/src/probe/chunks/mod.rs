@@ -67,6 +67,7 @@ impl Default for Scanner {
     }
 }
 
+/// The cached result of the last scan of the cluster's chunks.
 #[derive(Debug, Default)]
 struct LastScan {
     facts: Option<Result<ChunkFacts, String>>,

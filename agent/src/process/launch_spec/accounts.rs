@@ -12,6 +12,7 @@ const GROUPS: &str = "/etc/group";
 /// For one answer: the directory may be down.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
+/// A Unix user, from `/etc/passwd` or a directory service.
 #[derive(Debug)]
 pub(crate) struct Account {
     pub(crate) name: String,

@@ -19,6 +19,7 @@ use crate::{
     steps::fail_point,
 };
 
+/// What `backup restore` needs to put a backup back into its installation.
 pub struct RestoreContext<'a> {
     pub disk: &'a dyn Disk,
     /// Stop flag and progress.

@@ -48,6 +48,7 @@ pub(super) enum Operation {
     Place { path: String, from: String, attributes: Attributes },
 }
 
+/// The directories between which an upgrade moves files: installed, staged and old software.
 #[derive(Debug, Clone)]
 pub(super) struct UpgradePaths {
     /// The installation's folder.

@@ -110,6 +110,7 @@ impl Hashed {
     }
 }
 
+/// The installed software and the staged package, compared to plan an upgrade's file operations.
 #[derive(Debug)]
 pub(super) struct DiffInput<'a> {
     pub(super) disk: &'a dyn Disk,

@@ -41,6 +41,7 @@ pub struct Violation {
     pub detail: String,
 }
 
+/// Collects violated invariants of the replicated state.
 struct InvariantChecker {
     found: Vec<Violation>,
 }

@@ -328,6 +328,7 @@ fn upgrade_next(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     ))
 }
 
+/// A DolphinDB node that does not run or answer, with the evidence.
 pub(crate) struct DownNode {
     pub(crate) alias: NodeAlias,
     role: NodeRole,

@@ -115,6 +115,7 @@ pub(crate) struct ClusterNodeSettings<'a> {
     unreported: Vec<Evidence>,
 }
 
+/// A node and its configuration, to match against the known problems of a version.
 struct NodeWithSettings<'a> {
     host: &'a HostId,
     spec: &'a NodeSpec,

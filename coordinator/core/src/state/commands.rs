@@ -497,6 +497,7 @@ pub struct PackageRequest {
     pub by: String,
 }
 
+/// A change of the coordinators' list of DolphinDB packages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "act")]
 pub enum PackageAction {

@@ -29,6 +29,7 @@ const CALENDAR_AGAIN_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Somebody may have mended what kept DolphinDB from telling one.
 const PROBLEM_AGAIN_MS: u64 = 10 * 60 * 1_000;
 
+/// The replicated state that spans clusters: fleet settings, freezes and trading calendars.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
     /// What was applied last. It is shared, for each command that is applied copies the state.
@@ -81,6 +82,7 @@ impl MarketCalendar {
     }
 }
 
+/// How far a fleet rollout is: checking, in a wave, soaking after one, or over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "stage")]
 pub enum CampaignStage {
@@ -435,6 +437,7 @@ pub struct FleetChangeRequest {
     pub by: String,
 }
 
+/// A replicated command that changes fleet settings, freezes or fleet rollouts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FleetAction {

@@ -25,6 +25,7 @@ pub struct Proofs {
     pub agreed: Vec<VersionPair>,
 }
 
+/// The DolphinDB versions before and after an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionPair {
     /// The old one.

@@ -32,6 +32,7 @@ pub struct RolloutStart {
     pub by: String,
 }
 
+/// The replicated state of one cluster's rolling upgrade: its plan and each host's progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
     pub id: RolloutId,

@@ -57,6 +57,7 @@ pub struct Fence {
     pub last_order: OrderNumber,
 }
 
+/// The leader's record of a connected host agent's session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentConnection {
     /// The session's number: unique in this coordinator's process, and higher for a later one. Not the

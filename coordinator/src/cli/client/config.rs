@@ -255,6 +255,7 @@ fn remember(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
     file.set_modified(SystemTime::now())
 }
 
+/// A Unix user for whom the command line keeps a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnixAccount {
     pub(crate) name: String,

@@ -29,6 +29,7 @@ enum MarkdownBlock {
     Code,
 }
 
+/// Renders a page of the manual for the terminal.
 struct MarkdownRenderer {
     out: Text,
     width: usize,

@@ -31,6 +31,7 @@ impl FromStr for Override {
     }
 }
 
+/// The value of `--canary`: which table the canary writes to, if any.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CanaryChoice {
     /// A database of its own.

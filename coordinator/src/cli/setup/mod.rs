@@ -65,6 +65,7 @@ pub(crate) struct SetupArgs {
     dir: Option<PathBuf>,
 }
 
+/// The coordinator that `grayfin setup` has configured, and how to reach it.
 struct SetupResult {
     access: ClientConfig,
     address: String,
