@@ -16,8 +16,9 @@ use std::{
 use clap::{CommandFactory, Parser, Subcommand};
 use grayfin_proto::{
     client::{self, error_chain},
+    clock::system_ms,
     command_line::{self, for_stderr},
-    {clock::system_ms, logging},
+    logging,
 };
 use grayfin_types::{ClusterId, Code};
 use tokio::signal::unix::{SignalKind, signal};

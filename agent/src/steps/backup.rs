@@ -26,14 +26,19 @@ use crate::{
     probe::node_control::LocalNode,
     step_context::{Boxed, Context, Key, StepError, StepSummary},
     steps::{
-        HostStep, ensure_nothing_runs, guard::check_host, interlock_of,
-        node_identity::unacknowledged, quiesce::backup_sources, stage::create_backup_dir,
-        stage::select_parts, stop::put_executable_back, upgrade::compare_with_backup,
-    },
-    steps::{
-        HostSteps, Precheck, backup_error, control, fail_point, file_error,
+        HostStep, HostSteps, Precheck, backup_error, control, ensure_nothing_runs, fail_point,
+        file_error,
+        guard::check_host,
         interlock::InterlockState,
-        stage::{COPY_PACE, is_too_slow, silent, too_slow, until_silent, volume_answers},
+        interlock_of,
+        node_identity::unacknowledged,
+        quiesce::backup_sources,
+        stage::{
+            COPY_PACE, create_backup_dir, is_too_slow, select_parts, silent, too_slow,
+            until_silent, volume_answers,
+        },
+        stop::put_executable_back,
+        upgrade::compare_with_backup,
     },
 };
 

@@ -15,11 +15,15 @@ use tokio::time::Instant;
 use crate::{
     step_context::{Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
     steps::{
-        HostStep, backup::ensure_backup_exists, backup::is_backed_up,
-        guard::config_drift::ensure_no_drift, installation_processes, interlock_of,
-        node_identity::wait_for_volumes, start::log_excerpt,
+        HostStep, HostSteps, Precheck,
+        backup::{ensure_backup_exists, is_backed_up},
+        guard::config_drift::ensure_no_drift,
+        installation_processes,
+        interlock::InterlockState,
+        interlock_of,
+        node_identity::wait_for_volumes,
+        start::log_excerpt,
     },
-    steps::{HostSteps, Precheck, interlock::InterlockState},
 };
 
 /// The gate with which an operator accepts that nodes are down.

@@ -18,15 +18,15 @@ use crate::{
     probe::node_control::{LocalNode, NodeSelfReport},
     step_context::{Context, Key, Poller, StepError, StepSummary},
     steps::{
-        HostStep, join::hooks::put_into_service, node_identity::ensure_same_nodes,
-        node_identity::unacknowledged, quiesce::memory_before, start::describe_waiting,
-        start::log_excerpt, start::log_marks, start::runs_installed_executable,
-        systemd::move_into_scopes, systemd::start_dependent_units,
-    },
-    steps::{
-        HostSteps, Precheck,
-        quiesce::joined,
-        start::{StartProgress, may_be},
+        HostStep, HostSteps, Precheck,
+        join::hooks::put_into_service,
+        node_identity::{ensure_same_nodes, unacknowledged},
+        quiesce::{joined, memory_before},
+        start::{
+            StartProgress, describe_waiting, log_excerpt, log_marks, may_be,
+            runs_installed_executable,
+        },
+        systemd::{move_into_scopes, start_dependent_units},
         works_on_data,
     },
 };

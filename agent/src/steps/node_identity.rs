@@ -23,8 +23,7 @@ use crate::{
     files::{PathExt, decode_path, encode_path},
     host::state_folders::{BackupSource, CHUNKS, NodeSource, volumes},
     step_context::{Context, Key, Poller, StepError},
-    steps::HostSteps,
-    steps::{backup::is_backed_up, quiesce::backup_sources, stage::select_parts},
+    steps::{HostSteps, backup::is_backed_up, quiesce::backup_sources, stage::select_parts},
 };
 
 /// What the nodes were like before they were stopped.

@@ -22,13 +22,14 @@ use crate::{
     process::Owner,
     step_context::{Boxed, Context, StepError, StepSummary, process_error},
     steps::{
-        HostStep, backup::has_backup, guard::config_drift::snapshot_settings, interlock_of,
-        stage_dir, systemctl_of, upgrade::dry_run_native, upgrade::old_tree,
-        upgrade::script::dry_run_script,
-    },
-    steps::{
-        HostSteps, Precheck, VerifiedStage, backup_error, control, file_error,
-        interlock::Interlock, package_error, upgrade::OLD_PREFIX, watched,
+        HostStep, HostSteps, Precheck, VerifiedStage,
+        backup::has_backup,
+        backup_error, control, file_error,
+        guard::config_drift::snapshot_settings,
+        interlock::Interlock,
+        interlock_of, package_error, stage_dir, systemctl_of,
+        upgrade::{OLD_PREFIX, dry_run_native, old_tree, script::dry_run_script},
+        watched,
     },
 };
 

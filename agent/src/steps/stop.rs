@@ -18,14 +18,16 @@ use crate::{
     process,
     step_context::{Context, Key, StepError, StepSummary, StopPermit, process_error},
     steps::{
-        HostStep, account::script_account, ensure_nothing_runs, guard::acquire_permit,
-        guard::ensure_restartable, interlock_of, node_identity::wait_for_volumes,
-        quiesce::is_untouched, quiesce::units_before, quiesce::unmask_units,
-        start::start_controlling_nodes, systemctl_of,
-    },
-    steps::{
-        HostSteps, Precheck, account::site_program, fail_point, interlock::InterlockState,
-        works_on_data,
+        HostStep, HostSteps, Precheck,
+        account::{script_account, site_program},
+        ensure_nothing_runs, fail_point,
+        guard::{acquire_permit, ensure_restartable},
+        interlock::InterlockState,
+        interlock_of,
+        node_identity::wait_for_volumes,
+        quiesce::{is_untouched, units_before, unmask_units},
+        start::start_controlling_nodes,
+        systemctl_of, works_on_data,
     },
 };
 

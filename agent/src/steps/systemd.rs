@@ -11,8 +11,11 @@ use grayfin_types::ids::NodeRole;
 use crate::{
     process::scopes::Scopes,
     step_context::{Context, Key, StepError, process_error},
-    steps::{HostSteps, quiesce::units_of},
-    steps::{quiesce::launch_specs, systemctl_of},
+    steps::{
+        HostSteps,
+        quiesce::{launch_specs, units_of},
+        systemctl_of,
+    },
 };
 
 /// The units that ran, and that systemd stops together with a node.

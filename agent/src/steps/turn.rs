@@ -6,8 +6,10 @@ use serde_json::Value;
 
 use crate::{
     step_context::{Context, Poller, StepError, StepSummary},
-    steps::guard::acquire_permit,
-    steps::{HostSteps, guard::all_nodes},
+    steps::{
+        HostSteps,
+        guard::{acquire_permit, all_nodes},
+    },
 };
 
 pub(super) async fn execute_step(

@@ -12,8 +12,8 @@ use std::{
 
 use clap::Args;
 use grayfin_coordinator_core::{gates, status_view::waits, turns::ToolExit};
-use grayfin_proto::backoff::Backoff;
 use grayfin_proto::{
+    backoff::Backoff,
     boot::boot_id,
     documents,
     v1::{ControlAction, ControlRequest, RolloutName},

@@ -19,8 +19,10 @@ use crate::{
     checks::cannot_run,
     process::launch::Program,
     step_context::{Context, Key, StepError, StepSummary, process_error},
-    steps::account::script_account,
-    steps::{HostSteps, account::site_program},
+    steps::{
+        HostSteps,
+        account::{script_account, site_program},
+    },
 };
 
 /// The journal's key, in `quiesce`.

@@ -26,11 +26,10 @@ use crate::{
     step_context::{Context, StepError},
     steps::{
         HostSteps,
-        start::{StartProgress, has_failed, last_command},
-    },
-    steps::{
-        start::local_node, start::log_excerpt, start::pending_start, start::process_of,
-        start::start_has_failed, start::start_one,
+        start::{
+            StartProgress, has_failed, last_command, local_node, log_excerpt, pending_start,
+            process_of, start_has_failed, start_one,
+        },
     },
 };
 

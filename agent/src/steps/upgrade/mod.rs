@@ -31,15 +31,15 @@ use crate::{
     process::installation::InstallationProcess,
     step_context::{Context, Key, StepError, StepSummary},
     steps::{
-        HostStep, backup::back_up_again, backup::changed_metadata, backup::open_manifest,
-        ensure_nothing_runs, installation_processes, interlock_of, stage::unpack_again, stage_dir,
-        stop::wait_for_software, upgrade::script::check_script, upgrade::script::run_script,
-        upgrade::script::script_began, upgrade::script::sync_software,
-        upgrade::script::undo_script,
-    },
-    steps::{
-        HostSteps, Precheck, backup_error, control, fail_point, file_error,
-        interlock::InterlockState, package_error,
+        HostStep, HostSteps, Precheck,
+        backup::{back_up_again, changed_metadata, open_manifest},
+        backup_error, control, ensure_nothing_runs, fail_point, file_error, installation_processes,
+        interlock::InterlockState,
+        interlock_of, package_error,
+        stage::unpack_again,
+        stage_dir,
+        stop::wait_for_software,
+        upgrade::script::{check_script, run_script, script_began, sync_software, undo_script},
     },
 };
 

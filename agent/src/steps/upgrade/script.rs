@@ -30,15 +30,15 @@ use crate::{
     step_context::{Context, Key, StepError, StepSummary, process_error},
     steps::{
         HostSteps,
-        account::site_program,
-        control, fail_point, file_error,
+        account::{script_account, site_program},
+        backup::{open_backup, open_manifest},
+        control, ensure_nothing_runs, fail_point, file_error,
         interlock::{Interlock, InterlockState},
-        upgrade::{Installed, plan::expected},
-    },
-    steps::{
-        account::script_account, backup::open_backup, backup::open_manifest, ensure_nothing_runs,
-        interlock_of, upgrade::check_installed, upgrade::drop_empty_old_tree, upgrade::old_tree,
-        upgrade::require_staged, upgrade::staged_for_upgrade,
+        interlock_of,
+        upgrade::{
+            Installed, check_installed, drop_empty_old_tree, old_tree, plan::expected,
+            require_staged, staged_for_upgrade,
+        },
     },
 };
 

@@ -2,8 +2,10 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    state::PermitRecord,
-    state::commands::{Control, ControlAction, OrderAnswered},
+    state::{
+        PermitRecord,
+        commands::{Control, ControlAction, OrderAnswered},
+    },
     status_view::{hosts::explain, lists},
 };
 use grayfin_types::{
