@@ -212,7 +212,11 @@ fn check(trouble: Trouble, verb: RolloutAction, does: Does) {
         UndoesAndHalts => {
             world.until("it is undone", |w| {
                 let run = w.state.rollouts[&w.id].host(&host(2)).unwrap();
-                matches!(run.sequence(), Some(SequenceState::Undone { .. }))
+                match run.sequence() {
+                    Some(SequenceState::Undone { .. }) => true,
+                    Some(SequenceState::Refused { .. }) => !run.disturbed(),
+                    _ => false,
+                }
             });
             world.steps(10);
             assert_eq!(world.rollout_state(), Some(RolloutState::Halted), "{what}");

@@ -196,7 +196,7 @@ fn a_host_that_gets_its_old_version_back_is_not_said_to_be_upgraded() {
     assert_eq!(back.now, "halted, undoing the upgrade of db2");
     assert_eq!(back.hosts[0].step, "undoing: backing up");
     assert_ne!(back.standing, RolloutHealth::Halted, "its agent is at work");
-    let halted = back.waits.iter().find(|wait| wait.code == Code::StartFailed).unwrap();
+    let halted = back.waits.iter().find(|wait| wait.code == Code::UndoFailed).unwrap();
     assert!(halted.who == Responsible::Itself && halted.remedy.contains("db2"), "{halted:?}");
 
     // The host agent does the same by itself when a step fails.

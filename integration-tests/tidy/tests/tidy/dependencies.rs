@@ -31,7 +31,8 @@ fn every_dependency_is_named_in_the_source_of_its_crate() {
         let borrowed =
             lib.filter(|path| path.starts_with("../")).map(|_| folder.with_file_name("src"));
         let is_own = |path: &Path| {
-            let owner = folders.iter().filter(|it| path.starts_with(it)).max();
+            let owner =
+                folders.iter().filter(|it| path.starts_with(it) && !it.ends_with("tests")).max();
             owner == Some(folder) || borrowed.as_ref().is_some_and(|it| path.starts_with(it))
         };
         for name in dependencies(&manifest) {

@@ -41,7 +41,7 @@ const NO_DOOR: [(&str, &[&str], &str); 10] = [
         "joining/request.rs",
         &[
             "ensure_idle",
-            "ensure_nobody_works",
+            "ensure_not_running",
             "ensure_nothing_open",
             "renew",
             "set_aside",
@@ -58,7 +58,14 @@ const NO_DOOR: [(&str, &[&str], &str); 10] = [
     ("steps/start/attempts.rs", &["sockets_on"], "it reads /proc"),
     (
         "steps/start/mod.rs",
-        &["environment_of", "gave_up", "last_command", "last_words", "note_given_up", "note_start"],
+        &[
+            "environment_of",
+            "gave_up",
+            "last_command",
+            "log_excerpt",
+            "note_given_up",
+            "note_start",
+        ],
         "their notes are in the folder of a lock",
     ),
 ];
