@@ -1,7 +1,7 @@
 //! Finds and builds the programs a lab is made of.
 //!
 //! Neither `cargo run --bin demo` nor `cargo test` builds the programs of other packages, so one nested
-//! `cargo build --workspace --bins` does, once per process and never by two processes at a time. The
+//! `cargo build` does, once per process and never by two processes at a time. The
 //! programs are those of the profile this process was itself built with.
 
 use std::fs::OpenOptions;
@@ -18,6 +18,9 @@ pub(crate) const NO_BUILD: &str = "GRAYFIN_LAB_NO_BUILD";
 /// Variables by which Cargo tells a program, or a test, of which package it is.
 const OF_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
 
+const ALL: &[&str] = &["--bins"];
+const FOR_DEMO: &[&str] = &["--bin=grayfin", "--bin=grayfin-agent", "--bin=dolphindb", "--bin=lab"];
+
 /// Where the programs are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binaries {
@@ -31,6 +34,15 @@ static FOUND: Mutex<Option<Binaries>> = Mutex::new(None);
 impl Binaries {
     /// The programs of this process's profile, built now unless this process has built them before.
     pub fn ensure() -> anyhow::Result<Self> {
+        Self::ensure_targets(ALL)
+    }
+
+    /// Like [`Self::ensure`], but builds only what the demo runs. Later calls in this process build nothing.
+    pub fn ensure_for_demo() -> anyhow::Result<Self> {
+        Self::ensure_targets(FOR_DEMO)
+    }
+
+    fn ensure_targets(targets: &[&str]) -> anyhow::Result<Self> {
         let mut found = match FOUND.lock() {
             Ok(found) => found,
             Err(poisoned) => poisoned.into_inner(),
@@ -41,7 +53,7 @@ impl Binaries {
         let binaries = Self { folder: profile_folder()? };
         // The lab of a tarball has its programs beside it.
         if std::env::var_os(NO_BUILD).is_none() && binaries.folder.join("deps").is_dir() {
-            build(&binaries.folder)?;
+            build(&binaries.folder, targets)?;
         }
         *found = Some(binaries.clone());
         Ok(binaries)
@@ -83,7 +95,7 @@ fn profile_folder() -> anyhow::Result<PathBuf> {
 fn cargo_arguments(folder: &Path) -> anyhow::Result<Vec<String>> {
     let profile = folder.file_name().and_then(|name| name.to_str()).context("no profile name")?;
     let target = folder.parent().context("no target folder")?;
-    let mut arguments: Vec<String> = ["build", "--workspace", "--bins"].map(str::to_owned).to_vec();
+    let mut arguments: Vec<String> = ["build", "--workspace"].map(str::to_owned).to_vec();
     match profile {
         "debug" => {}
         "release" => arguments.push("--release".to_owned()),
@@ -114,7 +126,7 @@ pub(crate) fn cargo() -> anyhow::Result<Command> {
 }
 
 /// Runs the nested build, one process at a time.
-fn build(folder: &Path) -> anyhow::Result<()> {
+fn build(folder: &Path, targets: &[&str]) -> anyhow::Result<()> {
     let lock_path = folder.join(".lab-build.lock");
     let lock = OpenOptions::new()
         .create(true)
@@ -125,11 +137,12 @@ fn build(folder: &Path) -> anyhow::Result<()> {
     rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("wait for the build lock")?;
     let status = cargo()?
         .args(cargo_arguments(folder)?)
+        .args(targets)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .status()
-        .context("run `cargo build --workspace --bins`")?;
-    anyhow::ensure!(status.success(), "`cargo build --workspace --bins` failed: {status}");
+        .context("run `cargo build`")?;
+    anyhow::ensure!(status.success(), "`cargo build` failed: {status}");
     Ok(())
 }
 
@@ -140,9 +153,9 @@ mod tests {
     #[test]
     fn the_profile_decides_the_arguments() {
         let of = |folder: &str| cargo_arguments(Path::new(folder)).unwrap().join(" ");
-        assert_eq!(of("/t/debug"), "build --workspace --bins --target-dir /t");
-        assert_eq!(of("/t/release"), "build --workspace --bins --release --target-dir /t");
-        assert_eq!(of("/t/fast"), "build --workspace --bins --profile fast --target-dir /t");
+        assert_eq!(of("/t/debug"), "build --workspace --target-dir /t");
+        assert_eq!(of("/t/release"), "build --workspace --release --target-dir /t");
+        assert_eq!(of("/t/fast"), "build --workspace --profile fast --target-dir /t");
         assert!(!profile_folder().unwrap().ends_with("deps"));
     }
 }

@@ -1,23 +1,20 @@
 //! The lab: whole clusters of the stand-in database on one machine, with Grayfin on top.
 //!
 //! [`Lab`] brings one up, [`observer`] watches it without asking Grayfin, [`ddb`] is a small client for
-//! tests. `lab` (`src/bin/lab.rs`) is the same for a person; the demo and the suites are made of it.
+//! tests. `lab` (the crate `lab-cli`) is the same for a person; the demo and the suites are made of it.
 //!
 //! The database in a lab is a stand-in, a test double: nothing that holds in a lab was seen on a real
-//! server. Whoever has one can run a [`trial`] on it.
+//! server. Whoever has one can run a trial on it (`lab demo --server`).
 
 pub mod backups;
-pub mod bench;
 pub mod binaries;
 pub mod browser;
 pub mod canary;
 pub mod changed;
 pub mod chaos;
-pub mod cli;
 pub mod ddb;
 pub mod demo;
 pub mod group;
-pub mod history;
 pub mod hostns;
 pub mod in_lab;
 pub mod lab;
@@ -34,7 +31,6 @@ pub mod steer;
 pub mod suite;
 pub mod tools;
 pub mod topology;
-pub mod trial;
 pub mod vendor;
 pub mod verdict;
 pub mod volumes;

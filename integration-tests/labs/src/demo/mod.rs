@@ -21,6 +21,7 @@ use grayfin_language::Language;
 use grayfin_proto::command_line::LanguageOption;
 use grayfin_types::rollout::RolloutStatus;
 
+use crate::binaries::Binaries;
 use crate::observer::Report;
 use crate::rollout::Finished;
 use crate::runner::unsteady;
@@ -127,9 +128,8 @@ enum Outcome {
 
 /// Runs the demo; true if everything held.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
-    if arguments.vendor.packages().is_some() {
-        return Box::pin(crate::trial::run(arguments)).await;
-    }
+    say("Grayfin demo. The database is a stand-in (a test double), not a DolphinDB server.");
+    tokio::task::spawn_blocking(Binaries::ensure_for_demo).await??;
     let why = match Box::pin(once(arguments)).await? {
         Outcome::Held => return Ok(true),
         Outcome::Failed => return Ok(false),
@@ -158,7 +158,6 @@ async fn once(arguments: &Arguments) -> anyhow::Result<Outcome> {
         ..Options::default()
     };
     site::configure(&mut options);
-    say("Grayfin demo. The database is a stand-in (a test double), not a DolphinDB server.");
     say(&format!("1. bringing up 4 hosts with 3 controllers and 4 data nodes on {FROM} …"));
     let lab = match Box::pin(Lab::up(&folder, &options)).await {
         Ok(lab) => lab,

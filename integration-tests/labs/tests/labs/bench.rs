@@ -1,7 +1,7 @@
 //! The benchmark in its short form: it must work when somebody wants its figures.
 
 use anyhow::ensure;
-use integration_tests::bench::{self, Arguments, Row};
+use benchmarks::{self as bench, Arguments, Row};
 use integration_tests::in_lab::in_lab;
 
 /// Each figure has a time of ours and one of somebody else's beside it.

@@ -121,7 +121,7 @@ async fn host_agents_and_the_coordinator_can_be_killed_and_started_again() {
 
 /// Starts `lab up` and returns when its machines are on.
 async fn half_way_up(folder: &Path, more: &[&str]) -> Child {
-    let child = Command::new(env!("CARGO_BIN_EXE_lab"))
+    let child = Command::new(integration_tests::binaries::Binaries::ensure().unwrap().lab())
         .args(["up", "--no-grayfin", "--dir"])
         .arg(folder)
         .args(more)
@@ -167,7 +167,7 @@ async fn killed_on_the_way_up_its_machines_go_by_themselves_and_down_tidies_up()
     })
     .await
     .unwrap();
-    let mut down = Command::new(env!("CARGO_BIN_EXE_lab"));
+    let mut down = Command::new(integration_tests::binaries::Binaries::ensure().unwrap().lab());
     assert!(down.args(["down", "--dir"]).arg(&folder).status().unwrap().success());
     assert!(!folder.exists());
 }

@@ -2,8 +2,8 @@
 //! only what would be wrong on any machine is an error here.
 
 use anyhow::{Context, ensure};
-use integration_tests::bench::scale::{self, Arguments};
-use integration_tests::bench::{Figure, Part};
+use benchmarks::scale::{self, Arguments};
+use benchmarks::{Figure, Part};
 use integration_tests::suite::say;
 use integration_tests::verdict::Verdict;
 

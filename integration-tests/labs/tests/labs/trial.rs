@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::ensure;
 use integration_tests::binaries::Binaries;
 use integration_tests::packages::Packages;
-use integration_tests::trial::Trial;
+use lab_cli::trial::Trial;
 use integration_tests::{lab, suite};
 use standin::package::Release;
 

@@ -6,7 +6,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::plan::{HostPlan, Plan};
 use grayfin_types::{Generation, LedgerId, RolloutId};
-use integration_tests::history::Host;
+use super::history::Host;
 
 use super::parties::{HOSTS, cluster, host_id};
 

@@ -3,7 +3,7 @@
 //! and every event is there once and in order, for whoever followed it from wherever.
 //!
 //! Two drivers that do not know of each other, three host agents, an operator and a reader use them. The reference is
-//! written from S1 to S3 alone (`src/history.rs`, with stateright's `LinearizabilityTester`). Planted violations must be
+//! written from S1 to S3 alone (`history.rs`, with stateright's `LinearizabilityTester`). Planted violations must be
 //! found. `GRAYFIN_SEED=N` chooses other faults.
 
 #![expect(
@@ -14,6 +14,7 @@
 )]
 
 mod commands;
+mod history;
 mod members;
 mod parties;
 mod tags;
@@ -28,7 +29,7 @@ use grayfin_types::{
     RolloutId, Seq,
     events::{Event, EventBody},
 };
-use integration_tests::history::{Op, Ret};
+use self::history::{Op, Ret};
 use integration_tests::relay::Mode;
 use integration_tests::{suite, wait};
 use rand::rngs::StdRng;

@@ -23,7 +23,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     step::Step,
 };
-use integration_tests::history::{History, Host, Op, Ret, Stage};
+use super::history::{History, Host, Op, Ret, Stage};
 use rand::RngExt;
 use tokio::task::JoinSet;
 

@@ -6,7 +6,7 @@ use grayfin_types::{
     RolloutId,
     events::{Event, EventBody},
 };
-use integration_tests::history::{Host, Pending};
+use super::history::{Host, Pending};
 
 use super::parties::number;
 

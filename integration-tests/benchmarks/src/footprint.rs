@@ -1,0 +1,132 @@
+//! What a host agent takes of a server: processor time in a rollout, memory afterwards, and its ledger over the years.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use grayfin_agent::ledger::{self, Ledger};
+use grayfin_agent::testing::{LossyFile, take_turn};
+use grayfin_types::{HostId, plan::Plan};
+use standin::package::Release;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+
+use super::rollouts::{agents, rollout, used};
+use super::table::{Aim, Figure, Row, Samples, kib};
+use super::{Arguments, idle, large, releases};
+use integration_tests::{Lab, Target, wait};
+
+/// Anonymous memory of an idle host agent.
+const MEMORY_AIM_KIB: u64 = 15 << 10;
+
+/// Turns that the short ledger has seen.
+const FEW_TURNS: usize = 10;
+
+/// How often a host agent is started with each ledger; the median counts.
+const STARTS: usize = 9;
+
+pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
+    let (first, targets) = releases(arguments)?;
+    let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
+    tokio::task::block_in_place(|| large::enlarge(lab, &versions, arguments.package_mib))?;
+    let agents = agents(lab).await?;
+    // Of the host agent that has most.
+    let memory = async |time| {
+        let seen = idle::watch(&agents, time).await?;
+        anyhow::Ok(kib(seen.iter().map(|it| it.memory.anonymous).max().unwrap_or(0)))
+    };
+    let fresh = memory(Duration::ZERO).await?;
+    let (mut used_ms, mut last) = (Vec::new(), None);
+    for target in &targets {
+        let before = used(&agents)?;
+        rollout(lab, arguments, target).await?;
+        used_ms
+            .extend(used(&agents)?.into_iter().zip(before).map(|(after, before)| after - before));
+        last = Release::of(target);
+    }
+    let zip = lab.paths().root().join(last.context("there was no rollout")?.zip_name());
+    let (package, count) = (format!("{} MiB", arguments.package_mib), targets.len());
+    let mut rows = vec![
+        Row::new(
+            format!("processor time of a host agent in a rollout with a package of {package}"),
+            used_ms.into_iter().collect::<Samples>().median_ms(),
+        )
+        .beside("`sha256sum` of the package", Some(hashing(&zip).await?)),
+        Row::new(
+            format!("idle host agent after {count} such rollouts, anonymous memory"),
+            memory(Duration::from_secs(arguments.scale.idle_seconds)).await?,
+        )
+        .beside("before them", Some(fresh))
+        .aim(Aim::AtMost(kib(MEMORY_AIM_KIB))),
+    ];
+    rows.iter().for_each(Row::tell);
+    rows.extend(ledgers(lab, arguments.turns).await?.inspect(Row::tell));
+    Ok(rows)
+}
+
+async fn hashing(file: &Path) -> anyhow::Result<Figure> {
+    let began = Instant::now();
+    let done = Command::new("sha256sum").arg(file).output().await.context("run `sha256sum`")?;
+    ensure!(done.status.success(), "{done:?}");
+    Ok(Figure::Ms(began.elapsed().as_secs_f64() * 1e3))
+}
+
+/// Gives the first host the ledger of many turns, and of few.
+async fn ledgers(lab: &Lab, turns: usize) -> anyhow::Result<impl Iterator<Item = Row> + use<>> {
+    let name = &lab.host(1)?.name;
+    let folder = lab.paths().agent(name);
+    lab.kill(&Target::Agent(1)).await?;
+    // The plan of the last rollout: each lock has one in the ledger.
+    let state = ledger::peek(&folder.join("state"))?;
+    let staging = state.clusters.values().find_map(|it| it.staging.clone());
+    let plan = staging.context("the host was never prepared")?.plan;
+    let measure = async |turns| {
+        let bytes = tokio::task::block_in_place(|| written(&name.parse()?, &plan, turns))?;
+        let size = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
+        fs::write(folder.join("state").join(ledger::FILE), bytes)?;
+        let mut times = Vec::new();
+        for _ in 0..STARTS {
+            times.push(start(&lab.program(name, "grayfin-agent"), &folder).await?);
+        }
+        times.sort();
+        let median = times.get(STARTS / 2).copied().unwrap_or_default();
+        anyhow::Ok((kib(size.div_ceil(1 << 10)), Figure::Ms(median.as_secs_f64() * 1e3)))
+    };
+    let (few, many) = (measure(FEW_TURNS).await?, measure(turns).await?);
+    let beside = format!("after {FEW_TURNS}");
+    let size = Row::new(format!("ledger after {turns} turns, without its reserve"), many.0);
+    let time = Row::new("start of a host agent with that ledger", many.1);
+    Ok([size.beside(&beside, Some(few.0)), time.beside(&beside, Some(few.1))].into_iter())
+}
+
+/// Returns the file of a ledger that has seen so many turns of every host.
+fn written(host: &HostId, plan: &Plan, turns: usize) -> anyhow::Result<Vec<u8>> {
+    let file = LossyFile::default();
+    let ledger = Ledger::open_on(Box::new(file.clone()), Path::new(ledger::FILE), host)?;
+    (0..turns).try_for_each(|_| take_turn(&ledger, plan))?;
+    Ok(file.bytes())
+}
+
+/// Starts a host agent, and ends it when it has read its ledger. Returns how long that took.
+async fn start(program: &Path, folder: &Path) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    let mut command = Command::new(program);
+    command.args(["run", "--config"]).arg(folder.join("agent.toml")).env_clear();
+    let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut lines = BufReader::new(child.stderr.take().context("it has no log")?).lines();
+    let started = async {
+        let mut last = String::new();
+        while let Some(line) = lines.next_line().await? {
+            if line.contains("host agent started") {
+                return Ok(began.elapsed());
+            }
+            last = line;
+        }
+        bail!("the host agent does not start: {last}")
+    };
+    let took = wait::within("a host agent to start", Duration::from_secs(60), started).await??;
+    child.kill().await?;
+    Ok(took)
+}

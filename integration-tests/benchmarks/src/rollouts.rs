@@ -1,0 +1,251 @@
+//! How long hosts are down in rollouts, beside the tutorial's steps as scripts, and what each lock was spent on.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use grayfin_types::{events::Event, rollout::RolloutState, step::Step};
+
+use super::by_hand::{self, Taken};
+use super::idle;
+use super::table::{Aim, Row, Samples};
+use super::timeline::{self, HostTimeline};
+use super::{Arguments, DOCUMENTED, down, large, releases};
+use integration_tests::demo::say;
+use integration_tests::processes::ProcessId;
+use integration_tests::{Lab, Target};
+
+/// For one rollout: several times what it should take.
+const ROLLOUT_LIMIT: Duration = Duration::from_secs(300);
+
+/// What was measured in some rollouts.
+#[derive(Debug, Default)]
+struct Measured {
+    turns: Vec<HostTimeline>,
+    /// How long hosts were down in them.
+    down_ms: Vec<u64>,
+    /// The script with `upgrade.sh`, and without it.
+    upgrading: ByHand,
+    restarting: ByHand,
+    /// Processor time of each host agent and of the coordinator in each rollout.
+    agent_used_ms: Vec<u64>,
+    coordinator_used_ms: Vec<u64>,
+}
+
+/// What a script took.
+#[derive(Debug, Default)]
+struct ByHand {
+    taken: Vec<Taken>,
+    down_ms: Vec<u64>,
+}
+
+impl ByHand {
+    /// Goes through every host, and returns how long each was down.
+    async fn run(&mut self, lab: &Lab, version: Option<&str>) -> anyhow::Result<Vec<u64>> {
+        let observer = lab.observer()?;
+        self.taken
+            .extend(by_hand::restart_all(lab, version).await.context("the tutorial's steps")?);
+        lab.wait_healthy().await?;
+        let down_ms = down::times(lab, &observer.stop());
+        self.down_ms.extend(&down_ms);
+        large::settle(lab)?;
+        Ok(down_ms)
+    }
+
+    fn of(&self, part: impl Fn(&Taken) -> u64) -> Samples {
+        self.taken.iter().map(part).collect()
+    }
+}
+
+/// Upgrades a lab from release to release; in the second half of the rollouts its data nodes have more metadata.
+pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
+    let (first, targets) = releases(arguments)?;
+    let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
+    tokio::task::block_in_place(|| large::enlarge(lab, &versions, arguments.package_mib))?;
+    let upgrades: Vec<&[&str]> = versions.windows(2).collect();
+    let light = if arguments.metadata_mib > 0 { targets.len().div_ceil(2) } else { targets.len() };
+    let (light, heavy) = upgrades.split_at(light);
+    let what = format!("host down, documented times × {}", arguments.time_scale);
+    let mut rows = several(lab, arguments, light, &what).await?;
+    if !heavy.is_empty() {
+        down::add_metadata(lab, arguments.metadata_mib)?;
+        let what = format!("{what}, {} MiB of metadata more", arguments.metadata_mib);
+        rows.extend(several(lab, arguments, heavy, &what).await?);
+    }
+    Ok(rows)
+}
+
+/// Measures some rollouts, each from one version to another, and prints what came of them, also if one fails.
+async fn several(
+    lab: &Lab,
+    arguments: &Arguments,
+    upgrades: &[&[&str]],
+    what: &str,
+) -> anyhow::Result<Vec<Row>> {
+    let (mut measured, mut failed) = (Measured::default(), None);
+    for upgrade in upgrades {
+        let [from, to] = upgrade else { bail!("an upgrade has two versions") };
+        let one = Box::pin(measured.one(lab, arguments, from, to)).await;
+        if let Err(error) = one.with_context(|| format!("{what}, {to}")) {
+            failed = Some(error);
+            break;
+        }
+    }
+    if measured.down_ms.is_empty() {
+        return Err(failed.unwrap_or_else(|| anyhow!("{what}: nobody saw a host down")));
+    }
+    let median = |of: &[u64]| of.iter().copied().collect::<Samples>().median_ms();
+    let ours = Row::new(what, median(&measured.down_ms));
+    let restarting =
+        |row: Row| row.beside("only restarted", Some(median(&measured.restarting.down_ms)));
+    let upgrading =
+        ours.clone().beside("with `upgrade.sh`", Some(median(&measured.upgrading.down_ms)));
+    let upgrading = upgrading.aim(Aim::NoMore);
+    // Only at the documented times does a restart take what it takes.
+    let rows = if arguments.time_scale >= DOCUMENTED {
+        vec![upgrading, restarting(ours).aim(Aim::Times(1.5))]
+    } else {
+        vec![restarting(upgrading)]
+    };
+    rows.iter().for_each(Row::tell);
+    tell(arguments, &measured);
+    failed.map_or(Ok(rows), Err)
+}
+
+impl Measured {
+    /// Both scripts on every host, and then a rollout over all of them.
+    async fn one(
+        &mut self,
+        lab: &Lab,
+        arguments: &Arguments,
+        from: &str,
+        to: &str,
+    ) -> anyhow::Result<()> {
+        let restarted = self.restarting.run(lab, None).await?;
+        let upgraded = self.upgrading.run(lab, Some(from)).await?;
+        let observer = lab.observer()?;
+        let (agents, coordinators) = (agents(lab).await?, coordinators(lab).await?);
+        let before = (used(&agents)?, used(&coordinators)?);
+        self.turns.extend(rollout(lab, arguments, to).await?);
+        let ours = down::times(lab, &observer.stop());
+        say(&format!(
+            "    {to}: down for {ours:?} ms, with `upgrade.sh` {upgraded:?} ms, only restarted {restarted:?} ms"
+        ));
+        self.down_ms.extend(ours);
+        let differ = |before: Vec<u64>, after: Vec<u64>| {
+            after.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before))
+        };
+        self.agent_used_ms.extend(differ(before.0, used(&agents)?));
+        self.coordinator_used_ms.extend(differ(before.1, used(&coordinators)?));
+        Ok(())
+    }
+}
+
+pub(super) async fn agents(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
+    let mut agents = Vec::new();
+    for host in &lab.topology().hosts {
+        agents.extend(lab.processes_of(&Target::Agent(host.number)).await?);
+    }
+    ensure!(agents.len() == lab.topology().hosts.len(), "not every host agent runs");
+    Ok(agents)
+}
+
+async fn coordinators(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
+    let mut found = Vec::new();
+    for coordinator in &lab.topology().coordinators {
+        found.extend(lab.processes_of(&Target::Coordinator(coordinator.number)).await?);
+    }
+    Ok(found)
+}
+
+pub(super) fn used(processes: &[ProcessId]) -> anyhow::Result<Vec<u64>> {
+    processes.iter().map(|process| idle::used_ms(*process)).collect()
+}
+
+pub(super) async fn rollout(
+    lab: &Lab,
+    arguments: &Arguments,
+    target: &str,
+) -> anyhow::Result<Vec<HostTimeline>> {
+    let more = [
+        "--canary",
+        arguments.canary.as_str(),
+        "--accept-compat-risk",
+        "a benchmark in a lab",
+        // The sample plugins fit the first release alone.
+        "--override",
+        "plugins=a benchmark in a lab",
+    ];
+    lab.wait_ready(target, &more).await?;
+    let id = lab.start_rollout(target, &more).await?;
+    let mut lines = Vec::new();
+    let watch = ["rollout", "watch", &id, "--json"];
+    let code = lab.stream(&watch, ROLLOUT_LIMIT, |line| lines.push(line.to_owned())).await?;
+    let status = lab.rollout(&id).await?;
+    if code != Some(0) || status.state != RolloutState::Succeeded {
+        bail!("the rollout to {target} is {}: {:?}", status.state, status.waiting);
+    }
+    let events: Vec<Event> = lines
+        .iter()
+        .map(|line| {
+            serde_json::from_slice(line.as_bytes()).with_context(|| format!("no event: {line}"))
+        })
+        .collect::<anyhow::Result<_>>()?;
+    if let Some(folder) = std::env::var_os("GRAYFIN_BENCH_EVENTS") {
+        std::fs::write(PathBuf::from(folder).join(format!("{target}.jsonl")), lines.join("\n"))?;
+    }
+    Ok(timeline::turns(&events))
+}
+
+/// Prints what each step takes while a host is down, beside what the scripts take for the same.
+fn tell_steps(measured: &Measured) {
+    say("| step | Grayfin | with `upgrade.sh` | only restarted |\n|---|---|---|---|");
+    let by_hand = |it: &Taken| [it.stop_ms, it.copy_ms, it.upgrade_ms, it.start_ms];
+    let all: [Vec<[u64; 4]>; 3] = [
+        measured.turns.iter().filter_map(HostTimeline::down).collect(),
+        measured.upgrading.taken.iter().map(by_hand).collect(),
+        measured.restarting.taken.iter().map(by_hand).collect(),
+    ];
+    for (at, step) in ["stop", "backup", "upgrade", "start"].into_iter().enumerate() {
+        let [ours, upgrading, restarting] = all.each_ref().map(|hosts| {
+            hosts.iter().filter_map(|steps| steps.get(at).copied()).collect::<Samples>().median()
+        });
+        say(&format!("| {step} | {ours} ms | {upgrading} ms | {restarting} ms |"));
+    }
+}
+
+fn tell(arguments: &Arguments, measured: &Measured) {
+    tell_steps(measured);
+    let turns = &measured.turns;
+    let of = |part: fn(&HostTimeline) -> u64| turns.iter().map(part).collect::<Samples>();
+    let lock = of(HostTimeline::lock);
+    say(&format!(
+        "  Per host, median of {} (least to most); look interval {} ms, canary {}:",
+        lock.count(),
+        arguments.look_interval_ms,
+        arguments.canary
+    ));
+    say(&lock.line("lock, from grant to release"));
+    say(&of(|turn| turn.order).line("  order to first step"));
+    for step in Step::ALL {
+        let times: Samples = turns.iter().map(|turn| turn.step(step)).collect();
+        say(&times.line(&format!("  step {step}")));
+    }
+    say(&of(|turn| turn.between_steps).line("  between steps"));
+    say(&of(|turn| turn.gates).line("  gates after the host, canary's rows included"));
+    say(&of(|turn| turn.close).line("  close"));
+    say(&measured
+        .upgrading
+        .of(|taken| taken.whole_ms)
+        .line("the script, until the cluster is whole"));
+    let later: Samples = turns
+        .iter()
+        .filter(|turn| turn.before_token > 0)
+        .map(HostTimeline::between_hosts)
+        .collect();
+    say(&later.line("between two hosts, from release to grant"));
+    let agents: Samples = measured.agent_used_ms.iter().copied().collect();
+    say(&agents.line("processor time of a host agent per rollout"));
+    let coordinators: Samples = measured.coordinator_used_ms.iter().copied().collect();
+    say(&coordinators.line("processor time of the coordinator per rollout"));
+}

@@ -1,0 +1,92 @@
+//! What a campaign over hundreds of clusters takes of its coordinator.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use grayfin_proto::{
+    documents,
+    v1::{CampaignName, CampaignStart, FleetSettings, fleet_client::FleetClient},
+};
+use grayfin_types::Code;
+use grayfin_types::fleet::{
+    CampaignStatus, FleetConfig, FleetRequest, RolloutOptions, Strategy, Wave,
+};
+use grayfin_types::plan::CanarySpec;
+
+use super::agents::Fleet;
+use super::site::Site;
+use super::{Arguments, idle, tell};
+use crate::table::{Aim, Figure, Row, kib, ms};
+use integration_tests::demo::say;
+use integration_tests::suite::TO;
+use integration_tests::wait;
+
+/// Hosts of each cluster.
+pub(super) const HOSTS: usize = 3;
+/// The strategy's name.
+const STRATEGY: &str = "bench";
+/// For every cluster to be checked: a few at a time are.
+const CHECKED_MAX: Duration = Duration::from_secs(300);
+
+/// Measures the coordinator's memory, and one decision. It decides once a second, so that is what it uses of the
+/// processor in each second beyond what it used before the campaign.
+pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
+    let (mut rows, clusters) = (Vec::new(), arguments.clusters);
+    let fleet = Fleet::start(site);
+    fleet.play_clusters(site, ("f", clusters * HOSTS), false)?;
+    fleet.all_connected(clusters * HOSTS).await?;
+    fleet.all_looked().await?;
+    let time = Duration::from_secs(arguments.idle_seconds);
+    let before = idle::watch_one(site.process()?, time).await?;
+    let began = Instant::now();
+    start(site).await?;
+    say(&format!("    {clusters} clusters were checked after {} s", began.elapsed().as_secs()));
+    tokio::time::sleep(Duration::from_secs(arguments.settle_seconds)).await;
+    let after = idle::watch_one(site.process()?, time).await?;
+    let what = format!("coordinator with a campaign over {clusters} clusters, resident");
+    let memory = Row::new(what, kib(after.memory.resident))
+        .beside("before it", Some(kib(before.memory.resident)));
+    tell(&mut rows, memory.aim(Aim::Below(kib(256 << 10))));
+    // A hundredth of a second is ten milliseconds.
+    let decision_ms = (after.cpu_percent - before.cpu_percent).max(0.0) * 10.0;
+    let decision = Row::new("one decision of that campaign", Figure::Ms(decision_ms));
+    let note = format!(
+        "{:.1} % of a processor before the campaign, {:.1} % with it",
+        before.cpu_percent, after.cpu_percent
+    );
+    tell(&mut rows, decision.aim(Aim::Below(ms(20))).note(note));
+    Ok(rows)
+}
+
+/// Starts a campaign and returns when every cluster is checked: its only wave waits for an approval then.
+async fn start(site: &Site) -> anyhow::Result<()> {
+    let mut client = FleetClient::new(site.files("operator").channel(&site.address)?);
+    let wave = Wave { approval: true, ..Wave::of_all("all") };
+    let strategies = [(STRATEGY.to_owned(), Strategy { waves: vec![wave] })].into();
+    let settings = FleetConfig { strategies, ..FleetConfig::default() };
+    let wish = FleetSettings {
+        request_id: "bench-settings".to_owned(),
+        settings: Some(documents::wrap(&settings)),
+    };
+    let answer = client.apply(wish).await?.into_inner();
+    ensure!(answer.accepted, "{}: {}", answer.code, answer.why);
+    let request = FleetRequest {
+        target: TO.to_owned(),
+        strategy: STRATEGY.to_owned(),
+        terms: RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() },
+    };
+    let wish = CampaignStart {
+        request_id: "bench-campaign".to_owned(),
+        request: Some(documents::wrap(&request)),
+    };
+    let started = client.start(wish).await?.into_inner();
+    ensure!(!started.campaign.is_empty(), "{}: {}", started.code, started.why);
+    wait::until("every cluster to be checked", CHECKED_MAX, || async {
+        let answer = client.clone().status(CampaignName::default()).await;
+        let answer = answer.map_err(|status| status.to_string())?;
+        let status: CampaignStatus = documents::read("CampaignStatus", Some(answer.get_ref()))
+            .map_err(|error| error.to_string())?;
+        if status.code == Some(Code::ApprovalMissing) { Ok(()) } else { Err(status.text) }
+    })
+    .await
+}

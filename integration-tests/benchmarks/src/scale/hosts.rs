@@ -1,0 +1,80 @@
+//! What thousands of host agents take of their coordinator.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use grayfin_types::text::millis;
+
+use super::agents::Fleet;
+use super::site::Site;
+use super::{Arguments, idle, one_plan, tell};
+use crate::table::{Aim, Figure, Row, kib, ms};
+use integration_tests::demo::say;
+use integration_tests::processes::ProcessId;
+
+/// The row that says how many sessions ended while nothing was wrong.
+pub const LOST: &str = "sessions lost while nothing happens";
+
+/// Beside these the many are shown; they are one cluster.
+const FEW: usize = 3;
+
+pub(super) async fn measure(arguments: &Arguments, site: &mut Site) -> anyhow::Result<Vec<Row>> {
+    let (mut rows, wanted) = (Vec::new(), arguments.hosts);
+    ensure!(wanted > FEW, "more than {FEW} hosts are needed");
+    let calm = Duration::from_secs(arguments.idle_seconds);
+    let fleet = Fleet::start(site);
+    fleet.play_clusters(site, ("few", FEW), false)?;
+    fleet.all_connected(FEW).await?;
+    let few = idle::watch_one(site.process()?, calm).await?;
+
+    let began = Instant::now();
+    fleet.play_clusters(site, ("c", wanted - FEW), false)?;
+    // If some do not come, it is told what the others take.
+    let all_there = fleet.all_connected(wanted).await;
+    let hosts = fleet.connected.load(Ordering::Relaxed);
+    say(&format!("    {hosts} host agents were connected after {} s", began.elapsed().as_secs()));
+    fleet.all_looked().await?;
+    let lost = || fleet.lost.load(Ordering::Relaxed);
+    let before = lost();
+    let own = ProcessId::of(std::process::id().try_into()?).context("find this process")?;
+    let [many, played] = idle::watch(&[site.process()?, own], calm).await?[..] else {
+        bail!("two processes were to be watched");
+    };
+    let ended = u32::try_from(lost() - before)?;
+    let beside = format!("{FEW} hosts");
+    let row = |what: &str, few: Figure, many: Figure| {
+        Row::new(format!("coordinator with {hosts} hosts, {what}"), many).beside(&beside, Some(few))
+    };
+    let memory = row("resident", kib(few.memory.resident), kib(many.memory.resident));
+    tell(&mut rows, memory.aim(Aim::AtMost(kib(800 << 10))));
+    let (few, many) = (Figure::Percent(few.cpu_percent), Figure::Percent(many.cpu_percent));
+    let busy = row("part of one processor while nothing happens", few, many);
+    let busy = busy.beside("the played hosts", Some(Figure::Percent(played.cpu_percent)));
+    tell(&mut rows, busy.aim(Aim::AtMost(Figure::Percent(20.0))));
+    let none = Aim::AtMost(Figure::Count(0.0));
+    tell(&mut rows, Row::new(LOST, Figure::Count(f64::from(ended))).aim(none));
+    all_there?;
+    let refused = fleet.one_more(site).await?;
+    ensure!(refused.message().contains("GF0711"), "one more than allowed was told: {refused}");
+    say("    one more than allowed was refused, and told why");
+
+    let (began, before, played_before) = (Instant::now(), lost(), idle::used_ms(own)?);
+    site.replace().await?;
+    fleet.all_lost(before, hosts).await?;
+    fleet.all_connected(hosts).await?;
+    let what = format!("kill -9 of the coordinator until all {hosts} hosts are back");
+    let (coordinator, played) =
+        (idle::used_ms(site.process()?)?, idle::used_ms(own)? - played_before);
+    let back = Row::new(what, ms(millis(began.elapsed()))).aim(Aim::AtMost(ms(60_000)));
+    let (coordinator, played) = (ms(coordinator), ms(played));
+    tell(
+        &mut rows,
+        back.note(format!(
+            "processor time: the coordinator {coordinator}, the played hosts {played}"
+        )),
+    );
+    // It works: whoever asks for something gets it.
+    one_plan(site, "few0").await.context("a plan after the coordinator was replaced")?;
+    Ok(rows)
+}

@@ -1,0 +1,182 @@
+//! `cargo bench-scale`: one coordinator with thousands of host agents, a plan for a large cluster, one event for many
+//! watchers, and a campaign over hundreds of clusters.
+//!
+//! The coordinator is the real one, in a process of its own; host agents are played, over the real protocol and
+//! mTLS, and tell of clusters that nobody has. Each part has a coordinator of its own, and can be measured alone. Its
+//! figures stand beside the same with three host agents, a hundred places or one watcher, from the same run.
+
+mod agents;
+mod campaign;
+mod facts;
+mod hosts;
+mod page;
+mod plans;
+mod site;
+mod watchers;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use grayfin_proto::documents;
+use grayfin_types::{
+    plan::{CanarySpec, PlanRequest, PlanResponse},
+    text::millis,
+};
+
+use self::site::Site;
+use super::table::Row;
+use super::{Part, idle};
+use integration_tests::binaries::Binaries;
+use integration_tests::demo::say;
+use integration_tests::suite::{TO, against};
+
+pub use self::hosts::LOST;
+
+/// For one event to reach everybody, or one plan to be made: far more than it takes.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+
+/// What is measured, and with how many of everything.
+#[derive(Debug, Clone, clap::Args)]
+// The benchmark that has these options among its own has a group of this name already.
+#[group(skip)]
+pub struct Arguments {
+    /// Measure these parts alone, with commas in between.
+    #[arg(long, value_enum, value_name = "PARTS", value_delimiter = ',')]
+    pub only: Vec<Part>,
+    /// Folder for everything that is written; a new folder is made in it and removed at the end. Where temporary
+    /// files go if not given, or `/var/tmp` if they go into memory.
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Fails in a program that was built without it.
+    #[arg(long, hide = true)]
+    pub release: bool,
+    /// Host agents of one coordinator.
+    #[arg(long, default_value_t = 10_000)]
+    pub hosts: usize,
+    /// Hosts of the cluster that a plan is made for.
+    #[arg(long, default_value_t = 100)]
+    pub planned: usize,
+    /// Different places of its chunks.
+    #[arg(long, default_value_t = 80_000)]
+    pub places: usize,
+    /// Those who watch one rollout, or look at the page; a person can have 1,024 connections.
+    #[arg(long, default_value_t = 1_000)]
+    pub watchers: usize,
+    /// Events that are sent to them.
+    #[arg(long, default_value_t = 100)]
+    pub events: usize,
+    /// Seconds for which nothing happens.
+    #[arg(long, default_value_t = 15)]
+    pub idle_seconds: u64,
+    /// Clusters of a campaign.
+    #[arg(long, default_value_t = 500)]
+    pub clusters: usize,
+    /// Seconds after which nobody looks closer any more at clusters that were checked.
+    #[arg(long, default_value_t = 80)]
+    pub settle_seconds: u64,
+}
+
+impl Arguments {
+    /// So little that only what would be wrong on any machine shows.
+    #[must_use]
+    pub const fn short() -> Self {
+        Self {
+            only: Vec::new(),
+            dir: None,
+            release: false,
+            hosts: 300,
+            planned: 60,
+            places: 30_000,
+            watchers: 300,
+            events: 10,
+            idle_seconds: 3,
+            clusters: 12,
+            settle_seconds: 1,
+        }
+    }
+
+    /// Those of some parts that are wanted.
+    pub(super) fn chosen(&self, parts: &[Part]) -> Vec<Part> {
+        let wanted = |part: &Part| self.only.is_empty() || self.only.contains(part);
+        parts.iter().copied().filter(wanted).collect()
+    }
+}
+
+/// What needs one coordinator and nothing else.
+pub const PARTS: [Part; 5] = [Part::Plans, Part::Watchers, Part::Hosts, Part::Campaign, Part::Page];
+
+/// Measures and prints.
+///
+/// # Errors
+/// If a part does not work at all; the others are measured all the same.
+pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    super::ensure_optimised(arguments.release, "cargo bench-scale")?;
+    say(&format!("build profile: {}; {}", super::profile(), super::machine()));
+    tokio::task::spawn_blocking(Binaries::ensure).await??;
+    let parts = arguments.chosen(&PARTS);
+    ensure!(!parts.is_empty(), "`cargo bench-lab --release` measures that");
+    let whole = super::each(&parts, async |part| {
+        let folder = super::folder(arguments.dir.as_deref())?;
+        measure(part, arguments, folder.path()).await
+    });
+    ensure!(whole.await?, "not everything was measured");
+    Ok(())
+}
+
+/// Measures one of [`PARTS`], with a coordinator of its own whose files go into `folder`, which must exist. Each row is
+/// printed when it is known.
+///
+/// # Errors
+/// If it does not work at all.
+pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow::Result<Vec<Row>> {
+    let seats = match part {
+        Part::Hosts => arguments.hosts,
+        Part::Plans => arguments.planned + plans::OTHERS,
+        Part::Watchers => watchers::HOSTS,
+        Part::Campaign | Part::Page => arguments.clusters * campaign::HOSTS,
+        Part::SmallFiles
+        | Part::LargeFiles
+        | Part::Down
+        | Part::DownDocumented
+        | Part::Footprint => {
+            bail!("it needs no coordinator")
+        }
+    };
+    let mut site = Site::start(folder.to_owned(), seats).await?;
+    let measured = match part {
+        Part::Hosts => Box::pin(hosts::measure(arguments, &mut site)).await,
+        Part::Plans => Box::pin(plans::measure(arguments, &site)).await,
+        Part::Watchers => Box::pin(watchers::measure(arguments, &site)).await,
+        Part::Campaign => Box::pin(campaign::measure(arguments, &site)).await,
+        Part::Page => Box::pin(page::measure(arguments, &site)).await,
+        Part::SmallFiles
+        | Part::LargeFiles
+        | Part::Down
+        | Part::DownDocumented
+        | Part::Footprint => Ok(Vec::new()),
+    };
+    measured.with_context(|| format!("the coordinator's log ends so:\n{}", site.log()))
+}
+
+/// Keeps a row, and prints it.
+fn tell(rows: &mut Vec<Row>, row: Row) {
+    row.tell();
+    rows.push(row);
+}
+
+fn request(cluster: &str) -> anyhow::Result<PlanRequest> {
+    Ok(PlanRequest { canary: CanarySpec::Off, ..PlanRequest::new(cluster.parse()?, TO) })
+}
+
+/// Has a plan made, and returns how long that took, milliseconds.
+async fn one_plan(site: &Site, cluster: &str) -> anyhow::Result<u64> {
+    let mut operator = site.operator()?;
+    let wanted = documents::wrap(&request(cluster)?);
+    let began = std::time::Instant::now();
+    let answer = tokio::time::timeout(ANSWER_MAX, operator.plan(wanted)).await??;
+    let took = millis(began.elapsed());
+    let answer: PlanResponse = documents::read("PlanAnswer", Some(answer.get_ref()))?;
+    ensure!(answer.ready, "it is not ready: {:?}", against(&answer));
+    Ok(took)
+}

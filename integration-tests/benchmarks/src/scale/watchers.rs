@@ -1,0 +1,141 @@
+//! How soon the last of many watchers has an event.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use grayfin_proto::{
+    documents,
+    v1::{ControlAction, ControlRequest, StartRequest, WatchRequest},
+};
+use grayfin_types::text::millis;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+
+use super::agents::Fleet;
+use super::site::Site;
+use super::{ANSWER_MAX, Arguments, idle, request, tell};
+use crate::table::{Aim, Row, Samples, ms};
+use integration_tests::processes::ProcessId;
+
+/// Hosts of the cluster whose rollout is watched.
+pub(super) const HOSTS: usize = 3;
+/// Who attaches waits for its turn: a coordinator drops further handshakes of one address.
+const ATTACHING: usize = 64;
+/// After each event. Only then is read what has arrived: that takes the processor from the coordinator, on the same
+/// machine. And whatever else follows from an event is over before the next one.
+const QUIET: Duration = Duration::from_millis(150);
+
+pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
+    let fleet = Fleet::start(site);
+    fleet.play_clusters(site, ("watched", HOSTS), false)?;
+    fleet.all_connected(HOSTS).await?;
+    let rollout = start(site, "watched0").await?;
+    let one = watch(site, &rollout, 1, arguments.events).await?;
+    let own = ProcessId::of(i32::try_from(std::process::id())?).context("this process")?;
+    let both = || anyhow::Ok((idle::used_ms(site.process()?)?, idle::used_ms(own)?));
+    let before = both()?;
+    let all = watch(site, &rollout, arguments.watchers, arguments.events).await?;
+    let after = both()?;
+    let mut rows = Vec::new();
+    let what = format!("an event to the last of {} watchers, p99", arguments.watchers);
+    let row =
+        Row::new(what, ms(all.percentile(99))).beside("one watcher", Some(ms(one.percentile(99))));
+    let note = format!(
+        "median {} ms, one watcher {} ms; in all the coordinator used {} ms of a processor, and the watchers {} ms",
+        all.median(),
+        one.median(),
+        after.0.saturating_sub(before.0),
+        after.1.saturating_sub(before.1)
+    );
+    tell(&mut rows, row.aim(Aim::Below(ms(50))).note(note));
+    Ok(rows)
+}
+
+/// Starts a rollout that nobody works on.
+pub(super) async fn start(site: &Site, cluster: &str) -> anyhow::Result<String> {
+    let wish = StartRequest {
+        request_id: "bench-scale".to_owned(),
+        request: Some(documents::wrap(&request(cluster)?)),
+        plan_hash: String::new(),
+    };
+    let answer = site.operator()?.start(wish).await?.into_inner();
+    ensure!(!answer.rollout.is_empty(), "no rollout was started: {answer:?}");
+    Ok(answer.rollout)
+}
+
+/// An event as it arrived. It is read later, see [`QUIET`].
+type Arrived = (Instant, Vec<u8>);
+
+/// Has so many watchers, each with a connection of its own, and pauses and resumes the rollout. Returns the times from
+/// each request until the last of them has the event.
+async fn watch(
+    site: &Site,
+    rollout: &str,
+    watchers: usize,
+    events: usize,
+) -> anyhow::Result<Samples> {
+    let (seen, mut arrived) = mpsc::unbounded_channel::<Arrived>();
+    let (attached, mut ready) = mpsc::unbounded_channel::<()>();
+    let attaching = Arc::new(Semaphore::new(ATTACHING));
+    let mut watching = JoinSet::new();
+    for _ in 0..watchers {
+        let mut operator = site.operator()?;
+        let wanted = WatchRequest { rollout: rollout.to_owned(), from: 1 };
+        let (seen, attached, attaching) = (seen.clone(), attached.clone(), Arc::clone(&attaching));
+        watching.spawn(async move {
+            let turn = attaching.acquire_owned().await?;
+            let mut stream = operator.watch(wanted).await?.into_inner();
+            drop(turn);
+            attached.send(()).ok();
+            while let Some(event) = stream.message().await? {
+                seen.send((Instant::now(), event.json)).ok();
+            }
+            Ok::<_, anyhow::Error>(())
+        });
+    }
+    for number in 0..watchers {
+        tokio::select! {
+            next = tokio::time::timeout(ANSWER_MAX, ready.recv()) => {
+                next.with_context(|| format!("{number} of {watchers} watchers are attached"))?;
+            }
+            Some(ended) = watching.join_next() => {
+                ended?.context("a watcher was refused")?;
+                anyhow::bail!("a watcher was told that the rollout has ended");
+            }
+        }
+    }
+    // What came before is told first.
+    let told =
+        async { while let Ok(Some(_)) = tokio::time::timeout(QUIET, arrived.recv()).await {} };
+    tokio::time::timeout(ANSWER_MAX, told).await.context("what came before has no end")?;
+    let mut operator = site.operator()?;
+    let mut times = Vec::new();
+    for number in 0..events {
+        let reason = format!("event {number} for {watchers}");
+        let action = if number % 2 == 0 { ControlAction::Pause } else { ControlAction::Resume };
+        let wish = ControlRequest {
+            request_id: reason.clone(),
+            rollout: rollout.to_owned(),
+            action: action.into(),
+            reason: reason.clone(),
+            ..ControlRequest::default()
+        };
+        let began = Instant::now();
+        let answer = operator.control(wish).await?.into_inner();
+        ensure!(answer.accepted, "{}: {}", answer.code, answer.why);
+        let (mut last, mut left) = (began, watchers);
+        tokio::time::sleep(QUIET).await;
+        while left > 0 {
+            let next = tokio::time::timeout(ANSWER_MAX, arrived.recv()).await;
+            let next = next.with_context(|| format!("{left} of {watchers} have no `{reason}`"))?;
+            let (at, event) = next.context("a watcher")?;
+            if event.windows(reason.len()).any(|part| part == reason.as_bytes()) {
+                left -= 1;
+                last = last.max(at);
+            }
+        }
+        times.push(millis(last - began));
+    }
+    Ok(times.into_iter().collect())
+}

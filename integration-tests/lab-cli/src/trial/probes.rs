@@ -1,0 +1,256 @@
+//! What a trial writes down to be compared with the stand-in: packages, calls, logs, folders, the upgrade script.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use grayfin_agent::ddb::catalogue::ResponseSchema;
+use grayfin_agent::doctor;
+use grayfin_agent::host::logs::{IN_ORDER, MARKERS, SCRIPT_BEGINS, SCRIPT_ENDS};
+use grayfin_agent::probe::ApiCheckOutcome;
+use standin::config::Role;
+use standin_lang::value::Value;
+use walkdir::WalkDir;
+
+use super::{Trial, questions};
+use integration_tests::topology::Node;
+use integration_tests::vendor::{self, LICENCE, PROGRAM};
+use integration_tests::{Lab, ddb};
+
+/// So many of a node's last errors are kept, and of its lines about starts and stops.
+const ERRORS_KEPT: usize = 5;
+const LINES_KEPT: usize = 30;
+
+/// As deep as `clusterDemo/data/ALIAS/storage/CHUNKS`: below it come the names of databases.
+const DEPTH: usize = 5;
+
+pub(super) const fn words(role: Role) -> &'static str {
+    match role {
+        Role::Controller => "controller",
+        Role::DdbAgent => "DolphinDB agent",
+        Role::DataNode => "data node",
+        Role::ComputeNode => "compute node",
+    }
+}
+
+/// Scripts and configuration files, and whether the program can be run as it comes.
+pub(super) fn packages(trial: &mut Trial, packages: [&Path; 2]) -> anyhow::Result<()> {
+    let mut strange = Vec::new();
+    for package in packages {
+        let mut zip = vendor::open(package)?;
+        for at in 0..zip.len() {
+            let entry = zip.by_index_raw(at)?;
+            let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
+            let is_below = name.starts_with("server/");
+            if entry.is_symlink() || name.contains('\u{fffd}') || !is_below && name.contains('/') {
+                strange.push(name.clone());
+            }
+            let is_told = [".sh", ".cfg", ".nodes", ".lic", "dolphindb.dos"]
+                .iter()
+                .any(|it| name.ends_with(it));
+            if name == PROGRAM {
+                let runs = entry.unix_mode().is_some_and(|mode| mode & 0o100 != 0);
+                trial.see("a package", &name, if runs { "executable" } else { "not executable" });
+            } else if is_told && !name.contains("/plugins/") && !name.contains("/web/") {
+                trial.see("a package", &name, "there");
+            }
+        }
+    }
+    strange.truncate(ERRORS_KEPT);
+    trial.answer(
+        &questions::PLAIN_PACKAGE,
+        Ok((strange.is_empty(), format!("other entries: {strange:?}"))),
+    );
+    Ok(())
+}
+
+/// Finds out what names the site, beyond its machine and its folders.
+pub(super) async fn names(lab: &Lab, trial: &mut Trial) {
+    trial.hide(&lab.paths().root().display().to_string(), "LAB");
+    trial.hide(ddb::PASSWORD, "PASSWORD");
+    let Ok(leader) = lab.leader(lab.cluster()).await else { return };
+    let licence = ddb::Ddb::at(leader.site.address()).text("license()[\"clientName\"]").await;
+    trial.hide(&licence.unwrap_or_default(), "CLIENT");
+}
+
+/// The report of `doctor` on the first host, and from it the columns and types of each call.
+pub(super) async fn doctor(lab: &Lab, trial: &mut Trial, when: &str) {
+    let file = lab.paths().root().join(format!("doctor-{when}.json"));
+    let look = async {
+        let done = lab.agent_cli(1, &["doctor", "--report", &file.display().to_string()]).await?;
+        ensure!(file.exists(), "{}", done.output);
+        Ok(doctor::read_report(&file)?)
+    };
+    let Some(record) = trial.note("run `doctor`", look.await) else { return };
+    for tried in &record.tried {
+        let call = format!("the call {}({})", tried.function, tried.arguments);
+        match &tried.outcome {
+            ApiCheckOutcome::Failed { why, .. } => {
+                trial.see(&call, "answer", format!("none ({why:?})"));
+            }
+            ApiCheckOutcome::Answered(form) => {
+                trial.see(&call, "answer", shape(form));
+                // Of the settings there are hundreds, and each site has others.
+                if let (
+                    ResponseSchema::Table(entries) | ResponseSchema::Dictionary(entries),
+                    false,
+                ) = (form, tried.function == "getConfig")
+                {
+                    for entry in entries {
+                        trial.see(&call, &format!("`{}`", entry.column), shape(&entry.holds));
+                    }
+                }
+            }
+        }
+    }
+    trial.doctor.insert(when.to_owned(), serde_json::json!(record));
+    // These can be large, so `doctor` only asks what Grayfin makes of them.
+    for call in ["getClusterChunksStatus()", "getRecoveryTaskStatus()"] {
+        let answer = async { questions::leader(lab).await?.eval(call).await };
+        let Ok(Value::Table(table)) = answer.await else {
+            trial.see(&format!("the call {call}"), "answer", "no table");
+            continue;
+        };
+        for (name, column) in table.columns() {
+            trial.see(&format!("the call {call}"), &format!("`{name}`"), column.ty.name());
+        }
+    }
+}
+
+fn shape(form: &ResponseSchema) -> String {
+    match form {
+        ResponseSchema::Nothing => "nothing".to_owned(),
+        ResponseSchema::Scalar(it) => format!("one {:?}", it.kind),
+        ResponseSchema::Vector(it) => format!("{:?}", it.kind),
+        ResponseSchema::Matrix => "matrix".to_owned(),
+        ResponseSchema::Dictionary(_) => "dictionary".to_owned(),
+        ResponseSchema::Table(_) => "table".to_owned(),
+    }
+}
+
+/// All that a node has written, wherever its start script has it log: also to standard output.
+pub(super) fn log(lab: &Lab, node: &Node) -> String {
+    let Ok(host) = lab.host(node.host) else { return String::new() };
+    let word = match node.role {
+        Role::Controller | Role::DdbAgent => node.role.as_str(),
+        Role::DataNode | Role::ComputeNode => node.alias(),
+    };
+    let all =
+        WalkDir::new(lab.paths().work(&host.name, lab.cluster())).max_depth(2).sort_by_file_name();
+    let is_own =
+        |name: &str| [".log", ".nohup"].iter().any(|end| name.ends_with(&format!("{word}{end}")));
+    let files = all.into_iter().flatten().filter(|it| is_own(&it.file_name().to_string_lossy()));
+    files
+        .filter_map(|it| fs::read(it.path()).ok())
+        .map(|it| String::from_utf8_lossy(&it).into_owned())
+        .collect()
+}
+
+/// The lines that Grayfin waits for. Their absence says something only if the nodes were started and stopped.
+pub(super) fn logs(lab: &Lab, trial: &mut Trial, have_run: bool) {
+    let awaited: [(&str, &[&str]); 4] = [
+        ("a complete start", &MARKERS),
+        ("a start script begins", &SCRIPT_BEGINS),
+        ("a start script ends", &[SCRIPT_ENDS]),
+        ("a proper stop", &[IN_ORDER]),
+    ];
+    for node in &lab.cluster().nodes {
+        let text = log(lab, node);
+        let last = |count: usize, wanted: &dyn Fn(&str) -> bool| {
+            let all: Vec<&str> = text.lines().filter(|line| wanted(line)).collect();
+            all.split_at(all.len().saturating_sub(count)).1.to_vec()
+        };
+        let is_awaited =
+            |line: &str| awaited.iter().flat_map(|it| it.1).any(|words| line.contains(words));
+        let is_error =
+            |line: &str| !have_run || line.contains("<ERROR>") || line.contains("<FATAL>");
+        let lines = [last(LINES_KEPT, &is_awaited), last(ERRORS_KEPT, &is_error)].concat();
+        let cut = |line: &str| grayfin_types::text::cut(line).into_owned();
+        trial.logs.entry(node.alias().to_owned()).or_default().extend(lines.into_iter().map(cut));
+        if have_run && node.host == questions::restarted_host(lab) {
+            let thing = format!("the log of a {}", words(node.role));
+            for (what, all) in awaited {
+                let is_there = all.iter().any(|words| text.contains(words));
+                trial.see(&thing, what, if is_there { "said" } else { "not said" });
+            }
+            if let Some(line) = text.lines().find(|line| line.contains("<INFO>")) {
+                let head = line.split("<INFO>").next().unwrap_or_default();
+                let time = head.split(',').next().unwrap_or(head).trim();
+                trial.see(&thing, "its time", time.replace(|it: char| it.is_ascii_digit(), "0"));
+            }
+        }
+    }
+}
+
+/// The folders that are not of a package or of ours, on the host that was restarted.
+pub(super) fn folders(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
+    let host = lab.host(questions::restarted_host(lab))?;
+    let server = lab.paths().server(&host.name, lab.cluster());
+    let mut shipped = Vec::new();
+    for package in lab.options().vendor.packages().into_iter().flatten() {
+        let mut zip = vendor::open(package)?;
+        for at in 0..zip.len() {
+            shipped.push(String::from_utf8_lossy(zip.by_index_raw(at)?.name_raw()).into_owned());
+        }
+    }
+    // One controller keeps its files elsewhere, and there are no tables.
+    let thing = if lab.options().controllers > 1 {
+        "the folder `server`"
+    } else {
+        "the folder `server` of one host alone"
+    };
+    let all = WalkDir::new(&server).min_depth(1).max_depth(DEPTH).into_iter();
+    let is_theirs = |it: &walkdir::DirEntry| {
+        ![".grayfin", "standin"]
+            .iter()
+            .any(|ours| it.file_name().to_string_lossy().starts_with(ours))
+    };
+    for entry in all.filter_entry(|it| it.file_type().is_dir() && is_theirs(it)).flatten() {
+        let inside = entry.path().strip_prefix(&server)?.display().to_string();
+        if !shipped.iter().any(|name| name.starts_with(&format!("server/{inside}/"))) {
+            let by_role = |path: String, node: &Node| {
+                path.replace(node.alias(), &format!("<{}>", words(node.role)))
+            };
+            trial.see(thing, &lab.cluster().nodes.iter().fold(inside, by_role), "appeared");
+        }
+    }
+    Ok(())
+}
+
+/// Gives the old package's `upgrade.sh` the answers that Grayfin gives, on a copy, on a machine where no node runs.
+pub(super) async fn dialogue(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
+    let vendor = &lab.options().vendor;
+    let [old, new] = vendor.packages().context("no packages are named")?;
+    let copy = lab.paths().root().join("copy");
+    let work = copy.join("server/clusterDemo");
+    vendor.install(old, &copy)?;
+    vendor::put(new, &work)?;
+    let marked = [
+        PROGRAM,
+        LICENCE,
+        "server/dolphindb.cfg",
+        "server/dolphindb.dos",
+        "server/clusterDemo/config/cluster.cfg",
+    ];
+    marked.iter().try_for_each(|file| fs::write(copy.join(file), "mine"))?;
+    let script = format!("printf 'y\\n2\\n{}\\n' | bash upgrade.sh", vendor::version(new)?);
+    let machine = &lab.coordinator(1)?.name;
+    let done =
+        lab.run_on(machine, work.clone(), &["sh", "-c", &script], Duration::from_mins(5)).await?;
+    let thing = "upgrade.sh, answered y, 2 and the version";
+    trial.see(thing, "its end", questions::how_it_ended(&done));
+    for file in marked {
+        let is_kept = fs::read(copy.join(file)).is_ok_and(|it| it == b"mine");
+        trial.see(thing, file, if is_kept { "kept" } else { "replaced" });
+    }
+    trial.see(
+        thing,
+        "the package",
+        if work.join(vendor::name(new)).exists() { "kept" } else { "removed" },
+    );
+    let lines =
+        done.output.lines().take(LINES_KEPT).map(|it| grayfin_types::text::cut(it).into_owned());
+    trial.logs.insert("upgrade.sh".to_owned(), lines.collect());
+    Ok(())
+}

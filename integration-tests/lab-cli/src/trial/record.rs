@@ -1,0 +1,305 @@
+//! The file of a trial: what was seen, without names, and how it differs from what we believe.
+//!
+//! Our beliefs are what the same trial sees on the stand-in (`beliefs.txt`), and a yes to each [question](super::questions).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::questions::{self, Question};
+use integration_tests::demo::say;
+use integration_tests::vendor;
+
+/// The form of the file; one with a higher number is refused.
+const FORM: u32 = 1;
+
+const BELIEFS: &str = include_str!("beliefs.txt");
+
+/// By what was looked at, then by what of it: each way in which it was found.
+type Seen = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
+
+/// What came of a question.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// What we believe.
+    pub belief: String,
+    /// Whether it is so; none if that could not be found out.
+    pub holds: Option<bool>,
+    /// What was seen, or why nothing was.
+    pub seen: String,
+}
+
+/// Everything that a trial found.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Trial {
+    form: u32,
+    grayfin: String,
+    packages: Vec<String>,
+    /// What did not work.
+    pub failures: Vec<String>,
+    /// By their names.
+    pub questions: BTreeMap<String, Answer>,
+    /// From the stand-in, as the program that wrote the file knew it.
+    differences: Vec<String>,
+    pub(super) plan: Vec<String>,
+    pub(super) events: Vec<String>,
+    /// The lines of each node about its starts and stops, and its last errors.
+    pub(super) logs: BTreeMap<String, Vec<String>>,
+    seen: Seen,
+    /// The reports of `doctor`, before and after.
+    pub(super) doctor: BTreeMap<String, Value>,
+    /// What must not be in the file, and what stands there for it.
+    #[serde(skip)]
+    names: Vec<(String, &'static str)>,
+}
+
+impl Trial {
+    pub(super) fn new(packages: [&Path; 2], folder: &Path) -> Self {
+        let unasked = |question: &Question| {
+            let seen = "the trial did not come to it".to_owned();
+            (
+                question.name.to_owned(),
+                Answer { belief: question.belief.to_owned(), holds: None, seen },
+            )
+        };
+        let mut trial = Self {
+            form: FORM,
+            grayfin: env!("CARGO_PKG_VERSION").to_owned(),
+            packages: packages.map(vendor::name).into(),
+            questions: questions::ALL.iter().map(unasked).collect(),
+            ..Self::default()
+        };
+        trial.hide(&folder.display().to_string(), "LAB");
+        for package in packages {
+            trial.hide(&package.display().to_string(), "PACKAGE");
+        }
+        trial.names.retain(|(name, _)| name.contains('/'));
+        trial.hide(&rustix::system::uname().nodename().to_string_lossy(), "MACHINE");
+        trial
+    }
+
+    /// Keeps a name out of the file.
+    pub(super) fn hide(&mut self, name: &str, by: &'static str) {
+        if !name.is_empty() {
+            self.names.push((name.to_owned(), by));
+        }
+    }
+
+    /// Writes down what did not work.
+    pub(super) fn note<T>(&mut self, what: &str, outcome: anyhow::Result<T>) -> Option<T> {
+        let failed = |error| {
+            let line = format!("cannot {what}: {error:#}");
+            say(&format!("   {line}"));
+            self.failures.push(line);
+        };
+        outcome.map_err(failed).ok()
+    }
+
+    pub(super) fn see(&mut self, thing: &str, part: &str, found: impl ToString) {
+        let parts = self.seen.entry(thing.to_owned()).or_default();
+        parts.entry(part.to_owned()).or_default().insert(found.to_string());
+    }
+
+    /// An error says why the question could not be asked: a server that lacks a function has not contradicted us.
+    pub(super) fn answer(&mut self, question: &Question, found: anyhow::Result<(bool, String)>) {
+        let (holds, seen) = match found {
+            Ok((holds, seen)) => (Some(holds), seen),
+            Err(error) => (None, format!("{error:#}")),
+        };
+        let belief = question.belief.to_owned();
+        self.questions.insert(question.name.to_owned(), Answer { belief, holds, seen });
+    }
+
+    /// Fails now if the file could not be written at the end.
+    pub(super) fn may_write(file: &Path) -> anyhow::Result<()> {
+        let made = fs::File::create_new(file).and_then(|_| fs::remove_file(file));
+        made.with_context(|| {
+            format!("cannot make the new file `{}`: name another with `--output`", file.display())
+        })
+    }
+
+    pub(super) fn write(&mut self, file: &Path) -> anyhow::Result<()> {
+        let (contradicted, more) = self.compare();
+        self.differences = [contradicted, more].concat();
+        let mut document = serde_json::to_value(&*self)?;
+        self.mask(&mut document);
+        *self = serde_json::from_value(document)?;
+        let text = serde_json::to_string_pretty(self)? + "\n";
+        let written = fs::File::create_new(file).and_then(|mut it| it.write_all(text.as_bytes()));
+        written.with_context(|| format!("write `{}`", file.display()))
+    }
+
+    fn mask(&self, value: &mut Value) {
+        match value {
+            Value::String(text) => {
+                *text = self
+                    .names
+                    .iter()
+                    .fold(text.clone(), |text, (name, by)| without(&text, name, by));
+            }
+            Value::Array(all) => all.iter_mut().for_each(|it| self.mask(it)),
+            Value::Object(all) => all.values_mut().for_each(|it| self.mask(it)),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    /// Reads the file of a trial.
+    pub fn read(file: &Path) -> anyhow::Result<Self> {
+        let bytes = fs::read(file).with_context(|| format!("read `{}`", file.display()))?;
+        let text = grayfin_proto::documents::decode(&bytes).text;
+        let other = || format!("`{}` is not the file of a trial", file.display());
+        let trial: Self = serde_json::from_str(&text).with_context(other)?;
+        ensure!(trial.form > 0, other());
+        ensure!(trial.form <= FORM, "`{}` is of the newer lab {}", file.display(), trial.grayfin);
+        Ok(trial)
+    }
+
+    /// Returns the beliefs that it contradicts, and what it has seen beyond them. What it did not look at says nothing.
+    pub fn compare(&self) -> (Vec<String>, Vec<String>) {
+        let list = |all: &BTreeSet<String>| Vec::from_iter(all.iter().cloned()).join(" or ");
+        let denied = self.questions.iter().filter(|(_, it)| it.holds == Some(false));
+        let mut contradicted: Vec<String> = denied
+            .map(|(name, it)| format!("{name}: we believe that {}; seen: {}", it.belief, it.seen))
+            .collect();
+        let (beliefs, nothing, mut more) = (beliefs(), BTreeMap::new(), Vec::new());
+        for (thing, seen) in &self.seen {
+            let believed = beliefs.get(thing).unwrap_or(&nothing);
+            let mut missing = Vec::new();
+            for (part, ways) in believed {
+                match seen.get(part) {
+                    Some(found) if found.is_subset(ways) => {}
+                    Some(found) => contradicted.push(format!(
+                        "{thing}, {part}: {}, not {}",
+                        list(found),
+                        list(ways)
+                    )),
+                    None => missing.push(part.as_str()),
+                }
+            }
+            // A version that does not have a function has none of its columns.
+            let is_absent =
+                seen.get("answer").is_some_and(|all| all.iter().all(|it| it.starts_with("none")));
+            if !missing.is_empty() && !is_absent {
+                contradicted.push(format!("{thing} lacks {}", missing.join(", ")));
+            }
+            let new = seen.iter().filter(|(part, _)| !believed.contains_key(*part));
+            let new: Vec<String> =
+                new.map(|(part, found)| format!("{part} ({})", list(found))).collect();
+            if !new.is_empty() {
+                more.push(format!("{thing} also has {}", new.join(", ")));
+            }
+        }
+        (contradicted, more)
+    }
+
+    /// Says what it comes to, by the beliefs of this program.
+    pub fn replay(&self) -> String {
+        let (contradicted, more) = self.compare();
+        let open = self.questions.iter().filter(|(_, it)| it.holds.is_none());
+        let held = self.questions.iter().filter(|(_, it)| it.holds == Some(true));
+        let mut text = format!("{}\n", self.packages.join(" to "));
+        for (title, lines) in [
+            ("What failed", self.failures.clone()),
+            ("Beliefs that it contradicts", contradicted),
+            ("What the stand-in does not have", more),
+            (
+                "Questions without an answer",
+                open.map(|(name, it)| format!("{name}: {}", it.seen)).collect(),
+            ),
+            ("Beliefs that hold", held.map(|(name, it)| format!("{name}: {}", it.seen)).collect()),
+        ] {
+            text.push_str(&format!("\n{title}: {}\n", lines.len()));
+            text.extend(lines.iter().map(|line| format!("- {line}\n")));
+        }
+        // Somebody else has sent it.
+        grayfin_proto::command_line::sanitize(&text).into_owned()
+    }
+
+    /// Returns what was seen, in the form of `beliefs.txt`.
+    pub fn as_beliefs(&self) -> String {
+        let mut text = format!(
+            "# What a trial sees on the stand-in, from {}. `lab replay --as-beliefs FILE` prints it,\n\
+             # and `cargo lab suite --part trial` says when it has changed.\n",
+            self.packages.join(" to ")
+        );
+        for (thing, parts) in &self.seen {
+            text.push_str(&format!("\n{thing}\n"));
+            for (part, ways) in parts {
+                text.push_str(&format!(
+                    "  {part} = {}\n",
+                    Vec::from_iter(ways.iter().cloned()).join(" | ")
+                ));
+            }
+        }
+        text
+    }
+}
+
+fn beliefs() -> Seen {
+    let (mut all, mut thing) = (Seen::new(), "");
+    for line in BELIEFS.lines().filter(|line| !line.starts_with('#')) {
+        match line.strip_prefix("  ").and_then(|it| it.split_once(" = ")) {
+            Some((part, ways)) => {
+                let ways = ways.split(" | ").map(str::to_owned).collect();
+                all.entry(thing.to_owned()).or_default().insert(part.to_owned(), ways);
+            }
+            None => thing = line,
+        }
+    }
+    all
+}
+
+/// Replaces a name where it is no part of a longer word: a machine may be called `db`.
+fn without(text: &str, name: &str, by: &str) -> String {
+    let (mut out, mut done) = (String::new(), 0);
+    for (at, _) in text.match_indices(name) {
+        let (before, after) = (text.split_at(at).0, text.split_at(at + name.len()).1);
+        let is_word = |letter: char| letter.is_ascii_alphanumeric();
+        if !(before.ends_with(is_word) && name.starts_with(is_word)
+            || after.starts_with(is_word) && name.ends_with(is_word))
+        {
+            out.extend([before.split_at(done).1, by]);
+            done = at + name.len();
+        }
+    }
+    out + text.split_at(done).1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_has_no_names_and_says_what_differs() {
+        let dir = tempfile::tempdir().unwrap();
+        let packages = [Path::new("/home/ann/old.zip"), Path::new("new.zip")];
+        let mut trial = Trial::new(packages, Path::new("/home/ann/lab"));
+        trial.hide("某证券", "CLIENT");
+        trial.hide("db", "MACHINE");
+        trial.events.push(
+            "db: /home/ann/lab/host43/dolphindb of 某证券公司 by /home/ann/old.zip".to_owned(),
+        );
+        trial.see("the end of a data node", "on SIGTERM", "signal 6");
+        trial.see("the end of a data node", "colour", "blue");
+        trial.answer(&questions::ALL[0], Ok((false, "db says no".to_owned())));
+        let file = dir.path().join("file");
+        trial.write(&file).unwrap();
+        assert!(Trial::may_write(&file).is_err());
+        let read = Trial::read(&file).unwrap();
+        assert_eq!(read.events, ["MACHINE: LAB/host43/dolphindb of CLIENT公司 by PACKAGE"]);
+        let (contradicted, more) = read.compare();
+        assert!(contradicted[0].ends_with("seen: MACHINE says no"), "{contradicted:?}");
+        assert!(contradicted[1].starts_with("the end of a data node, on SIGTERM: signal 6, not "));
+        assert_eq!(
+            (contradicted.len(), &more[..]),
+            (2, &["the end of a data node also has colour (blue)".to_owned()][..])
+        );
+        assert_eq!(read.differences, [contradicted, more].concat());
+    }
+}

@@ -1,0 +1,52 @@
+//! Trials that were sent to us, in `trials`: beside each stands which of our beliefs it contradicts.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use lab_cli::trial::Trial;
+
+#[test]
+fn each_kept_trial_contradicts_what_stands_beside_it() {
+    let all = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("trials")).unwrap();
+    let all = all.map(|it| it.unwrap().path()).filter(|it| it.extension().unwrap() == "json");
+    let mut replayed = 0;
+    for file in all {
+        let (said, beside) = (Trial::read(&file).unwrap().replay(), file.with_extension("txt"));
+        let is_known = fs::read_to_string(&beside).is_ok_and(|known| known == said);
+        assert!(
+            is_known,
+            "{said}\nMend what it shows, then `cargo lab replay {} > {}`",
+            file.display(),
+            beside.display()
+        );
+        replayed += 1;
+    }
+    assert!(replayed > 0);
+}
+
+#[test]
+fn what_cannot_be_tried_is_refused_by_name_before_anything_is_made() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["server.zip", "DolphinDB_Linux64_V3.00.5.zip"] {
+        fs::write(dir.path().join(name), "<html>").unwrap();
+    }
+    let both = "--server DolphinDB_Linux64_V3.00.5.zip --to-server server.zip";
+    for (line, words) in [
+        (format!("up --dir lab {both} --time-scale 0.5"), "cannot be used with '--time-scale"),
+        (format!("demo {both} --time-scale 0.5"), "cannot be used with '--time-scale"),
+        (format!("up --dir lab {both}"), "no whole zip file"),
+        (
+            "demo --server server.zip --to-server server.zip".to_owned(),
+            "must keep the vendor's name",
+        ),
+        ("demo --server server.zip".to_owned(), "--to-server"),
+        ("replay server.zip".to_owned(), "is not the file of a trial"),
+    ] {
+        let mut lab = Command::new(env!("CARGO_BIN_EXE_lab"));
+        let done = lab.args(line.split(' ')).current_dir(dir.path()).output().unwrap();
+        let said = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+        assert!(!done.status.success() && said.contains(words), "{line}: {said}");
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+}
