@@ -364,14 +364,11 @@ fn executable(place: &Path) -> io::Result<(PathBuf, bool)> {
 
 fn arguments(place: &Path) -> Vec<String> {
     let bytes = fs::read(place.join("cmdline")).unwrap_or_default();
-    let parts = bytes.split(|byte| *byte == 0).filter(|part| !part.is_empty());
-    parts.map(|part| String::from_utf8_lossy(part).into_owned()).collect()
+    crate::process::split_nul(&bytes).into_iter().filter(|part| !part.is_empty()).collect()
 }
 
 fn uid(place: &Path) -> Option<u32> {
-    let status = fs::read_to_string(place.join("status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-    line.split_ascii_whitespace().next()?.parse().ok()
+    Some(crate::process::read_status(place).ok()?.ruid)
 }
 
 /// No unit and no start script is larger.

@@ -260,9 +260,9 @@ pub(super) fn with_descendants(all: &[Stat], mut family: Vec<u32>) -> Vec<u32> {
 
 /// Names a process for people, without its arguments: some sites pass passwords there.
 pub fn describe(pid: u32) -> String {
-    match process::status_line(pid, "Name") {
-        Ok(Some(name)) => format!("process {pid} (`{name}`)"),
-        Ok(None) | Err(_) => format!("process {pid}"),
+    match process::status(pid) {
+        Ok(status) => format!("process {pid} (`{}`)", status.name),
+        Err(_) => format!("process {pid}"),
     }
 }
 

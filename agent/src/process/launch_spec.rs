@@ -61,13 +61,8 @@ impl LaunchSpec {
         boot_id: &str,
     ) -> Result<Self, Error> {
         let pid = identity.pid;
-        let line = |name: &'static str| {
-            process::status_line(pid, name)
-                .map_err(Error::at("read", process::path_of(pid, "status")))
-                .map(Option::unwrap_or_default)
-        };
-        let number = |text: &str| text.split_ascii_whitespace().next().and_then(|n| n.parse().ok());
-        let groups = line("Groups")?.split_ascii_whitespace().flat_map(str::parse).collect();
+        let status =
+            process::status(pid).map_err(Error::at("read", process::path_of(pid, "status")))?;
         if unit.is_empty() && matches!(spec.role, NodeRole::Controller | NodeRole::DdbAgent) {
             // It is kept by itself; without it we would start the node in another way.
             process::environment(pid)
@@ -80,12 +75,9 @@ impl LaunchSpec {
             boot_id: boot_id.to_owned(),
             identity: Some(identity.clone()),
             unit: unit.to_owned(),
-            owner: Owner {
-                uid: number(&line("Uid")?).unwrap_or(0),
-                gid: number(&line("Gid")?).unwrap_or(0),
-                groups,
-            },
-            umask: u32::from_str_radix(&line("Umask")?, 8).unwrap_or(0o022),
+            owner: Owner { uid: status.ruid, gid: status.rgid, groups: status.groups },
+            // Linux shows it since 4.7.
+            umask: status.umask.unwrap_or(0o022),
             limits: parse_limits(&limits),
             cgroup: process::cgroups_of(pid).unwrap_or_default(),
         })

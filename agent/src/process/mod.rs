@@ -32,7 +32,7 @@ use std::{
 };
 
 use grayfin_types::{Code, host::ProcessIdentity, text::duration};
-use procfs_core::FromRead;
+use procfs_core::{FromRead, process::Status};
 use rustix::{
     io::Errno,
     process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal},
@@ -288,7 +288,8 @@ pub(crate) fn environment(pid: u32) -> io::Result<Vec<(String, String)>> {
         .collect())
 }
 
-fn split_nul(bytes: &[u8]) -> Vec<String> {
+/// Splits `cmdline` or `environ`, for which `procfs-core` has no parser.
+pub(crate) fn split_nul(bytes: &[u8]) -> Vec<String> {
     let bytes = bytes.strip_suffix(b"\0").unwrap_or(bytes);
     if bytes.is_empty() {
         return Vec::new();
@@ -296,19 +297,21 @@ fn split_nul(bytes: &[u8]) -> Vec<String> {
     bytes.split(|b| *b == 0).map(|part| String::from_utf8_lossy(part).into_owned()).collect()
 }
 
-/// A line `Name:\tvalues` of `/proc/PID/status`.
-fn status_line(pid: u32, name: &str) -> io::Result<Option<String>> {
-    let text = fs::read_to_string(path_of(pid, "status"))?;
-    Ok(text.lines().find_map(|line| {
-        let (key, value) = line.split_once(':')?;
-        (key == name).then(|| value.trim().to_owned())
-    }))
+/// Reads the `status` file in a process's directory under `/proc`.
+pub(crate) fn read_status(dir: &Path) -> io::Result<Status> {
+    // A process name need not be UTF-8.
+    let text = String::from_utf8_lossy(&fs::read(dir.join("status"))?).into_owned();
+    Status::from_read(text.as_bytes()).map_err(io::Error::other)
 }
 
-/// Tells as whom a process runs; none if it has ended.
+/// Reads `/proc/PID/status`.
+pub(crate) fn status(pid: u32) -> io::Result<Status> {
+    read_status(&path_of(pid, ""))
+}
+
+/// The real user id of a process; none if it has exited.
 pub(crate) fn uid_of(pid: u32) -> Option<u32> {
-    let users = status_line(pid, "Uid").ok().flatten()?;
-    users.split_ascii_whitespace().next()?.parse().ok()
+    Some(status(pid).ok()?.ruid)
 }
 
 /// Returns the kernel's random id of this boot.
@@ -524,6 +527,28 @@ mod tests {
         *,
     };
 
+    /// The samples have the fields of that kernel; the values are made up.
+    #[test]
+    fn the_formats_of_linux_3_10_are_parsed() {
+        let dir = tempfile::tempdir().unwrap();
+        let status = include_str!("status-linux-3.10.txt").split_once('\n').unwrap().1;
+        // The kernel truncates a name to 15 bytes, also in the middle of a character.
+        fs::write(dir.path().join("status"), [b"Name:\ta:\xe6\x95\n", status.as_bytes()].concat())
+            .unwrap();
+        let status = read_status(dir.path()).unwrap();
+        assert_eq!((status.rgid, status.groups, status.umask), (990, vec![10, 990], None));
+        let stat = parse_stat(
+            "4242 (a b) c) S 1 4240 4240 0 -1 4202496 9 0 0 0 5 3 0 0 20 0 48 0 7001 2202009600 22016 \
+             18446744073709551615 4194304 8388608 140736 140735 139637 0 0 4097 16386 18446744073709551615 0 0 17 3 \
+             0 0 0 0 0 10485760 10489856 20971520 140740 140741 140741 140742 0\n",
+        );
+        let stat = stat.unwrap();
+        assert_eq!(
+            (stat.parent, stat.session, stat.threads, stat.start_ticks),
+            (1, 4240, 48, 7001)
+        );
+    }
+
     #[test]
     fn a_process_whose_main_thread_has_ended_is_still_there() {
         let script = "import ctypes, sys, threading\n\
@@ -565,7 +590,7 @@ mod tests {
         assert!(own.start_ticks > 0 && !own.is_dead());
         assert!(pids().unwrap().contains(&own.pid));
         assert!(!arguments(own.pid).unwrap().is_empty());
-        assert!(status_line(own.pid, "Umask").unwrap().is_some());
+        assert!(status(own.pid).unwrap().umask.is_some());
         assert!(!boot_id().unwrap().is_empty());
         assert_eq!(stat(u32::MAX - 1).unwrap(), None);
     }

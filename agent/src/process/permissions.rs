@@ -84,16 +84,10 @@ pub(crate) struct User {
 
 impl User {
     pub(crate) fn of(pid: u32) -> Option<Self> {
-        let status = fs::read_to_string(process::path_of(pid, "status")).ok()?;
-        let numbers = |name: &str| -> Vec<u32> {
-            let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-            line.split_ascii_whitespace().flat_map(str::parse).collect()
-        };
-        // Real, effective, saved, file system.
-        let uid = *numbers("Uid:").get(1)?;
-        let mut groups = numbers("Groups:");
-        groups.extend(numbers("Gid:").get(1));
-        Some(Self { uid, groups })
+        let status = process::status(pid).ok()?;
+        let mut groups = status.groups;
+        groups.push(status.egid);
+        Some(Self { uid: status.euid, groups })
     }
 
     /// Tells whether a file or folder gives it these rights: by its access list, where it has one, or by its mode.

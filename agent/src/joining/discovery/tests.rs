@@ -68,7 +68,7 @@ impl ScriptedPrompter {
         let place = format!("proc/{}", PID + number);
         let line = [&["./dolphindb"][..], arguments].concat().join("\0");
         self.write(format!("{place}/cmdline"), &format!("{line}\0"));
-        self.write(format!("{place}/status"), "Name:\tx\nUid:\t0\t0\t0\t0\n");
+        self.write(format!("{place}/status"), include_str!("../../process/status-linux-3.10.txt"));
         self.write(format!("{place}/cgroup"), &format!("0::/system.slice/{service}\n"));
         let place = self.root.path().join(place);
         fs::create_dir(place.join("ns")).unwrap();

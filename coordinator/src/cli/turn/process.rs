@@ -11,7 +11,10 @@ use std::{
 };
 
 use grayfin_coordinator_core::turns::ToolExit;
-use procfs_core::{FromRead, process::Stat};
+use procfs_core::{
+    FromRead,
+    process::{Stat, Status},
+};
 use rustix::{
     process::{Pid, Signal, getpgrp, kill_process, kill_process_group},
     termios::tcgetpgrp,
@@ -31,10 +34,10 @@ pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     /// Leaves signals alone that are ignored, as under `nohup`: the command then inherits that.
     pub(super) fn new() -> io::Result<Self> {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let ignored = Status::from_file("/proc/self/status").map_or(0, |status| status.sigign);
         let handled = [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP]
             .into_iter()
-            .filter(|signal| !is_ignored(&status, *signal))
+            .filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0)
             .map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
         handled.collect::<io::Result<_>>().map(Self)
     }
@@ -48,12 +51,6 @@ impl Signals {
         })
         .await
     }
-}
-
-fn is_ignored(status: &str, signal: Signal) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }
 
 /// A command that runs.

@@ -6,8 +6,8 @@ use std::process::Command;
 use anyhow::ensure;
 use integration_tests::binaries::Binaries;
 use integration_tests::packages::Packages;
-use lab_cli::trial::Trial;
 use integration_tests::{lab, suite};
+use lab_cli::trial::Trial;
 use standin::package::Release;
 
 const VERSIONS: [&str; 2] = ["3.00.4.1", "3.00.5"];

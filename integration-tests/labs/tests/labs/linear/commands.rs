@@ -1,12 +1,12 @@
 //! Ready-made commands: a host enrols, a rollout over all hosts starts.
 
+use super::history::Host;
 use grayfin_coordinator_core::{
     Cmd,
     state::{commands::Enrol, rollout::RolloutStart},
 };
 use grayfin_types::plan::{HostPlan, Plan};
 use grayfin_types::{Generation, LedgerId, RolloutId};
-use super::history::Host;
 
 use super::parties::{HOSTS, cluster, host_id};
 

@@ -23,13 +23,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::history::{Op, Ret};
 use grayfin_coordinator::raft::{Store, sha256_hex};
 use grayfin_coordinator_core::apply;
 use grayfin_types::{
     RolloutId, Seq,
     events::{Event, EventBody},
 };
-use self::history::{Op, Ret};
 use integration_tests::relay::Mode;
 use integration_tests::{suite, wait};
 use rand::rngs::StdRng;

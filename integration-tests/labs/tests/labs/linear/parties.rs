@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::history::{History, Host, Op, Ret, Stage};
 use grayfin_coordinator::raft::{ReplicatedStore, Store};
 use grayfin_coordinator_core::{
     Cmd, Response,
@@ -23,7 +24,6 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     step::Step,
 };
-use super::history::{History, Host, Op, Ret, Stage};
 use rand::RngExt;
 use tokio::task::JoinSet;
 

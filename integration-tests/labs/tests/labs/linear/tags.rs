@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::history::{Host, Pending};
 use grayfin_types::{
     RolloutId,
     events::{Event, EventBody},
 };
-use super::history::{Host, Pending};
 
 use super::parties::number;
 
