@@ -14,6 +14,7 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd, State, notices::WaitTracker, state::commands::NoticeAction, status_view::impact,
 };
+use grayfin_proto::backoff::Backoff;
 use grayfin_proto::{
     clock::wall_ms,
     v1::{Empty, NoticeWay, NoticesTried, notices_server::Notices},
@@ -35,17 +36,10 @@ const TICK: Duration = Duration::from_millis(500);
 /// Whoever has just taken the lead has seen nothing yet. For so long that is no reason to wake anybody.
 const FIRST_LOOKS_MS: u64 = 20_000;
 
-/// Before each further try. A site's alerting may be down for an hour, and then the news still counts.
-const PAUSES: [Duration; 8] = [
-    Duration::from_secs(5),
-    Duration::from_secs(15),
-    Duration::from_secs(60),
-    Duration::from_mins(5),
-    Duration::from_mins(15),
-    Duration::from_mins(30),
-    Duration::from_mins(60),
-    Duration::from_mins(60),
-];
+/// Retries last some three hours: a site's alerting may be down for an hour, and the news still counts then.
+const BACKOFF: Backoff = Backoff::starting_at(Duration::from_secs(5));
+const BACKOFF_MAX: Duration = Duration::from_mins(60);
+const ATTEMPTS_MAX: usize = 13;
 
 /// A notifier's index and name, and the result of its delivery.
 type DeliveryResult = (usize, String, Result<(), DeliveryError>);
@@ -63,6 +57,7 @@ struct DeliveryContext<'a> {
 struct DeliveryState {
     /// Rounds that were begun: each tries every way that has not worked yet.
     count: usize,
+    backoff: Backoff,
     /// When the next round is due; none if it was given up.
     next: Option<Instant>,
     /// Ways that took it: only the others are tried again.
@@ -74,7 +69,7 @@ struct DeliveryState {
 impl DeliveryState {
     fn new() -> Self {
         let (next, told, trying) = (Some(Instant::now()), BTreeSet::new(), JoinSet::new());
-        Self { count: 0, next, told, trying }
+        Self { count: 0, backoff: BACKOFF, next, told, trying }
     }
 
     /// Hears what came of the last round, and begins the next one when it is due. Tells whether there is nothing
@@ -95,8 +90,8 @@ impl DeliveryState {
             return true;
         }
         if heard {
-            let pause = PAUSES.get(self.count.saturating_sub(1));
-            self.next = pause.map(|pause| Instant::now() + *pause);
+            let delay = self.backoff.advance(BACKOFF_MAX);
+            self.next = (self.count < ATTEMPTS_MAX).then(|| Instant::now() + delay);
             if self.next.is_none() {
                 let code = Code::NoticeFailed;
                 tracing::error!(%code, notice = notice.id, "a notice could not be sent, and is not tried again");
@@ -346,7 +341,7 @@ mod tests {
         let pending = [notice("b")];
         for _ in 0..2 {
             until_over("b", &settings, &pending, &mut all).await;
-            assert_eq!(lines(dir.path(), "never"), PAUSES.len() + 1);
+            assert_eq!(lines(dir.path(), "never"), ATTEMPTS_MAX);
         }
     }
 
