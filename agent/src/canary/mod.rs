@@ -37,6 +37,7 @@ use tokio::{
     sync::{Mutex, Notify, mpsc, watch},
     task::JoinHandle,
 };
+use tracing::{Instrument, Span};
 
 use self::{
     journal::{Journal, JournalContents},
@@ -198,7 +199,7 @@ impl coordinator_client::Canary for Canaries {
         if let Some(other) = running.remove(cluster) {
             self.end(cluster, other).await;
         }
-        match self.begin(cluster, order).await {
+        match self.begin(cluster, order).instrument(self.span(cluster, order)).await {
             Ok(Some(run)) => {
                 running.insert(cluster.clone(), run);
             }
@@ -391,9 +392,17 @@ impl Canaries {
             writers: shown,
             journals,
             command,
-            tasks: writers.into_iter().map(|writer| tokio::spawn(writer.run())).collect(),
+            tasks: writers
+                .into_iter()
+                .map(|writer| tokio::spawn(writer.run().in_current_span()))
+                .collect(),
             helpers,
         }))
+    }
+
+    /// The span of the canary's work for a rollout.
+    fn span(&self, cluster: &ClusterId, order: &CanaryOrder) -> Span {
+        tracing::error_span!("rollout", rollout = %order.rollout, %cluster, host = %self.host)
     }
 
     /// Stops a writer and waits until nothing is on its way.
@@ -402,7 +411,7 @@ impl Canaries {
         // A batch under way has its own deadline, so has everything else that the writer does.
         for task in &mut run.tasks {
             if task.await.is_err() {
-                tracing::error!(%cluster, "the canary's writer broke off");
+                tracing::error!(%cluster, rollout = %run.order.rollout, "the canary's writer broke off");
             }
         }
         tracing::info!(%cluster, rollout = %run.order.rollout, epoch = run.order.epoch, "the canary's writer stopped");
