@@ -9,6 +9,7 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 use standin::faults::Kind;
 
+use crate::trial::Trial;
 use integration_tests::chaos;
 use integration_tests::ddb;
 use integration_tests::demo;
@@ -16,7 +17,6 @@ use integration_tests::hostns;
 use integration_tests::lab::{Lab, Status, Target};
 use integration_tests::runner;
 use integration_tests::topology::Options;
-use crate::trial::Trial;
 
 /// A cluster of the stand-in database on this machine, with Grayfin's host agents and coordinators.
 ///
@@ -170,7 +170,7 @@ pub fn main() -> ExitCode {
         | Verb::Fault { .. }
         | Verb::Suite { .. }
         | Verb::Chaos { .. }
-        |        |        | Verb::Down { .. }) => run_in_runtime(verb),
+        | Verb::Down { .. }) => run_in_runtime(verb),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -313,8 +313,8 @@ fn summary(lab: &Lab) -> String {
     });
     let fresh = fresh.unwrap_or_default();
     let package = lab.options().vendor.server.as_deref();
-    let database =
-        package.map_or_else(|| "a stand-in, not DolphinDB".to_owned(), integration_tests::vendor::name);
+    let database = package
+        .map_or_else(|| "a stand-in, not DolphinDB".to_owned(), integration_tests::vendor::name);
     let range = topology.range;
     let range = if lab.options().netns {
         format!("{}/24", range.net_address(0))

@@ -14,7 +14,8 @@ use grayfin_types::{
 use jiff::tz::TimeZone;
 
 use super::{
-    START_MS, ensure_fits_in_chinese, halted as halted_in_words, running, status as halted, waiting,
+    START_MS, assert_screen, ensure_fits_in_chinese, halted as halted_in_words, running,
+    status as halted, waiting,
 };
 use crate::cli::{
     show, status_view,
@@ -111,21 +112,7 @@ fn events() -> Vec<Event> {
 #[test]
 fn events_as_plain_lines() {
     let lines: Vec<_> = events().iter().map(|e| watch::event_line(e, &TimeZone::UTC)).collect();
-    let expected = "\
-22:13:20    1  started by ann: trade to 2.00.8.12, 3 hosts
-22:13:20    2  the rollout is running
-22:13:21    3  db2 is next; the other hosts must agree, token 7
-22:13:21    4  db1 agrees, token 7
-22:13:21    5  db2: its turn begins, token 7; db2 is first
-22:13:22    6  db2: stopping
-22:13:22    7  db2: may stop controller ctl2
-22:13:23    8  db2: stopping took 1.0 s (3 of 3 gone)
-22:13:24    9  db2: backing up, 1.0 of 3.0 MiB
-22:13:29   10  db2: is up
-22:13:29   11  waits: /db/1: chunk c1 is RECOVERING at version 3 (GF0405)
-22:13:30   12  the leading DolphinDB controller changed from ctl1 to ctl3
-22:13:30   13  canary: 0 lost of 1,000 rows read back, longest gap 0.3 s";
-    assert_eq!(lines.join("\n"), expected);
+    assert_screen("events-events_as_plain_lines", &lines.join("\n"));
 }
 
 #[test]
@@ -146,14 +133,9 @@ fn a_wait_is_told_again_in_the_same_words() {
 
 #[test]
 fn rollouts_in_a_list() {
-    let expected = "\
-ID    CLUSTER  TARGET     STATE    HOSTS   STARTED      TIME    BY
-4f1c  trade    2.00.8.12  running  1 of 3  11-14 22:13  7m 30s  ann
-4f1c  trade    2.00.8.12  halted   1 of 3  11-14 22:13  9m 00s  ann
-";
     // The first one says itself how late it is.
     let list = show::draw_list(&[running(), halted()], START_MS + 540_000, &TimeZone::UTC, 80);
-    assert_eq!(list.paint(false), expected);
+    assert_screen("events-rollouts_in_a_list", &list.paint(false));
     // Started again, it found two hosts on the new version.
     let mut ended = running();
     ended.state = RolloutState::Succeeded;
@@ -174,13 +156,7 @@ fn locks_and_explanations() {
         awaited: vec!["db3".parse().unwrap()],
         debts: vec!["debt 1: recovery is suspended".to_owned()],
     }];
-    let expected = "\
-CLUSTER  TOKEN  STATE   HOST  ROLLOUT
-trade    7      asking  db2   4f1c
-trade: 1 of 2 hosts have agreed; waiting for db3
-trade: not restored yet: debt 1: recovery is suspended
-";
-    assert_eq!(show::draw_locks(&locks, 80).paint(false), expected);
+    assert_screen("events-locks_and_explanations", &show::draw_locks(&locks, 80).paint(false));
     let mut explained = Explanation {
         rollout: RolloutId::new("4f1c").unwrap(),
         state: RolloutState::Paused,
@@ -192,27 +168,13 @@ trade: not restored yet: debt 1: recovery is suspended
         gates: Vec::new(),
         situation: None,
     };
-    let expected = "\
-rollout 4f1c: paused
-Nothing blocks it.
-
-next:     db3, its turn is now
-way back: not needed
-repair:   controller `ctl3`: retry
-
-YOU CAN
-  grayfin rollout resume 4f1c
-";
-    assert_eq!(show::draw_explanation(&explained, 80).paint(false), expected);
+    assert_screen(
+        "events-locks_and_explanations-2",
+        &show::draw_explanation(&explained, 80).paint(false),
+    );
     explained.situation = waiting().situation;
     let text = show::draw_explanation(&explained, 80).paint(false);
-    let head = "\
-rollout 4f1c: checking the cluster after db3, host 2 of 3
-this step: 10 s, 1h 00m at most; about 7 min left
-";
-    assert!(text.starts_with(head), "{text}");
-    let wait = "\nWaiting for a stable DolphinDB leader: 6 of 16 s (GF0409)\n  wait: it catches";
-    assert!(text.contains(wait), "{text}");
+    assert_screen("events-explained_wait", &text);
     for status in [waiting(), halted_in_words()] {
         explained.situation = status.situation;
         ensure_fits_in_chinese(|width| show::draw_explanation(&explained, width));

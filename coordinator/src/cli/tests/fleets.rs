@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 use jiff::tz::TimeZone;
 
-use super::{START_MS, ensure_colours_say_nothing, ensure_fits};
+use super::{START_MS, assert_screen, ensure_colours_say_nothing, ensure_fits};
 use crate::cli::fleet_view::{self, FleetLayout, ROWS_EACH, campaign};
 
 const MINUTE_MS: u64 = 60_000;
@@ -188,116 +188,32 @@ pub(crate) fn large() -> CampaignStatus {
 
 #[test]
 fn one_that_runs_and_waits_for_a_window() {
-    let expected = "\
-wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12
-campaign 7a01 to 2.00.8.12 by ann: 20m 00s, done about 11-19 02:13
-
-WAVE    CLUSTER   STATE
-first             over     1 of 1 cluster done
-        trade     done     every node runs 2.00.8.12
-others            running  0 of 2 clusters done
-        risk      waiting  no maintenance window is open; the next one that fits
-                           opens Sat 2023-11-18 22:00 (Asia/Shanghai)
-        research  waiting  others of its wave come first
-";
-    assert_eq!(drawn(&fleet(), 80), expected);
+    assert_screen("fleets-one_that_runs_and_waits_for_a_window", &drawn(&fleet(), 80));
     ensure_fits(|width| drawn(&fleet(), width));
     assert_eq!(drawn(&fleet(), 200), drawn(&fleet(), 100), "longer lines are hard to read");
 }
 
 #[test]
 fn one_that_halted_says_why_once() {
-    let expected = "\
-trade speaks against 2.00.8.12: `node43` has ended after its start: <ERROR> :The
-license has expired. (GF0812)
-  you: fix the cause, then `grayfin rollout retry 4f1c`; then
-       `grayfin fleet resume`, or `grayfin fleet stop`
-campaign 7a01 to 2.00.8.12 by ann: 20m 00s
-
-WAVE    CLUSTER   STATE
-first             running  0 of 1 cluster done
-        trade     halted   `node43` has ended after its start: <ERROR> :The
-                           license has expired. (GF0506)
-others            to come  0 of 2 clusters done
-        risk      waiting  for the same reason
-        research  waiting  for the same reason
-";
-    assert_eq!(drawn(&halted(), 80), expected);
+    assert_screen("fleets-one_that_halted_says_why_once", &drawn(&halted(), 80));
     ensure_fits(|width| drawn(&halted(), width));
 }
 
 #[test]
 fn five_hundred_clusters_fit_a_screen() {
-    let expected = "\
-wave `others`: 4 under way; 179 of 500 clusters on 2.00.8.12
-campaign 7a01 to 2.00.8.12 by ann: 20m 00s, done about 11-19 02:13
-
-WAVE    CLUSTER       STATE
-first                 over     20 of 20 clusters done
-others                running  159 of 480 clusters done
-        c187          halted   room: 3 GiB are free and 7 GiB are needed
-                               (GF0307)
-                               host admin: make room, then
-                               `grayfin fleet retry c187`
-        3 clusters    waiting  c184, c185, c186: not every host agent is
-                               connected: the cluster waits, and nobody waits
-                               for it (GF0205)
-                               host admin: start its host agents;
-                               `grayfin hosts` names them
-        c180          running  0 of 5 hosts on 2.00.8.12
-        c181          running  1 of 5 hosts on 2.00.8.12
-        c182          running  2 of 5 hosts on 2.00.8.12
-        c183          running  3 of 5 hosts on 2.00.8.12
-        112 clusters  waiting  others of its wave come first
-        7 clusters    waiting  the next window that fits opens on day 0
-        7 clusters    waiting  the next window that fits opens on day 1
-        187 clusters  waiting  c302, c332, c362, c392, c422, 182 more
-";
-    assert_eq!(drawn(&large(), 80), expected);
-    let short = "\
-wave `others`: 4 under way; 179 of 500 clusters on 2.00.8.12
-campaign 7a01 to 2.00.8.12 by ann: 20m 00s, done about 11-19 02:13
-
-WAVE    CLUSTER       STATE
-first                 over     20 of 20 clusters done
-others                running  159 of 480 clusters done
-        c187          halted   room: 3 GiB are free and 7 GiB are needed
-                               (GF0307)
-                               host admin: make room, then
-                               `grayfin fleet retry c187`
-        3 clusters    waiting  c184, c185, c186: not every host agent is
-                               connected: the cluster waits, and nobody waits
-                               for it (GF0205)
-                               host admin: start its host agents;
-                               `grayfin hosts` names them
-        4 clusters    running  c180, c181, c182, c183
-        313 clusters  waiting  c188, c189, c190, c191, c192, 308 more
-";
-    assert_eq!(campaign(&large(), &FleetLayout { rows_each: 1, ..frame(80) }).paint(false), short);
+    assert_screen("fleets-five_hundred_clusters_fit_a_screen", &drawn(&large(), 80));
+    assert_screen(
+        "fleets-short",
+        &campaign(&large(), &FleetLayout { rows_each: 1, ..frame(80) }).paint(false),
+    );
 }
 
 #[test]
 fn a_report_holds_predictions_against_what_came() {
-    let expected = "\
-campaign 7a01 to 2.00.8.12: wave `others`: 0 under way; 1 of 3 clusters on
-2.00.8.12
-11-14 22:13 until now, 11-14 22:33: 20m 00s
-
-WAVE    CLUSTER   STATE    STARTED      TOOK     PREDICTED
-first   trade     done     11-14 22:14  13m 00s  15 min
-others  risk      waiting                        15 min
-others  research  waiting                        15 min
-
-Hosts took 13m 00s together; 15 min was predicted.
-risk: no maintenance window is open; the next one that fits opens Sat 2023-11-18
-      22:00 (Asia/Shanghai) (GF0416)
-research: others of its wave come first
-
-WHEN         WHO  DID         WHY
-11-14 22:13  ann  start
-11-14 22:28  bob  freeze add  end of the quarter
-";
-    assert_eq!(fleet_view::report(&fleet(), &TimeZone::UTC, 80).paint(false), expected);
+    assert_screen(
+        "fleets-a_report_holds_predictions_against_what_came",
+        &fleet_view::report(&fleet(), &TimeZone::UTC, 80).paint(false),
+    );
 }
 
 fn planned(name: &str, readiness: Readiness, text: &str) -> ClusterPlan {
@@ -368,30 +284,8 @@ fn three() -> FleetPlan {
 
 #[test]
 fn a_plan_names_windows_freezes_and_who_has_to_mend_what() {
-    let expected = "\
-3 clusters: 2 ready, 1 to be fixed first; 1 cluster cannot be done before the
-freeze
-to 2.00.8.12, strategy careful; done about 11-19 02:13, within all windows
-
-wave first: 1 cluster, watched for 1h 00m afterwards
-CLUSTER  BEGINS       DONE         PREFLIGHT
-trade    11-14 22:13  11-14 22:28  ready
-
-wave others: 2 clusters, 2 at a time; it waits for `grayfin fleet approve`
-CLUSTER   BEGINS       DONE         PREFLIGHT
-research  11-14 22:13  11-14 22:28  compat: 2.00.6.4 to 2.00.8.12 is level 1;
-                                    rolling upgrade is supported from level 4 on
-                                    (GF0302)
-                                    you: ask the vendor; then
-                                    `--accept-compat-risk REASON` accepts it
-risk      11-19 01:58  11-19 02:13  ready
-
-not done before freeze 3: risk
-
-in no wave, left as they are: lab
-";
     let drawn = |width| fleet_view::plan(&three(), &TimeZone::UTC, width).paint(false);
-    assert_eq!(drawn(80), expected);
+    assert_screen("fleets-a_plan_names_windows_freezes_and_who_has_to_mend_what", &drawn(80));
     ensure_fits(drawn);
 }
 

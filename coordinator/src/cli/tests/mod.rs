@@ -21,6 +21,12 @@ use unicode_width::UnicodeWidthStr;
 use super::*;
 use crate::cli::text::Text;
 
+/// Compares a screen with its snapshot in `screens`. `UPDATE_EXPECT=1` rewrites the snapshot.
+fn assert_screen(name: &str, screen: &str) {
+    let file = format!("{}/src/cli/tests/screens/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+    expect_test::expect_file![file].assert_eq(screen);
+}
+
 /// Checks that narrower and wider terminals show the same words, in lines that fit.
 fn ensure_fits(drawn: impl Fn(usize) -> String) {
     let usual = drawn(80);

@@ -13,6 +13,7 @@ use grayfin_types::{
     status_view::{Estimate, HostTime},
 };
 
+use super::assert_screen;
 use crate::cli::{plan, status_view};
 
 fn host_plan(host: &str, number: u8, leads: bool) -> HostPlan {
@@ -119,38 +120,15 @@ fn a_plan_names_what_people_notice_meanwhile() {
     let notes = ["programs that know only one node fail", "compute group `g1` is away"];
     answer.preflight.as_mut().unwrap().notes = notes.map(str::to_owned).to_vec();
     let text = plan::draw_plan(&answer, false, 80).paint(false);
-    let last = "the cluster must be healthy for 1m 00s\n\
-        note            programs that know only one node fail\n\
-        note            compute group `g1` is away\n\
-        After the new version has started on a host, this host cannot go back";
-    assert!(text.contains(last), "{text}");
+    assert_screen("plans-notes", &text);
 }
 
 #[test]
 fn a_plan_fits_on_one_screen() {
-    let expected = "\
-trade to 2.00.8.12: 3 hosts, one at a time, about 9 min
-time: estimated from the size of the backups and the waits in between
-
-   HOST  TIME   CONTROLLERS  DATA NODES  COPIES
-1  db2   3 min  2 of 3 up    2 of 3 up   1 left
-2  db3   3 min  2 of 3 up    2 of 3 up   1 left
-3  db1   3 min  2 of 3 up    2 of 3 up   1 left
-db2, db3: before the host of the leading DolphinDB controller, ctl1
-db1: last, because it has the leading DolphinDB controller, ctl1
-
-package         DolphinDB_V2.00.8.12.zip, 12.0 MiB
-compatibility   only the fourth number changes: DolphinDB supports that
-canary          writes 100 rows a second into a database of its own
-after each host the cluster must be healthy for 1m 00s
-After the new version has started on a host, this host cannot go back
-
-Ready: a rollout can start now
-";
     let mut sample = sample_plan();
     sample.point_of_no_return.push_str(". Before it every step is undone by itself");
     let drawn = plan::draw_plan(&answer(sample.clone()), false, 80);
-    assert_eq!(drawn.paint(false), expected);
+    assert_screen("plans-a_plan_fits_on_one_screen", &drawn.paint(false));
     assert!(drawn.height() < 20, "what is known about the versions stands below");
     // Names of hosts are longer than here.
     sample
@@ -158,10 +136,7 @@ Ready: a rollout can start now
         .iter_mut()
         .for_each(|it| it.host = format!("dolphindb-{}", it.host).parse().unwrap());
     let narrow = plan::draw_plan(&answer(sample), false, 60).paint(false);
-    assert!(
-        narrow.contains("\n1  dolphindb-db2  3 min  2 of 3 up    2 of 3 up   1 left\n"),
-        "{narrow}"
-    );
+    assert_screen("plans-narrow", &narrow);
 }
 
 #[test]
@@ -177,10 +152,7 @@ fn a_plan_names_every_folder_if_asked() {
     let answer = answer(sample);
     assert!(!plan::draw_plan(&answer, false, 80).paint(false).contains("/d/"));
     let text = plan::draw_plan(&answer, true, 100).paint(false);
-    let row = text.lines().find(|line| line.contains("/d/graphs")).unwrap();
-    assert!(row.contains("left out") && !row.contains("unknown"), "{row}");
-    assert!(text.contains("  backed up      3.0 MiB to /backup\n"), "{text}");
-    assert!(text.contains("3.0 MiB   ctl1          /d/raft (Raft log)\n"), "{text}");
+    assert_screen("plans-in_full", &text);
 }
 
 #[test]
@@ -201,15 +173,7 @@ fn what_an_operator_accepted_is_never_left_out() {
         provided_for: false,
     });
     let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
-    for line in [
-        "replaced by     your upgrade script on db2, Grayfin on the others",
-        "SIGKILL         only ctl2, which may not end without it",
-        "ignored check   partition-capacity: no new partitions (ann)",
-        "accepted loss   node1/stream_table/ticks",
-        "will be lost    node2/stream_table/quotes",
-    ] {
-        assert!(text.contains(line), "no `{line}` in {text}");
-    }
+    assert_screen("plans-accepted_risks", &text);
 }
 
 #[test]
@@ -232,8 +196,7 @@ fn alike_hosts_of_a_large_cluster_share_a_row() {
         })
         .collect();
     let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
-    assert!(text.contains("\n1   db1 to db98 (98 hosts)  3 min  3 of 3 "), "{text}");
-    assert!(text.contains("\n99  db99, db100             3 min  2 of 3 "), "{text}");
+    assert_screen("plans-large_cluster", &text);
     assert!(text.lines().count() < 24, "{text}");
 }
 
@@ -263,25 +226,13 @@ fn a_preflight_lists_what_blocks_first() {
         overridden: Some("no new partitions (`ann`)".to_owned()),
         ..finding("partition-capacity", Decision::Block { reasons: vec![room] })
     };
-    let expected = "\
-CHECK               RESULT   WHAT WAS SEEN
-package             BLOCK    db2: no package of 2.00.8.12 is there (GF0303)
-  host admin: put the vendor's zip of 2.00.8.12 into its package folder
-chunks-settled      WAIT     /db/1: chunk c1 is RECOVERING at version 3 (GF0405)
-  wait: it is waited for
-partition-capacity  ignored  reason: no new partitions (`ann`); db1: 1 live data
-                             node would stay
-agents-connected    pass     every host agent is connected
-
-Not ready: 1 check blocks the rollout
-";
     let findings = vec![
         finding("agents-connected", Decision::Pass),
         aside,
         finding("chunks-settled", Decision::Wait { reasons: vec![chunk] }),
         finding("package", Decision::Block { reasons: vec![package] }),
     ];
-    assert_eq!(preflight_of(findings), expected);
+    assert_screen("plans-a_preflight_lists_what_blocks_first", &preflight_of(findings));
 }
 
 #[test]
@@ -295,7 +246,6 @@ fn checks_that_say_the_same_say_it_once() {
         finding("facts-fresh", Decision::Wait { reasons }),
     ];
     let text = preflight_of(findings);
-    assert!(text.contains("db2, db3: its host agent is not connected (GF0205)\n"), "{text}");
-    assert!(text.contains("facts-fresh       WAIT    the same as agents-connected"), "{text}");
+    assert_screen("plans-repeated_reasons", &text);
     assert_eq!(text.matches("start it").count(), 1, "{text}");
 }

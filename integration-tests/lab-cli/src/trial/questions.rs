@@ -131,8 +131,9 @@ pub(super) async fn of_running(lab: &Lab, trial: &mut Trial) {
         let product = key(&leader(lab).await?.eval("license()").await?, "productKey");
         let product = product.as_ref().map(text).unwrap_or_default();
         ensure!(product == "SHARK", "this is no such package: its licence is for {product:?}");
-        let name =
-            integration_tests::vendor::name(lab.options().vendor.server.as_deref().context("no package")?);
+        let name = integration_tests::vendor::name(
+            lab.options().vendor.server.as_deref().context("no package")?,
+        );
         Ok((name.to_ascii_uppercase().contains("SHARK"), name))
     };
     trial.answer(&SHARK_NAMED, shark.await);
